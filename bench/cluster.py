@@ -36,8 +36,9 @@ class Unix(http.client.HTTPConnection):
 
 
 class Node:
-    def __init__(self, folder, number):
+    def __init__(self, folder, number, program=NODE, options=()):
         self.data = os.path.join(folder, f"node{number}")
+        self.program, self.options = program, options
         self.proxy, self.number = 22000 + number, number
         self.start()
 
@@ -46,7 +47,7 @@ class Node:
         ports = [f"127.0.0.1:{base + self.number}" for base in (22000, 22004, 22008)]
         flags = [x for pair in zip(("--proxy", "--peer", "--admin"), ports) for x in pair]
         self.process = subprocess.Popen(
-            [NODE, "run", "--data", self.data, "--promote-after", "500ms", "--log", "warn", *flags],
+            [self.program, "run", "--data", self.data, "--promote-after", "500ms", "--log", "warn", *flags, *self.options],
             stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         until(lambda: self.call("GET", "/healthz"))
 
@@ -59,6 +60,11 @@ class Node:
             raise RuntimeError(f"{method} {path}: {response.status} {content[:300]}")
         return json.loads(content) if content else None
 
+    def gwctl(self, *arguments):
+        """Runs the `gwctl` that lies beside the node's program."""
+        program = os.path.join(os.path.dirname(self.program), "gwctl")
+        subprocess.run([program, "--socket", self.data + "/admin.sock", *arguments], check=True, stdout=subprocess.DEVNULL)
+
     def rss_mb(self, field="VmRSS"):
         with open(f"/proc/{self.process.pid}/status") as status:
             line = next(line for line in status if line.startswith(field))
@@ -70,12 +76,15 @@ class Node:
 
 
 @contextlib.contextmanager
-def alone(count):
-    """Starts this many clusters of one node. Returns the nodes and their temporary folder. Both are removed at the end."""
+def alone(count, make=Node):
+    """Starts this many clusters of one node. Returns the nodes and their temporary folder. Both are removed at the end.
+
+    `make` gets the folder and the number of a node, and starts the node.
+    """
     folder, nodes = tempfile.mkdtemp(), []
     try:
         for number in range(count):
-            nodes.append(Node(folder, number))
+            nodes.append(make(folder, number))
             nodes[-1].call("POST", "/v1/cluster/init", {})
         yield nodes, folder
     finally:
