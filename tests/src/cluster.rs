@@ -33,7 +33,10 @@ pub fn gwnode() -> PathBuf {
     // Always runs cargo, so that no test uses an old build. This takes a moment if nothing changed.
     let release = path.parent().is_some_and(|profile| profile.ends_with("release"));
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    build.args(["build", "--quiet", "--workspace", "--bins"]).args(release.then_some("--release"));
+    // With a test among the targets, dependencies get the same features as in `cargo test`, and are
+    // not built a second time.
+    build.args(["build", "--quiet", "--workspace", "--bins", "--test", "clusters"]);
+    build.args(release.then_some("--release"));
     build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     assert!(build.status().expect("cargo runs").success(), "gwnode does not build");
     path
