@@ -40,6 +40,7 @@ pub(crate) mod figures;
 pub(crate) mod health;
 pub(crate) mod hedge;
 pub(crate) mod http2;
+mod idle_limit;
 mod proxy_header;
 pub(crate) mod raw_body;
 mod target_response;

@@ -254,7 +254,7 @@ impl Worker {
                         self.services.metrics.count_limit(limit);
                     }
                 }
-                self.services.client.pools.sweep();
+                self.services.client.pools.sweep(timer::now_ms());
                 let latest = self.services.client.descriptor_shortages();
                 if std::mem::replace(&mut shortages, latest) != latest {
                     while self.services.client.pools.close_oldest() {}

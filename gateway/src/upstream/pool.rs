@@ -12,6 +12,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 use super::{
     balance::Load,
     http2_pool::{Http2Connections, StreamSlot},
+    idle_limit::IdleLimit,
 };
 use crate::client::login::LoginOwner;
 use crate::{
@@ -80,6 +81,7 @@ pub(crate) struct Pools {
 pub(crate) struct Pool {
     idle: RefCell<Vec<Idle>>,
     idle_max: usize,
+    idle_limit: IdleLimit,
     pub(super) http2: Http2Connections,
     /// When the last warning was logged.
     warned_at_ms: Cell<u64>,
@@ -100,11 +102,6 @@ struct Idle {
 }
 
 impl Idle {
-    /// True if the connection has been idle for too long. Its target may close it at any moment.
-    fn is_old(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.since_ms) > self.connection.idle_ms_max
-    }
-
     /// True if the connection may be closed for requests that can't use it.
     fn can_be_closed(&self, now_ms: u64) -> bool {
         self.protection.is_none() || now_ms.saturating_sub(self.since_ms) >= LOGIN_IDLE_MS
@@ -124,6 +121,7 @@ impl Pools {
         let pool = Rc::new(Pool {
             idle: RefCell::default(),
             idle_max: self.idle_max,
+            idle_limit: IdleLimit::new(),
             http2: Http2Connections::default(),
             warned_at_ms: Cell::new(0),
             waiting: Cell::new(0),
@@ -135,13 +133,16 @@ impl Pools {
     }
 
     /// Closes connections that have been idle for too long, and forgets targets with no connection.
-    pub(crate) fn sweep(&self) {
-        let now = timer::now_ms();
+    pub(crate) fn sweep(&self, now_ms: u64) {
         self.by_target.borrow_mut().retain(|_, pool| {
             let mut idle = pool.idle.borrow_mut();
-            idle.retain(|idle| idle.connection.is_quiet() && !pool.should_close(idle, now));
+            pool.idle_limit.expire(now_ms);
+            idle.retain(|idle| pool.is_open(idle, now_ms) && !pool.should_close(idle, now_ms));
             pool.http2.sweep();
-            !idle.is_empty() || !pool.http2.is_empty() || Rc::strong_count(pool) > 1
+            !idle.is_empty()
+                || !pool.http2.is_empty()
+                || pool.idle_limit.is_known()
+                || Rc::strong_count(pool) > 1
         });
     }
 
@@ -169,7 +170,7 @@ impl Pool {
         loop {
             let at = idle.iter().rposition(|idle| idle.connection.reservation.as_deref() == reservation)?;
             let taken = idle.remove(at);
-            if !taken.is_old(now) && taken.connection.is_quiet() {
+            if !self.is_old(&taken, now) && self.is_open(&taken, now) {
                 return Some(taken.connection);
             }
         }
@@ -189,9 +190,26 @@ impl Pool {
         self.idle.borrow_mut().retain(|idle| idle.connection.has_login());
     }
 
+    /// True if the connection has been idle for too long. Its target may close it at any moment.
+    fn is_old(&self, idle: &Idle, now_ms: u64) -> bool {
+        let idle_ms = now_ms.saturating_sub(idle.since_ms);
+        // A client would have to log in again.
+        idle_ms > idle.connection.idle_ms_max
+            || self.idle_limit.is_exceeded(idle_ms) && !idle.connection.has_login()
+    }
+
+    /// True if the target has not closed this idle connection. Otherwise, learns its limit.
+    fn is_open(&self, idle: &Idle, now_ms: u64) -> bool {
+        let is_open = idle.connection.is_quiet();
+        if !is_open {
+            self.idle_limit.record_close(now_ms.saturating_sub(idle.since_ms), now_ms);
+        }
+        is_open
+    }
+
     /// True if an idle connection is too old or useless, or if its place is needed.
     fn should_close(&self, idle: &Idle, now_ms: u64) -> bool {
-        idle.is_old(now_ms)
+        self.is_old(idle, now_ms)
             || match &idle.connection.reservation {
                 None => idle.connection.is_needed_elsewhere(self.waiting.get()),
                 Some(reservation) => {
@@ -257,7 +275,7 @@ impl Pool {
 #[derive(Debug, Default)]
 pub(crate) struct Lease {
     /// The stream of an HTTP/2 connection.
-    #[expect(dead_code, reason = "returned_count up when dropped")]
+    #[expect(dead_code, reason = "released when dropped")]
     pub(super) stream: Option<StreamSlot>,
     /// The request's part of the target's load.
     pub(crate) load: Load,
@@ -294,6 +312,28 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn after_a_target_has_closed_an_idle_connection_the_gateway_closes_them_first() {
+        let pools = Pools::new(&Limits::default());
+        let now = timer::now_ms();
+        let is_kept_for = |idle_ms: u64| {
+            let (open, _target_end) = connection(None);
+            pools.get(1, 1).put(open);
+            pools.sweep(now + idle_ms);
+            pools.get(1, 1).take(None).is_some()
+        };
+        let find_closed_after = |idle_ms: u64| {
+            pools.get(1, 1).put(connection(None).0);
+            pools.sweep(now + idle_ms);
+        };
+        find_closed_after(500);
+        assert!(is_kept_for(20_000), "a connection that is closed at once says nothing");
+        find_closed_after(2_400);
+        assert!(is_kept_for(700) && !is_kept_for(1_900));
+        pools.sweep(now + 3_600_000);
+        assert!(is_kept_for(20_000), "the limit is forgotten");
+    }
+
+    #[tokio::test]
     async fn a_connection_serves_only_requests_with_its_reservation() {
         let pool = Pools::new(&Limits::default()).get(1, 1);
         let client = Logins::default();
@@ -318,7 +358,7 @@ mod tests {
         let login = Reservation { login: Some(client.owner(CLIENT)), ..Reservation::default() };
         let (recent, _target) = connection(Some(login.clone()));
         pool.put(recent);
-        pools.sweep();
+        pools.sweep(timer::now_ms());
         pool.clear();
         let kept = pool.take(Some(&login)).unwrap();
         pool.put(kept);
@@ -328,7 +368,7 @@ mod tests {
         let now = timer::now_ms();
         assert!(pool.idle.borrow().iter().all(|idle| pool.should_close(idle, now + 30_001)));
         drop(client);
-        pools.sweep();
+        pools.sweep(timer::now_ms());
         assert!(pool.idle.borrow().is_empty());
         let (late, _target) = connection(Some(login));
         pool.put(late);

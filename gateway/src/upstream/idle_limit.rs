@@ -1,0 +1,55 @@
+//! Learns how long a target keeps idle connections, so that the gateway can close them first.
+//!
+//! If a target closes a connection at the moment when a POST is sent on it, the client gets a 502.
+//! gunicorn closes idle connections after 2 s, uvicorn and Apache httpd after 5 s, and they don't
+//! announce that.
+
+use std::cell::Cell;
+
+/// The gateway keeps connections for this fraction of the time after which it found one closed. It
+/// notices a closed connection up to a second late, and some targets are a second late themselves.
+const DIVISOR: u64 = 3;
+/// A connection that was closed sooner says nothing: no common server has such a limit.
+const IDLE_MS_MIN: u64 = 1_000;
+/// How long a limit is remembered. The target may have closed the connection for another reason, such
+/// as a restart.
+const MEMORY_MS: u64 = 10 * 60 * 1_000;
+
+/// The time for which one worker keeps idle connections to a target, if the target has closed one.
+#[derive(Debug)]
+pub(super) struct IdleLimit {
+    /// `u64::MAX` if no limit is known.
+    idle_ms_max: Cell<u64>,
+    learned_at_ms: Cell<u64>,
+}
+
+impl IdleLimit {
+    pub(super) fn new() -> Self {
+        Self { idle_ms_max: Cell::new(u64::MAX), learned_at_ms: Cell::new(0) }
+    }
+
+    /// True if the target may soon close a connection that has been idle for this long.
+    pub(super) fn is_exceeded(&self, idle_ms: u64) -> bool {
+        idle_ms > self.idle_ms_max.get()
+    }
+
+    /// True if a limit was learned.
+    pub(super) fn is_known(&self) -> bool {
+        self.idle_ms_max.get() != u64::MAX
+    }
+
+    /// Records that a connection was found closed after it had been idle for this long.
+    pub(super) fn record_close(&self, idle_ms: u64, now_ms: u64) {
+        if idle_ms >= IDLE_MS_MIN && idle_ms / DIVISOR < self.idle_ms_max.get() {
+            self.idle_ms_max.set(idle_ms / DIVISOR);
+            self.learned_at_ms.set(now_ms);
+        }
+    }
+
+    /// Forgets the limit if it was learned long ago.
+    pub(super) fn expire(&self, now_ms: u64) {
+        if now_ms.saturating_sub(self.learned_at_ms.get()) > MEMORY_MS {
+            self.idle_ms_max.set(u64::MAX);
+        }
+    }
+}
