@@ -60,7 +60,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
             NextRequest::End => Some(NextStep::Close),
             NextRequest::Invalid(fault) => {
                 let message = refuse_head(connection, services, fault);
-                send_error(&wire, connection, fault, &message).await;
+                send_error(services, &wire, connection, fault, &message).await;
                 Some(NextStep::Close)
             }
         };
@@ -193,7 +193,7 @@ async fn respond(
         body.replace_status(StatusCode::BAD_REQUEST, Reason::Invalid);
         let id = body.take_tunnel().and_then(|tunnel| tunnel.id).unwrap_or_else(|| services.ids.create());
         let message = crate::message::error::Fault::from_head(Fault::DataBeforeUpgrade).message(&id);
-        send_error(wire, connection, Fault::DataBeforeUpgrade, &message).await;
+        send_error(services, wire, connection, Fault::DataBeforeUpgrade, &message).await;
         return Some(NextStep::Close);
     }
     let status_has_no_body = head.status.is_informational()
@@ -208,7 +208,7 @@ async fn respond(
     let closes = !request.keep_alive
         || framing == Framing::Close
         || connection.is_ending_soon()
-        || wire.is_closed()
+        || wire.is_closed() && wire.is_between_requests()
         || head.headers.get(header::CONNECTION).is_some_and(|value| value == "close");
     let persistence = match closes {
         _ if switches => Persistence::Implied,
@@ -286,7 +286,7 @@ async fn read_rest(services: &Services, wire: &Wire, connection: &Connection, bo
 
 /// Sends an error response to something that is not a valid request. It is the last response on the
 /// connection.
-async fn send_error(wire: &Wire, connection: &Connection, fault: Fault, message: &[u8]) {
+async fn send_error(services: &Services, wire: &Wire, connection: &Connection, fault: Fault, message: &[u8]) {
     if fault != Fault::Syntax {
         connection.watch.set_fault(fault);
     }
@@ -294,6 +294,9 @@ async fn send_error(wire: &Wire, connection: &Connection, fault: Fault, message:
         wire.begin_response(out);
         let at = out.len();
         out.extend_from_slice(message);
+        if services.settings.title_case_headers {
+            encode::to_title_case(&mut out[at..]);
+        }
         wire.continue_response(out, at);
     });
     let mut body = std::pin::pin!(ResponseBody::empty());

@@ -82,7 +82,13 @@ impl<'a> Caller<'a> {
             return;
         }
         headers::clean_response(&mut head.headers, false);
-        self.connection.interims.push(|out| encode::interim(out, head.status, &head.headers));
+        self.connection.interims.push(|out| {
+            let at = out.len();
+            encode::interim(out, head.status, &head.headers);
+            if client.has_title_case {
+                encode::to_title_case(&mut out[at..]);
+            }
+        });
         client.counts.interims.add(1);
     }
 }

@@ -82,6 +82,8 @@ async fn a_request_without_a_host_gets_that_of_the_target() {
 async fn harmless_mistakes_of_targets_are_corrected() {
     for response in [
         "HTTP/1.1 200 OK\nContent-Length: 5\n\nhello",
+        // BusyBox httpd with a CGI script.
+        "HTTP/1.1 200 OK\r\nContent-Length: 5\n\nhello",
         "HTTP/1.1 200 OK\r\nContent-Length : 5\r\nX-A: b\r\n c\r\n\r\nhello",
         "HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 5\r\n\r\nhello",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0005  \r\nhello\r\n0\r\n\r\n",
@@ -131,6 +133,24 @@ async fn a_client_that_has_only_closed_its_sending_side_gets_the_response() {
     client.exact("HTTP/1.1 ").await;
     drop(client);
     assert_eq!(target.rest().await, "");
+}
+
+#[tokio::test]
+async fn a_client_that_has_closed_its_sending_side_gets_the_responses_to_all_requests() {
+    let (gateway, listener) = listen().await;
+    let mut client = gateway.client().await;
+    client.write(GET.repeat(2)).await;
+    client.0.get_mut().shutdown().await.unwrap();
+    client.exact("HTTP/1.1 ").await;
+    for body in ["one", "two"] {
+        let mut target = accept(&listener).await;
+        target.head().await;
+        target
+            .write(format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}"))
+            .await;
+    }
+    let rest = client.rest().await;
+    assert!(rest.contains("oneHTTP/1.1 200 OK") && rest.ends_with("two"), "{rest:?}");
 }
 
 /// Sends GET requests until one gets a new connection to the target. Returns how many it took.
@@ -350,6 +370,8 @@ async fn header_names_can_be_sent_in_title_case() {
     assert!(client.response().await.head.contains("\r\nContent-Length: 5\r\n"));
     let head = origin.last().head;
     assert!(head.contains("\r\nHost: a\r\n") && head.contains("\r\nContent-Length: 2\r\n"), "{head}");
+    let refusal = gateway.send("GET / HTTP/1.1\r\nhost : a\r\n\r\n").await;
+    assert!(refusal.contains("\r\nContent-Length: "), "{refusal}");
 }
 
 #[tokio::test]

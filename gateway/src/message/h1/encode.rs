@@ -135,12 +135,19 @@ pub(crate) fn request(
 }
 
 /// Writes the header names of a complete head as `Content-Length`, for old programs that compare them
-/// exactly.
+/// exactly. A body after the head stays unchanged.
 pub(crate) fn to_title_case(head: &mut [u8]) {
     /// Names that are usually written in another way.
-    const OTHERS: [&[u8]; 6] =
-        [b"ETag", b"TE", b"WWW-Authenticate", b"Sec-WebSocket-", b"Content-MD5", b"X-XSS-Protection"];
-    for line in head.split_mut(|byte| *byte == b'\n').skip(1) {
+    const OTHERS: [&[u8]; 7] = [
+        b"ETag",
+        b"TE",
+        b"WWW-Authenticate",
+        b"Sec-WebSocket-",
+        b"Content-MD5",
+        b"SOAPAction",
+        b"X-XSS-Protection",
+    ];
+    for line in head.split_mut(|byte| *byte == b'\n').skip(1).take_while(|line| **line != *b"\r") {
         let colon = line.iter().position(|byte| *byte == b':').unwrap_or(0);
         let name = &mut line[..colon];
         let mut is_first = true;
@@ -251,12 +258,12 @@ mod tests {
     #[test]
     fn header_names_can_have_upper_case_letters() {
         let mut head =
-            b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\netag: \"a-b\"\r\nsec-websocket-key: x\r\nx-1-a: b-c\r\n\r\n"
+            b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\netag: \"a-b\"\r\nsec-websocket-key: x\r\nsoapaction: b-c\r\n\r\na: b"
                 .to_vec();
         to_title_case(&mut head);
         assert_eq!(
             String::from_utf8(head).unwrap(),
-            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nETag: \"a-b\"\r\nSec-WebSocket-Key: x\r\nX-1-A: b-c\r\n\r\n"
+            "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nETag: \"a-b\"\r\nSec-WebSocket-Key: x\r\nSOAPAction: b-c\r\n\r\na: b"
         );
     }
 

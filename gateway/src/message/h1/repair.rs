@@ -4,16 +4,21 @@
 //! clients can't read the response differently. Requests are never repaired, because a mistake can hide
 //! a second request.
 
-use memchr::{memchr, memmem};
+use memchr::{memchr, memchr2, memmem};
 
 use super::Fault;
 
-/// Returns the length of a head in which all lines end with LF alone (RFC 9112, section 2.2), including its
-/// empty line. Returns `None` if it is incomplete. A mixture of line ends is refused, because an
-/// attacker may have added lines to a header value.
+/// Returns the length of a head in which all header lines end with LF alone (RFC 9112, section 2.2),
+/// including its empty line. Returns `None` if it is incomplete.
+///
+/// The status line may end with CR LF, because small servers write it themselves and then copy the output
+/// of a script. Any other mixture of line ends is refused, because an attacker may have added lines to a
+/// header value.
 pub(super) fn end(head: &[u8]) -> Result<Option<usize>, Fault> {
-    let end = memmem::find(head, b"\n\n").map(|at| at + 2);
-    let is_mixed = memchr(b'\r', &head[..end.unwrap_or(head.len())]).is_some();
+    let status_end = memchr2(b'\r', b'\n', head).filter(|at| head[*at..].starts_with(b"\r\n"));
+    let begin = status_end.map_or(0, |at| at + 1);
+    let end = memmem::find(&head[begin..], b"\n\n").map(|at| begin + at + 2);
+    let is_mixed = memchr(b'\r', &head[begin..end.unwrap_or(head.len())]).is_some();
     if is_mixed { Err(Fault::LineEnd) } else { Ok(end) }
 }
 
@@ -53,11 +58,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_lines_of_a_head_must_have_the_same_end() {
+    fn all_header_lines_of_a_head_must_have_the_same_end() {
         for (head, length) in [
             ("a\n\nb\r\n", Ok(Some(3))),
             ("a\nb\n", Ok(None)),
-            ("a\r\n\nb", Err(Fault::LineEnd)),
+            ("a\r\nb\n\nc", Ok(Some(6))),
+            ("a\r\nb\r\nc\n\n", Err(Fault::LineEnd)),
+            ("a\rb\n\n", Err(Fault::LineEnd)),
             ("a\nb\r\n", Err(Fault::LineEnd)),
         ] {
             assert_eq!(end(head.as_bytes()), length, "{head:?}");

@@ -178,6 +178,7 @@ mod tests {
     fn responses_with_harmless_mistakes_are_accepted() {
         for text in [
             "HTTP/1.1 200 OK\nContent-Length: 2\n\n",
+            "HTTP/1.1 200 OK\r\nContent-Length: 2\n\n",
             "HTTP/1.1 200 OK\r\nContent-Length : 2\r\nA: b\r\n c\r\n\r\n",
             "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 2\r\n\r\n",
         ] {
