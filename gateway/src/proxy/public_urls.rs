@@ -66,13 +66,21 @@ impl PublicUrls<'_> {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http:") => ("http", rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https:") => ("https", rest),
             _ if self.is_complete && url.starts_with('/') => {
-                return Some(self.path(url)).filter(|path| path != url);
+                let path = Some(self.path(url)).filter(|path| path != url)?;
+                // Browsers take `//other.example` for another host, also with a backslash or tab.
+                let names_host = matches!(path.as_bytes(), [_, b'/' | b'\\' | b'\t', ..]);
+                return Some(if names_host { self.absolute(&path) } else { path });
             }
             _ => return None,
         };
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let is_own = self.is_own(scheme, authority, target);
-        is_own.then(|| format!("{}://{}{}", self.scheme, self.authority, self.path(path)))
+        is_own.then(|| self.absolute(&self.path(path)))
+    }
+
+    /// Returns the URL of a public path.
+    fn absolute(&self, path: &str) -> String {
+        format!("{}://{}{path}", self.scheme, self.authority)
     }
 
     /// True if this host and port stand for the target.
@@ -205,6 +213,16 @@ mod tests {
         ] {
             assert_eq!(urls(false).url(url, target).as_deref(), by_default, "{url}");
             assert_eq!(urls(true).url(url, target).as_deref(), complete.or(by_default), "{url}");
+        }
+    }
+
+    #[test]
+    fn a_path_never_becomes_the_address_of_another_host() {
+        let upstream = upstream();
+        let urls = PublicUrls { prefixes: Some(("/app", "")), ..urls(true) };
+        for path in ["//evil.example/", "/\\evil.example/", "/\t/evil.example/"] {
+            let public = urls.url(&format!("/app{path}"), &upstream.endpoints.all()[0]);
+            assert_eq!(public, Some(format!("https://shop.example{path}")));
         }
     }
 
