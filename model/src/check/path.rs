@@ -38,7 +38,7 @@ pub(super) fn check_match(place: &str, path: &PathMatch, is_raw: bool, violation
     let (field, result) = match path {
         PathMatch::Exact(path) => ("exact", check_path(path, is_raw)),
         PathMatch::Prefix(path) => ("prefix", check_path(path, is_raw)),
-        PathMatch::Regex(regex) => ("regex", check_regex(regex)),
+        PathMatch::Regex(regex) => ("regex", check_regex(regex, is_raw)),
         PathMatch::Template(path) => ("template", check_template(path, is_raw)),
     };
     report_error(format!("{place}.{field}"), result, violations);
@@ -67,6 +67,14 @@ pub(super) fn check_rewrite(
             );
             let place = format!("{place}.full");
             report_error(&place, check_path(&path, route.raw_path), violations);
+            let has_regex = route.matches.iter().any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
+            if let Some(digit) = numbered_group(&path).or(numbered_group(&query)).filter(|_| has_regex) {
+                let message = format!(
+                    "${digit} is not replaced: write {{request.params['{digit}']}} for this group of the \
+                     regular expression, or %24 for a dollar sign"
+                );
+                violations.add(&place, message);
+            }
             if let Some(bad) = query.chars().find(|c| !c.is_ascii_graphic() || "#\"<>".contains(*c)) {
                 violations.add(place, format!("{text:?} contains {bad:?}, which must be percent-encoded"));
             }
@@ -84,15 +92,25 @@ pub(super) fn check_rewrite(
     }
 }
 
+/// Returns the digit of the first `$1` to `$9`, by which other proxies name a group.
+fn numbered_group(text: &str) -> Option<char> {
+    text.split('$').skip(1).find_map(|rest| rest.chars().next().filter(|next| matches!(next, '1'..='9')))
+}
+
 /// Accepts a regular expression that fits at least one path.
-fn check_regex(regex: &str) -> Result<(), String> {
+fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     text::check_regex(regex)?;
     // The crate `regex` has just parsed the same text.
     let Ok(parsed) = regex_syntax::parse(regex) else { return Ok(()) };
-    match Fit::of(&parsed) {
+    match Fit::of(&parsed, is_raw) {
+        None if Fit::of(&parsed, true).is_some() => Err(format!(
+            "{regex:?} fits no path: double slashes, encoded slashes and encoded control characters only \
+             occur in routes with raw_path"
+        )),
         None => Err(format!(
             "{regex:?} fits no path: paths have spaces, characters outside ASCII and \\ # ? < > ` only in \
-             their encoded form, such as %20 and %C3%BC"
+             their encoded form, such as %20 and %C3%BC. Escapes are in upper case, and letters, digits \
+             and - . _ ~ are never encoded"
         )),
         Some(Fit { is_absolute: false, .. }) => {
             Err(format!("{regex:?} fits no path: it must fit the whole path, which begins with /"))
@@ -112,17 +130,13 @@ struct Fit {
 
 impl Fit {
     /// Returns `None` if the expression fits no part of any path.
-    fn of(expression: &Hir) -> Option<Self> {
+    fn of(expression: &Hir, is_raw: bool) -> Option<Self> {
         const EMPTY: Fit = Fit { is_optional: true, is_absolute: false };
         match expression.kind() {
             HirKind::Empty | HirKind::Look(_) => Some(EMPTY),
             HirKind::Literal(literal) => {
                 let is_absolute = literal.0.first() == Some(&b'/');
-                literal
-                    .0
-                    .iter()
-                    .all(|byte| is_in_path(*byte))
-                    .then_some(Self { is_optional: false, is_absolute })
+                is_part_of_path(&literal.0, is_raw).then_some(Self { is_optional: false, is_absolute })
             }
             HirKind::Class(class) => {
                 let has = |byte: u8| match class {
@@ -137,24 +151,40 @@ impl Fit {
                 let fits = (0..=127).any(|byte| is_in_path(byte) && has(byte));
                 fits.then(|| Self { is_optional: false, is_absolute: has(b'/') })
             }
-            HirKind::Repetition(repetition) => match Self::of(&repetition.sub) {
+            HirKind::Repetition(repetition) => match Self::of(&repetition.sub, is_raw) {
                 Some(sub) => Some(Self { is_optional: sub.is_optional || repetition.min == 0, ..sub }),
                 None => (repetition.min == 0).then_some(EMPTY),
             },
-            HirKind::Capture(capture) => Self::of(&capture.sub),
+            HirKind::Capture(capture) => Self::of(&capture.sub, is_raw),
             HirKind::Concat(parts) => parts.iter().try_fold(EMPTY, |before, part| {
-                let part = Self::of(part)?;
+                let part = Self::of(part, is_raw)?;
                 Some(Self {
                     is_optional: before.is_optional && part.is_optional,
                     is_absolute: before.is_absolute || before.is_optional && part.is_absolute,
                 })
             }),
-            HirKind::Alternation(parts) => parts.iter().filter_map(Self::of).reduce(|one, other| Self {
-                is_optional: one.is_optional || other.is_optional,
-                is_absolute: one.is_absolute || other.is_absolute,
-            }),
+            HirKind::Alternation(parts) => {
+                parts.iter().filter_map(|part| Self::of(part, is_raw)).reduce(|one, other| Self {
+                    is_optional: one.is_optional || other.is_optional,
+                    is_absolute: one.is_absolute || other.is_absolute,
+                })
+            }
         }
     }
+}
+
+/// True if a path can contain this text, in the form in which paths are compared.
+fn is_part_of_path(text: &[u8], is_raw: bool) -> bool {
+    let can_occur = |window: &[u8]| {
+        let digits = window.strip_prefix(b"%").and_then(|digits| str::from_utf8(digits).ok());
+        let Some(byte) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else { return true };
+        let is_unreserved = byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+        let needs_raw = byte.is_ascii_control() || b"/\\".contains(&byte);
+        !window.iter().any(u8::is_ascii_lowercase) && !is_unreserved && (is_raw || !needs_raw)
+    };
+    text.iter().all(|byte| is_in_path(*byte))
+        && text.windows(3).all(can_occur)
+        && (is_raw || !text.windows(2).any(|pair| pair == b"//"))
 }
 
 /// True if paths of requests can have this byte.
@@ -181,18 +211,35 @@ mod tests {
             "/b%C3%BC/.*",
             "(/a)?",
         ] {
-            assert_eq!(check_regex(good), Ok(()), "{good}");
+            assert_eq!(check_regex(good, false), Ok(()), "{good}");
         }
         for (bad, why) in [
             ("/b\u{fc}/.*", "encoded form"),
             ("/a b", "encoded form"),
             ("/a\\?b=.*", "encoded form"),
             ("/[\u{e4}\u{f6}]", "encoded form"),
+            ("/b%c3%bc", "upper case"),
+            ("/%7Eann", "never encoded"),
+            ("/a%2Fb", "raw_path"),
+            ("/a//b", "raw_path"),
             ("v[0-9]+", "begins with /"),
             ("", "begins with /"),
             ("(", "is not a regular expression"),
         ] {
-            assert!(check_regex(bad).is_err_and(|error| error.contains(why)), "{bad}");
+            assert!(check_regex(bad, false).is_err_and(|error| error.contains(why)), "{bad}");
+        }
+        assert_eq!(check_regex("/a%2Fb//.*", true), Ok(()));
+    }
+
+    #[test]
+    fn a_group_in_the_notation_of_other_proxies_is_refused() {
+        for (path, is_refused) in [("/v2/$1", true), ("/v2?user=$2", true), ("/$metadata/%241", false)] {
+            let route = serde_json::json!({"match": [{"path": {"regex": "/(.+)/(.+)"}}], "upstream": "u"});
+            let route = serde_json::from_value(route).unwrap();
+            let mut violations = Violations { list: Vec::new(), object: String::new() };
+            check_rewrite("request.path", Some(&PathRewrite::Full(path.to_owned())), &route, &mut violations);
+            let has_remedy = violations.list.iter().any(|one| one.message.contains("request.params["));
+            assert_eq!(has_remedy, is_refused, "{path}");
         }
     }
 
@@ -200,7 +247,7 @@ mod tests {
         #[test]
         fn an_expression_that_fits_a_path_is_accepted(regex in "(/|a|b|\\.|\\(/?a\\)\\?|\\[/b\\]|é|\\|){1,8}", path in "/[ab/]{0,4}") {
             if let Ok(whole) = regex::Regex::new(&format!("\\A(?:{regex})\\z")) {
-                prop_assert!(!whole.is_match(&path) || check_regex(&regex).is_ok(), "{} {}", regex, path);
+                prop_assert!(!whole.is_match(&path) || check_regex(&regex, true).is_ok(), "{} {}", regex, path);
             }
         }
     }
