@@ -8,6 +8,7 @@ use model::{route::PathRewrite, template};
 use crate::{
     base::violations::Violations,
     message::{
+        matcher::form_decoded,
         path::{self, RawPath},
         pattern::PathPattern,
     },
@@ -87,13 +88,17 @@ fn variable(expression: &str) -> Option<&str> {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_').then_some(name)
 }
 
-/// Joins the query of a new path with the client's query.
+/// Joins the query of a new path with the client's query. The client's parameters are left out if the new
+/// query has the same names, because many targets take the last value.
 pub(crate) fn join_queries<'q>(new: Option<String>, client: Option<&'q str>) -> Option<Cow<'q, str>> {
-    match (new.filter(|new| !new.is_empty()), client.filter(|client| !client.is_empty())) {
-        (Some(new), Some(client)) => Some(Cow::Owned(format!("{new}&{client}"))),
-        (Some(new), None) => Some(Cow::Owned(new)),
-        (None, _) => client.map(Cow::Borrowed),
+    fn name(pair: &str) -> Cow<'_, [u8]> {
+        form_decoded(pair.split_once('=').map_or(pair, |(name, _)| name))
     }
+    let Some(new) = new.filter(|new| !new.is_empty()) else { return client.map(Cow::Borrowed) };
+    let names: Vec<_> = new.split('&').map(name).collect();
+    let pairs = client.into_iter().flat_map(|client| client.split('&'));
+    let kept = pairs.filter(|pair| !pair.is_empty() && !names.contains(&name(pair)));
+    Some(Cow::Owned(std::iter::once(&*new).chain(kept).collect::<Vec<_>>().join("&")))
 }
 
 #[cfg(test)]
@@ -154,6 +159,7 @@ mod tests {
     fn the_queries_of_the_client_and_of_the_new_path_are_joined() {
         for (new, client, joined) in [
             (Some("a=1"), Some("b=2"), Some("a=1&b=2")),
+            (Some("a=1"), Some("a=2&b&%61=3&a"), Some("a=1&b")),
             (Some("a=1"), None, Some("a=1")),
             (Some(""), Some("b"), Some("b")),
             (None, Some(""), Some("")),
