@@ -11,7 +11,7 @@ config:
     npm: {hosts: [npm.example], raw_path: true, upstream: app}
     s3: {hosts: [s3.example, "*.s3.example"], raw_path: true, upstream: app}
     registry: {hosts: [registry.example], upstream: registry}
-    grafana: {hosts: [www.example], match: [{path: {prefix: /grafana}}], upstream: app}
+    grafana: {hosts: [www.example], match: [{path: {prefix: /grafana}}], raw_path: true, upstream: app}
     jupyter: {hosts: [jupyter.example], raw_path: true, upstream: app}
     nextcloud: {hosts: [cloud.example], raw_path: true, upstream: app}
     login: {hosts: [login.example], upstream: app}
@@ -47,6 +47,9 @@ steps:
   - send: GET /grafana/api/live/ws
     host: www.example
     expect: {seen: [{origin: app, target: /grafana/api/live/ws, headers: {host: www.example}}]}
+  - send: GET /grafana/api/datasources/name/prod%2Fmetrics
+    host: www.example
+    expect: {seen: [{origin: app, target: /grafana/api/datasources/name/prod%2Fmetrics}]}
   - {send: GET /api/contents/a%252520b.ipynb, host: jupyter.example, expect: {seen: [{origin: app, target: /api/contents/a%252520b.ipynb}]}}
   - send: PROPFIND /remote.php/dav/files/ann/100%25.txt
     host: cloud.example
