@@ -29,7 +29,7 @@ use model::{Config, Consumer, Key, Name, Revision};
 
 use crate::{
     base::Map,
-    message::{matcher::Head, path},
+    message::matcher::Head,
     plan::{metrics::RouteCounts, router::Router},
     policy::{
         GroupedPolicy,
@@ -165,16 +165,6 @@ impl Plan {
         let own = if own_routes::is_own(head.path) { self.own_router.route(head) } else { None };
         let (route, index) = own.or_else(|| self.router.route(head))?;
         Some(Matched { route, index })
-    }
-
-    /// True if the path of this request has parameters (`;`) and matches another route without
-    /// them. Servlet containers ignore parameters, so such a request would reach pages of the other
-    /// route without that route's policies. Routes whose own pattern contains a `;` are exempt.
-    pub(crate) fn is_ambiguous(&self, head: &Head<'_>, matched: &Matched<'_>) -> bool {
-        let Some(path) = path::without_parameters(head.path) else { return false };
-        let other = self.route(&Head { path: &path, ..*head });
-        !other.is_some_and(|other| Arc::ptr_eq(other.route, matched.route))
-            && !matched.route.matches[matched.index].path.has_parameter()
     }
 
     /// Returns the upstream with this name.

@@ -44,7 +44,6 @@ use crate::{
         headers::{self, Trust},
         http2,
         matcher::Head,
-        path::AMBIGUOUS_PATH,
         reason::Reason,
         redirect::CompiledRedirect,
         refusal::Refusal,
@@ -336,9 +335,7 @@ impl<'a> Flow<'a> {
         let wanted = Head { method, host, path: sent, query, headers, arrival };
         let (matched, path) = self.plan.find(&wanted, sent).map_err(|why| match why {
             Unrouted::NoRoute => Fault::NO_ROUTE,
-            Unrouted::Path(_) => Fault::bad_request("The path is not one that is safe to forward"),
-            Unrouted::Ambiguous => Fault::bad_request(AMBIGUOUS_PATH),
-            Unrouted::Changed => Fault::bad_request(CHANGED_PATH),
+            why => Fault::bad_request(format!("The request is not safe to forward: {why}.")),
         })?;
         let route = matched.route;
         match route.access_log {
@@ -515,10 +512,6 @@ impl<'a> Flow<'a> {
         (response, Some(fault.reason), fault.problem())
     }
 }
-
-/// The error message for a path that a route with `raw_path` would only take in another form.
-const CHANGED_PATH: &str =
-    "The path has dot segments or double slashes that its target could read differently.";
 
 /// An upstream of the current Plan, or of a later one.
 enum UpstreamRef<'p> {

@@ -20,10 +20,19 @@ config:
     moved:
       match: [{path: {template: "/old/{id}"}}]
       redirect: {status: 301, path: {full: "/new/{request.params.id}?from=old"}}
+    optional:
+      match: [{path: {regex: "/app(/.*)?"}}]
+      request: {path: {full: "/v2{request.params['1']}"}}
+      upstream: blue
     fixed: {match: [{path: {exact: /fixed}}], request: {path: {full: /list?all=1}}, upstream: blue}
 steps:
   - send: GET /users/ann%26bob/orders?page=2
     expect: {seen: [{origin: blue, target: "/v2/profile?user=ann%26bob&tab=orders&page=2"}]}
+  # The client can't replace a parameter that the route sets.
+  - send: GET /users/ann/orders?user=bob&page=2
+    expect: {seen: [{origin: blue, target: "/v2/profile?user=ann&tab=orders&page=2"}]}
+  - {send: GET /app, expect: {seen: [{origin: blue, target: /v2}]}}
+  - {send: GET /app/a, expect: {seen: [{origin: blue, target: /v2/a}]}}
   - {send: GET /something/a/b%20c, expect: {seen: [{origin: blue, target: /a/b%20c, headers: {x-rest: a/b c}}]}}
   - {send: GET /something, expect: {seen: [{origin: blue, target: /}]}}
   - {send: GET /files/ann/a/b.txt, expect: {seen: [{origin: blue, target: /ann/files/a/b.txt}]}}

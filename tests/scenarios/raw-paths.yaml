@@ -20,6 +20,16 @@ config:
     files: {match: [{path: {prefix: /files}}], raw_path: true, request: {path: {prefix: /data}}, upstream: store}
     moved: {match: [{path: {prefix: /moved}}], raw_path: true, redirect: {path: {prefix: /files}}}
     admin: {match: [{path: {prefix: /admin}}], policies: [nobody], upstream: store}
+    secret: {match: [{path: {template: "/users/{id}/secret"}}], policies: [nobody], upstream: store}
+    private: {match: [{path: {template: "/@private/{name}"}}], policies: [nobody], upstream: store}
+    home:
+      hosts: [home.example]
+      match: [{path: {regex: "/home/([a-z]+)(.*)"}}]
+      raw_path: true
+      request:
+        headers: {set: {x-user: "{request.params['1']}"}}
+        path: {full: "/data/{request.params['1']}/files{request.params['2']}"}
+      upstream: store
     plain: {match: [{path: {prefix: /plain}}], upstream: blue}
 steps:
   # GitLab, npm registries, S3 stores and image proxies.
@@ -38,6 +48,10 @@ steps:
   # Only the matched prefix changes.
   - {send: GET /%66iles/a%2fb//c, expect: {seen: [{origin: store, target: /data/a%2fb//c}]}}
   - {send: GET /moved/a%2fb//c, host: a, expect: {status: 302, headers: {location: "http://a/files/a%2fb//c"}}}
+  # Groups are those by which the route was chosen, and keep their spelling.
+  - send: GET /%68ome/bob%62y/a%2f%62
+    host: home.example
+    expect: {seen: [{origin: store, target: /data/bob%62y/files/a%2f%62, headers: {x-user: bobby}}]}
   # Other routes still get a normal path.
   - {send: GET /plain//a/../%7e, expect: {seen: [{origin: blue, target: /plain/~}]}}
   - {send: GET /plain/a%2Fb, expect: {status: 400, problem: invalid, seen: []}}
@@ -48,5 +62,11 @@ steps:
   - {send: GET /%2Fadmin, expect: {status: 400, seen: []}}
   - {send: GET /x%2F..%2Fadmin, expect: {status: 400, seen: []}}
   - {send: GET /%2561dmin, expect: {status: 400, seen: []}}
+  - {send: GET /%2561dmin/%FF, expect: {status: 400, seen: []}}
+  - {send: GET /%2F;a%2Fb/admin, expect: {status: 400, seen: []}}
+  - {send: GET /users/a%5Cb%2Fsecret, expect: {status: 400, seen: []}}
+  - {send: GET /users/;a%2Fsecret, expect: {status: 400, seen: []}}
+  - {send: GET /%40private/a, expect: {status: 400, seen: []}}
+  - {send: GET /%40private/a%2Fb, expect: {status: 400, seen: []}}
   - {send: GET /bucket/%2e%2e/other, expect: {status: 400, seen: []}}
   - {send: GET /bucket/a%00, expect: {status: 400, seen: []}}

@@ -76,10 +76,9 @@ impl Fault {
 
     /// The request violates a rule of HTTP that matters for security. The connection is closed
     /// after the response.
-    pub(crate) fn bad_request(detail: &'static str) -> Self {
-        let detail = Cow::Borrowed(detail);
+    pub(crate) fn bad_request(detail: impl Into<Cow<'static, str>>) -> Self {
         Self {
-            detail,
+            detail: detail.into(),
             close: true,
             ..Self::new(StatusCode::BAD_REQUEST, Code::Invalid, Reason::Invalid, "The request is not valid")
         }

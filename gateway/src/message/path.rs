@@ -7,11 +7,7 @@ mod raw;
 
 use std::borrow::Cow;
 
-pub(crate) use raw::RawPath;
-
-/// The error message for a path that matches another route without its parameters.
-pub(crate) const AMBIGUOUS_PATH: &str =
-    "The path is ambiguous: without its `;` parameters it matches another route.";
+pub(crate) use raw::{RawPath, has_encoded_delimiter, original_position};
 
 /// The reason why a path is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -23,7 +19,7 @@ pub enum BadPath {
     #[error("the path has a % without two hexadecimal digits after it")]
     Escape,
     /// The path contains an encoded slash, backslash or control character, such as `%2F`, `%5C` or
-    /// `%00`. Servers treat them differently.
+    /// `%0A`. Servers treat them differently.
     #[error("the path has an encoded slash, backslash or control character")]
     Encoded,
     /// The path contains `%25` followed by two hexadecimal digits. A server could decode it twice.
@@ -44,6 +40,12 @@ pub enum BadPath {
     /// accept it.
     #[error("the path has an overlong UTF-8 sequence, such as %C0%AF for /")]
     Overlong,
+    /// The path contains `%00`. Programs in C take it for the end of the path.
+    #[error("the path has %00")]
+    Null,
+    /// A path that must not be changed has too many possible readings to check them all.
+    #[error("the path mixes too many kinds of escapes and parameters")]
+    Intricate,
 }
 
 /// Normalises a path without query: decodes unreserved characters once, removes dot segments (RFC
@@ -186,8 +188,8 @@ pub(crate) fn encode(text: &str) -> Cow<'_, str> {
 /// Returns a path in the form that all equivalent escapes share (RFC 3986, section 6.2.2). Only paths of
 /// routes with `raw_path` can differ from it.
 pub(crate) fn equivalent(path: &str) -> Cow<'_, str> {
-    match path.contains('%').then(|| RawPath::read(path)) {
-        Some(Ok(raw)) => Cow::Owned(raw.equivalent),
+    match path.contains('%').then(|| raw::equivalent(path)) {
+        Some(Ok(equivalent)) => Cow::Owned(equivalent),
         _ => Cow::Borrowed(path),
     }
 }
@@ -220,7 +222,9 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
             let [high, low, tail @ ..] = rest else { return Err(BadPath::Escape) };
             let decoded = decode_hex(*high, *low).ok_or(BadPath::Escape)?;
             rest = tail;
-            if is_forbidden_encoded(decoded) {
+            if decoded == 0 {
+                return Err(BadPath::Null);
+            } else if is_forbidden_encoded(decoded) {
                 return Err(BadPath::Encoded);
             } else if is_unreserved(decoded) {
                 out.push(char::from(decoded));
@@ -261,8 +265,6 @@ fn remove_parameter(segment: &str) -> &str {
 /// Returns the path as a servlet container reads it, without parameters: `/a/b` for `/a;v=1/;x/b`.
 /// Returns `None` if the path has no parameters.
 pub(crate) fn without_parameters(path: &str) -> Option<String> {
-    // Most paths contain neither character.
-    memchr::memchr2(b';', b'%', path.as_bytes())?;
     if !path.contains(';') && !path.contains("%3B") {
         return None;
     }
@@ -358,7 +360,7 @@ mod tests {
             ("/%+1", BadPath::Escape),
             ("/a%2fb", BadPath::Encoded),
             ("/a%5Cb", BadPath::Encoded),
-            ("/a%00", BadPath::Encoded),
+            ("/a%00", BadPath::Null),
             ("/a%0d%0a", BadPath::Encoded),
             ("/%7f", BadPath::Encoded),
             ("/%252f", BadPath::Double),

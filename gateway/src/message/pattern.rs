@@ -140,11 +140,11 @@ impl PathPattern {
         }
     }
 
-    /// True if the pattern contains a path parameter (`;`).
-    pub(crate) fn has_parameter(&self) -> bool {
+    /// True if the text of the pattern contains this character.
+    pub(crate) fn contains(&self, character: char) -> bool {
         match self {
-            Self::Regex(regex) => regex.as_str().contains(';'),
-            _ => self.literals().iter().any(|text| text.contains(';')),
+            Self::Regex(regex) => regex.as_str().contains(character),
+            _ => self.literals().iter().any(|text| text.contains(character)),
         }
     }
 
@@ -167,11 +167,7 @@ impl PathPattern {
             Self::Template(template) => {
                 template::variables(&template.text).find(|variable| variable.name == name)?.find(path)
             }
-            Self::Regex(regex) => {
-                let found = regex.captures(path)?;
-                let group = found.name(name).or_else(|| found.get(name.parse().ok()?));
-                group.map(|group| group.as_str())
-            }
+            Self::Regex(regex) => group(regex, name, path),
             Self::Exact(_) | Self::Prefix(_) => None,
         }
     }
@@ -278,6 +274,20 @@ impl Template {
         }
         have.next().is_none()
     }
+}
+
+/// Returns the part of a path that the group with this name or number has captured. The part is empty
+/// if the match has left out the group.
+fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
+    let named = regex.capture_names().position(|other| other == Some(name));
+    let number = named.or_else(|| name.parse().ok().filter(|number| *number < regex.captures_len()))?;
+    // A route with `raw_path` was chosen by the equivalent path, in which the groups can differ.
+    let equivalent = path::equivalent(path);
+    let Some(found) = regex.captures(&equivalent)?.get(number) else { return Some("") };
+    if equivalent.len() == path.len() {
+        return path.get(found.range());
+    }
+    path.get(path::original_position(path, found.start())..path::original_position(path, found.end()))
 }
 
 /// Returns a path in the form in which paths of requests are compared.

@@ -8,7 +8,7 @@ use std::{borrow::Cow, sync::Arc};
 use crate::{
     message::{
         matcher::Head,
-        path::{self, AMBIGUOUS_PATH, BadPath, RawPath},
+        path::{self, BadPath, RawPath},
     },
     plan::{Action, CompiledRoute, Matched, Plan},
 };
@@ -18,16 +18,31 @@ use crate::{
 pub(crate) enum Unrouted {
     /// No route can take requests with this path.
     #[error(transparent)]
-    Path(#[from] BadPath),
+    Path(BadPath),
+    /// Only a route with `raw_path` could take requests with this path.
+    #[error("{0}, which only routes with `raw_path` accept")]
+    NotRaw(BadPath),
     /// The path is a different one for servers that ignore parameters.
-    #[error("{}", AMBIGUOUS_PATH)]
-    Ambiguous,
+    #[error("the path is ambiguous: without its `;` parameters it matches another route")]
+    Parameters,
+    /// A target could read the path in a way that gets around another route.
+    #[error("the path is ambiguous: a target could read it as the path of another route")]
+    Guarded,
     /// The normalised path belongs to a route with `raw_path`, but the unchanged path does not.
-    #[error("the path is not in its normal form, and its route takes only unchanged paths")]
+    #[error("the path has dot segments or double slashes that its target could read differently")]
     Changed,
     /// No route fits.
     #[error("no route matches this request")]
     NoRoute,
+}
+
+impl From<BadPath> for Unrouted {
+    fn from(why: BadPath) -> Self {
+        match why {
+            BadPath::Encoded | BadPath::Double => Self::NotRaw(why),
+            _ => Self::Path(why),
+        }
+    }
 }
 
 impl Plan {
@@ -40,43 +55,73 @@ impl Plan {
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
         let normal = path::normalise(sent);
         let is_changed = !matches!(normal, Ok(Cow::Borrowed(_)));
-        if is_changed
-            && self.raw_routes > 0
-            && let Some(matched) = self.find_raw(head, sent)
-        {
-            return Ok((matched, Cow::Borrowed(sent)));
+        let mut refusal = None;
+        if is_changed && self.raw_routes > 0 {
+            match self.find_raw(head, sent) {
+                Ok(Some(matched)) => return Ok((matched, Cow::Borrowed(sent))),
+                // Another route may still take the normalised path.
+                other => refusal = other.err(),
+            }
         }
-        let path = normal?;
+        let path = normal.map_err(|why| refusal.unwrap_or(why.into()))?;
         let head = Head { path: &path, ..*head };
         let matched = self.route(&head).ok_or(Unrouted::NoRoute)?;
         if is_changed && matched.route.raw_path && path != sent {
-            return Err(Unrouted::Changed);
+            return Err(refusal.unwrap_or(Unrouted::Changed));
         }
-        if self.is_ambiguous(&head, &matched) {
-            return Err(Unrouted::Ambiguous);
+        // Most paths contain neither character.
+        if memchr::memchr2(b';', b'%', path.as_bytes()).is_some() {
+            self.check_normal(&head, matched)?;
         }
         Ok((matched, path))
     }
 
-    /// Finds the route with `raw_path` that takes this unchanged path. Returns `None` if there is none,
-    /// or if a target could read the path in a way that gets around another route.
-    fn find_raw(&self, head: &Head<'_>, sent: &str) -> Option<Matched<'_>> {
-        let raw = RawPath::read(sent).ok()?;
-        let matched = self.route(&Head { path: &raw.equivalent, ..*head })?;
-        let is_guarded = |path| {
-            let other = self.route(&Head { path, ..*head });
-            other.is_some_and(|other| guards(other.route, matched.route))
-        };
-        (matched.route.raw_path && !raw.readings().any(is_guarded)).then_some(matched)
+    /// Finds the route with `raw_path` that matches this unchanged path, if there is one.
+    ///
+    /// # Errors
+    /// If there is such a route, but the path is not safe to forward.
+    fn find_raw(&self, head: &Head<'_>, sent: &str) -> Result<Option<Matched<'_>>, Unrouted> {
+        let matched = self.route(&Head { path: &path::equivalent(sent), ..*head });
+        let Some(matched) = matched.filter(|matched| matched.route.raw_path) else { return Ok(None) };
+        let raw = RawPath::read(sent)?;
+        if raw.readings().any(|path| self.is_guarded(&Head { path, ..*head }, matched.route)) {
+            return Err(Unrouted::Guarded);
+        }
+        Ok(Some(matched))
     }
-}
 
-/// True if `other` protects its paths in a way that `route` does not: by a policy, or because the
-/// gateway itself answers the requests.
-fn guards(other: &Arc<CompiledRoute>, route: &Arc<CompiledRoute>) -> bool {
-    !Arc::ptr_eq(other, route)
-        && (!matches!(other.action, Action::Forward(_))
-            || other.policies.iter().any(|policy| !route.policies.contains(policy)))
+    /// Checks that targets can't read a normalised path as the path of another route: servlet
+    /// containers ignore parameters (`;`), and most targets read `%40` as `@`. A pattern that names
+    /// the parameter or the escape is exempt.
+    fn check_normal(&self, head: &Head<'_>, matched: Matched<'_>) -> Result<(), Unrouted> {
+        let pattern = &matched.route.matches[matched.index].path;
+        if let Some(path) = path::without_parameters(head.path).filter(|_| !pattern.contains(';')) {
+            let other = self.route(&Head { path: &path, ..*head });
+            if !other.is_some_and(|other| Arc::ptr_eq(other.route, matched.route)) {
+                return Err(Unrouted::Parameters);
+            }
+        }
+        if path::has_encoded_delimiter(head.path) {
+            let is_exempt =
+                |path: &str| (pattern.contains('%') || pattern.contains(';')) && !pattern.matches(path);
+            let raw = RawPath::read(head.path)?;
+            let mut readings = raw.readings().filter(|path| !is_exempt(path));
+            if readings.any(|path| self.is_guarded(&Head { path, ..*head }, matched.route)) {
+                return Err(Unrouted::Guarded);
+            }
+        }
+        Ok(())
+    }
+
+    /// True if this request belongs to a route that protects its paths in a way that `route` does
+    /// not: by a policy, or because the gateway itself answers the requests.
+    fn is_guarded(&self, head: &Head<'_>, route: &Arc<CompiledRoute>) -> bool {
+        self.route(head).is_some_and(|Matched { route: other, .. }| {
+            !Arc::ptr_eq(other, route)
+                && (!matches!(other.action, Action::Forward(_))
+                    || other.policies.iter().any(|policy| !route.policies.contains(policy)))
+        })
+    }
 }
 
 #[cfg(test)]
@@ -141,19 +186,20 @@ mod tests {
             ("/%40scope%2Fname", Ok(("store", "/%40scope%2Fname"))),
             ("/@scope%2Fname", Ok(("package", "/@scope%2Fname"))),
             ("/plain//a%7e", Ok(("plain", "/plain/a~"))),
-            ("/plain/a%2Fb", Err(Unrouted::Path(BadPath::Encoded))),
+            ("/plain/a%2Fb", Err(Unrouted::NotRaw(BadPath::Encoded))),
             // For some targets, these paths belong to other routes.
             ("//admin", Ok(("admin", "/admin"))),
             ("/%61dmin", Ok(("admin", "/admin"))),
-            ("/admin%2Fusers", Err(Unrouted::Path(BadPath::Encoded))),
-            ("/x%2F..%2Fadmin", Err(Unrouted::Path(BadPath::Encoded))),
-            ("/%2561dmin", Err(Unrouted::Path(BadPath::Double))),
+            ("/admin%2Fusers", Err(Unrouted::Guarded)),
+            ("/x%2F..%2Fadmin", Err(Unrouted::Path(BadPath::Dots))),
+            ("/%2561dmin", Err(Unrouted::Guarded)),
             ("//closed", Ok(("closed", "/closed"))),
-            ("/admin;x", Err(Unrouted::Ambiguous)),
-            ("//admin;x", Err(Unrouted::Changed)),
+            ("/admin;x", Err(Unrouted::Parameters)),
+            ("//admin;x", Err(Unrouted::Guarded)),
+            ("/plain/..//projects/a", Err(Unrouted::Changed)),
             // These must not reach the store under another name.
-            ("/bucket/../two.txt", Err(Unrouted::Changed)),
-            ("/bucket/./two.txt", Err(Unrouted::Changed)),
+            ("/bucket/../two.txt", Err(Unrouted::Path(BadPath::Dots))),
+            ("/bucket/./two.txt", Err(Unrouted::Path(BadPath::Dots))),
         ] {
             let found_route = plan.find(&head, sent);
             let shown = found_route.as_ref().map(|(matched, path)| (matched.route.name.as_str(), &**path));

@@ -97,3 +97,44 @@ async fn other_path_parameters_are_forwarded() {
     let response = get(&gateway, "/old/a;v=1").await;
     assert_eq!((status(&response), header(&response, "location")), ("308", Some("http://a/new/a;v=1")));
 }
+
+/// Most targets read `%40` as `@`, and `%3A` as `:`.
+#[tokio::test]
+async fn an_encoded_delimiter_does_not_get_around_a_route() {
+    let target = Recorder::start().await;
+    let open = |path| json!({"match": [{"path": path}], "upstream": "u"});
+    let gateway = start(
+        settings(),
+        &[
+            (Kind::Upstream, "u", json!({"targets": [{"address": target.address.to_string()}]})),
+            (Kind::Policy, "inside", json!({"type": "ip", "allow": ["10.0.0.0/8"]})),
+            (Kind::Route, "open", open(json!({"prefix": "/v1"}))),
+            (Kind::Route, "named", open(json!({"prefix": "/%40named"}))),
+            (
+                Kind::Route,
+                "guarded",
+                json!({
+                    "match": [{"path": {"exact": "/v1/db:drop"}}, {"path": {"prefix": "/v1/@private"}}, {}],
+                    "policies": ["inside"],
+                    "upstream": "u"
+                }),
+            ),
+        ],
+    );
+    for path in ["/v1/db%3Adrop", "/v1/db%3adrop", "/v1/%40private/a", "/v1/%40private;x/a"] {
+        let response = get(&gateway, path).await;
+        assert_eq!((status(&response), target.take()), ("400", Vec::new()), "{path}");
+        assert!(response.contains("the path of another route"), "{response}");
+    }
+    for path in ["/v1/users/ann%40example.com", "/%40named/a"] {
+        assert_eq!(status(&get(&gateway, path).await), "200", "{path}");
+        assert_eq!(target.take()[0].line(), format!("GET {path} HTTP/1.1"));
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_names_the_rule_and_the_remedy() {
+    let (_target, gateway) = start_gateway().await;
+    let response = get(&gateway, "/projects/a%2Fb").await;
+    assert!(response.contains("encoded slash") && response.contains("`raw_path`"), "{response}");
+}

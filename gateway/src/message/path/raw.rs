@@ -4,63 +4,59 @@
 //! [`RawPath::readings`] returns their possible readings, so that none gets around the policies of
 //! another route.
 
-use std::borrow::Cow;
+use super::{BadPath, decode_hex, is_forbidden, is_overlong, is_unreserved, merge_slashes, push_escape};
 
-use super::{
-    BadPath, decode_hex, decode_segment, is_forbidden, is_overlong, is_unreserved, merge_slashes,
-    push_escape, remove_parameter,
-};
+/// The most readings of a path. Each one costs a look-up of its route.
+const READINGS_MAX: usize = 32;
+
+/// Characters that a path may contain with or without an escape, and that are not unreserved (RFC
+/// 3986, section 3.3). Most targets read both forms alike.
+const DELIMITERS: &[u8] = b"!$&'()*+,;=:@";
+
+/// The steps that a target, or a proxy in front of it, may take before it chooses a page. A target
+/// can leave out any of them.
+const STEPS: [fn(&str) -> String; 10] = [
+    remove_parameters,
+    decode_delimiters,
+    decode_slashes,
+    remove_parameters,
+    decode_again,
+    decode_delimiters,
+    decode_slashes,
+    decode_backslashes,
+    remove_parameters,
+    merge_slashes,
+];
 
 /// The path of a request for a route with `raw_path`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RawPath {
-    /// An equivalent path for comparisons (RFC 3986, sections 6.2.2.1 and 6.2.2.2): unreserved
-    /// characters are decoded, and escapes are in upper case. It has the same segments.
+    /// The path in the form of [`equivalent`].
     pub(crate) equivalent: String,
     /// The path as targets may read it.
-    readings: [String; 3],
+    readings: Vec<String>,
 }
 
 impl RawPath {
     /// Reads a path without query.
     ///
     /// # Errors
-    /// If the path is not valid, or if a target could find `%00`, overlong UTF-8 or a dot segment in
-    /// it. No program needs these, and most attacks on paths do.
+    /// If the path is not valid, if it has `%00` or overlong UTF-8, or if a target could find a dot
+    /// segment in it. Hardly any program needs these, and most attacks on paths do.
     pub(crate) fn read(path: &str) -> Result<Self, BadPath> {
-        if !path.starts_with('/') {
-            return Err(BadPath::Relative);
-        }
-        let mut equivalent = String::with_capacity(path.len());
-        let mut rest = path.as_bytes();
-        while let Some((&byte, tail)) = rest.split_first() {
-            rest = tail;
-            match byte {
-                b'%' => {
-                    let [high, low, tail @ ..] = rest else { return Err(BadPath::Escape) };
-                    rest = tail;
-                    match decode_hex(*high, *low).ok_or(BadPath::Escape)? {
-                        0 => return Err(BadPath::Encoded),
-                        byte if is_unreserved(byte) => equivalent.push(char::from(byte)),
-                        byte => push_escape(&mut equivalent, byte),
-                    }
+        let equivalent = equivalent(path)?;
+        let mut readings = vec![equivalent.clone()];
+        for step in STEPS {
+            for at in 0..readings.len() {
+                let reading = step(&readings[at]);
+                if !readings.contains(&reading) {
+                    readings.push(reading);
                 }
-                byte if is_forbidden(byte) => return Err(BadPath::Forbidden),
-                byte => equivalent.push(char::from(byte)),
+                if readings.len() > READINGS_MAX {
+                    return Err(BadPath::Intricate);
+                }
             }
         }
-        if equivalent.as_bytes().windows(6).any(is_overlong) {
-            return Err(BadPath::Overlong);
-        }
-        let once = decode_segment(&equivalent);
-        let twice = match std::str::from_utf8(&once) {
-            Ok(once) => decode_segment(once),
-            Err(_) => Cow::Borrowed(&*once),
-        };
-        let readings = [equivalent.clone(), separated(&once), separated(&twice)].map(|path| {
-            let names: Vec<&str> = path.split('/').map(remove_parameter).collect();
-            merge_slashes(&names.join("/"))
-        });
         let has_dots = |path: &String| path.split('/').any(|segment| matches!(segment, "." | ".."));
         if readings.iter().any(has_dots) {
             return Err(BadPath::Dots);
@@ -68,25 +64,105 @@ impl RawPath {
         Ok(Self { equivalent, readings })
     }
 
-    /// Returns the path as targets may read it if they merge slashes, ignore parameters, and decode
-    /// escapes not at all, once or twice before they look for segments.
+    /// Returns the path as targets may read it, in the form that the patterns of routes have.
     pub(crate) fn readings(&self) -> impl Iterator<Item = &str> {
         self.readings.iter().map(String::as_str)
     }
 }
 
-/// Returns the decoded path in the form that the patterns of routes have. A backslash separates
-/// segments too.
-fn separated(decoded: &[u8]) -> String {
-    let mut path = String::with_capacity(decoded.len());
-    for &byte in decoded {
+/// Returns an equivalent path for comparisons (RFC 3986, sections 6.2.2.1 and 6.2.2.2): unreserved
+/// characters are decoded, and escapes are in upper case. It has the same segments.
+pub(super) fn equivalent(path: &str) -> Result<String, BadPath> {
+    if !path.starts_with('/') {
+        return Err(BadPath::Relative);
+    }
+    let mut equivalent = String::with_capacity(path.len());
+    let mut rest = path.as_bytes();
+    while let Some((&byte, tail)) = rest.split_first() {
+        rest = tail;
         match byte {
-            b'/' | b'\\' => path.push('/'),
-            byte if is_unreserved(byte) || b"!$&'()*+,;=:@".contains(&byte) => path.push(char::from(byte)),
-            byte => push_escape(&mut path, byte),
+            b'%' => {
+                match leading_hex(rest).ok_or(BadPath::Escape)? {
+                    0 => return Err(BadPath::Null),
+                    byte => push_byte(&mut equivalent, byte),
+                }
+                rest = &rest[2..];
+            }
+            byte if is_forbidden(byte) => return Err(BadPath::Forbidden),
+            byte => equivalent.push(char::from(byte)),
         }
     }
-    path
+    if equivalent.as_bytes().windows(6).any(is_overlong) {
+        return Err(BadPath::Overlong);
+    }
+    Ok(equivalent)
+}
+
+/// Converts a position in the [`equivalent`] of a path to the position in the path itself.
+pub(crate) fn original_position(path: &str, position: usize) -> usize {
+    (0..position).fold(0, |at, _| match path.as_bytes().get(at..) {
+        Some([b'%', rest @ ..]) if leading_hex(rest).is_some_and(is_unreserved) => at + 3,
+        _ => at + 1,
+    })
+}
+
+/// True if the path has an escape that targets may read as a delimiter, such as `%40` for `@`.
+pub(crate) fn has_encoded_delimiter(path: &str) -> bool {
+    let mut escaped = path.split('%').skip(1).filter_map(|rest| leading_hex(rest.as_bytes()));
+    escaped.any(|byte| DELIMITERS.contains(&byte))
+}
+
+/// Returns the byte for which the first two bytes stand as hexadecimal digits.
+fn leading_hex(text: &[u8]) -> Option<u8> {
+    decode_hex(*text.first()?, *text.get(1)?)
+}
+
+/// Appends a byte as an equivalent path has it.
+fn push_byte(path: &mut String, byte: u8) {
+    if is_unreserved(byte) { path.push(char::from(byte)) } else { push_escape(path, byte) }
+}
+
+/// Calls `push` for each byte that is written as `prefix` and two hexadecimal digits, and copies the
+/// rest of the path.
+fn replace_escapes(path: &str, prefix: &str, push: impl Fn(&mut String, u8)) -> String {
+    let mut parts = path.split(prefix);
+    let mut replaced = String::with_capacity(path.len());
+    replaced.extend(parts.next());
+    for part in parts {
+        if let Some(byte) = leading_hex(part.as_bytes()) {
+            push(&mut replaced, byte);
+            replaced.push_str(&part[2..]);
+        } else {
+            replaced.extend([prefix, part]);
+        }
+    }
+    replaced
+}
+
+fn decode_delimiters(path: &str) -> String {
+    replace_escapes(path, "%", |path, byte| {
+        if DELIMITERS.contains(&byte) { path.push(char::from(byte)) } else { push_escape(path, byte) }
+    })
+}
+
+/// Reads `%2561` as `%61`, as a target does that decodes twice.
+fn decode_again(path: &str) -> String {
+    replace_escapes(path, "%25", push_byte)
+}
+
+fn decode_slashes(path: &str) -> String {
+    path.replace("%2F", "/")
+}
+
+/// Reads backslashes as slashes, as servers on Windows do.
+fn decode_backslashes(path: &str) -> String {
+    path.replace("%5C", "/")
+}
+
+/// Removes parameters such as `;v=1`, as servlet containers do.
+fn remove_parameters(path: &str) -> String {
+    let names: Vec<&str> = path.split('/').filter_map(|segment| segment.split(';').next()).collect();
+    names.join("/")
 }
 
 #[cfg(test)]
@@ -94,6 +170,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::message::path::decode_segment;
 
     #[test]
     fn valid_paths_keep_their_segments() {
@@ -119,7 +196,7 @@ mod tests {
             ("/a b", BadPath::Forbidden),
             ("/a\\b", BadPath::Forbidden),
             ("/%zz", BadPath::Escape),
-            ("/a%00", BadPath::Encoded),
+            ("/a%00", BadPath::Null),
             ("/..%c0%af", BadPath::Overlong),
             ("/a/../b", BadPath::Dots),
             ("/a/%2e%2E/b", BadPath::Dots),
@@ -130,16 +207,38 @@ mod tests {
             ("/a/..%3B/b", BadPath::Dots),
             ("/a/%252e%252e/b", BadPath::Dots),
             ("/a%252F..%252Fb", BadPath::Dots),
+            ("/a/%252e%252e/b/%FF", BadPath::Dots),
+            ("/a;b%2Fc/%3Bd%2Fe//%40%5C%252F%2540%253Bf", BadPath::Intricate),
         ] {
             assert_eq!(RawPath::read(path), Err(why), "{path}");
         }
     }
 
     #[test]
-    fn targets_may_decode_or_merge() {
-        let path = RawPath::read("/a%2Fb//c;x/%252Fd%20").unwrap();
-        let readings: Vec<&str> = path.readings().collect();
-        assert_eq!(readings, ["/a%2Fb/c/%252Fd%20", "/a/b/c/%252Fd%20", "/a/b/c/d%20"]);
+    fn targets_may_take_any_of_the_steps() {
+        for (path, reading) in [
+            ("/a%2Fb//c;x/%252Fd%20", "/a/b/c/d%20"),
+            ("/%2561/%FF", "/a/%FF"),
+            ("/%2F;a%2Fb/c", "/c"),
+            ("/a%3Bb%2Fc/d", "/a/d"),
+            ("/a%5Cb%2Fc", "/a%5Cb/c"),
+            ("/;a%2Fb", "/;a/b"),
+            ("/%40a/b%2Fc", "/@a/b%2Fc"),
+            ("/a%2F%2Fb", "/a//b"),
+            ("/a%252Fb", "/a%2Fb"),
+        ] {
+            assert!(RawPath::read(path).unwrap().readings().any(|one| one == reading), "{path}");
+        }
+    }
+
+    #[test]
+    fn names_with_all_kinds_of_characters_are_accepted() {
+        for path in [
+            "/bucket//a%40b%5Cc%2520d%3Be",
+            "/unsafe/filters:blur(1);x/https%3A%2F%2Fa.example%2Fb%2520c.png",
+        ] {
+            assert!(RawPath::read(path).is_ok(), "{path}");
+        }
     }
 
     proptest! {
@@ -149,6 +248,7 @@ mod tests {
                 let decoded = |path: &str| path.split('/').map(|part| decode_segment(part).into_owned()).collect::<Vec<_>>();
                 prop_assert_eq!(decoded(&path), decoded(&raw.equivalent));
                 prop_assert_eq!(&RawPath::read(&raw.equivalent), &Ok(raw.clone()));
+                prop_assert_eq!(original_position(&path, raw.equivalent.len()), path.len());
             }
         }
     }
