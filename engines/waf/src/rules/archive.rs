@@ -46,9 +46,9 @@ impl Files {
                 files.0.insert(name, content);
             }
         }
-        if !files.0.keys().any(|name| name.starts_with("rules/")) {
+        if !files.0.keys().any(|name| name.contains('/')) {
             return Err(Problem::new(
-                "the archive has no rules/*.conf; use a release of CRS without changed folders",
+                "the archive has no rules/*.conf and no plugins/*.conf; use a release of CRS or of a plugin",
             ));
         }
         Ok(files)
@@ -87,6 +87,9 @@ impl Files {
     pub(super) fn rule_files(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let order = |name: &str| match name.split_once('/') {
             None if name.starts_with("crs-setup.conf") => 0,
+            None if name.ends_with("-config.conf") => 1,
+            None if name.ends_with("-before.conf") => 2,
+            None if name.ends_with("-after.conf") => 6,
             // Other files of the user can use the variables that the first rules of CRS set.
             None => 4,
             Some(("plugins", file)) if file.ends_with("-before.conf") => 2,

@@ -124,6 +124,19 @@ fn archives_are_read_in_the_order_of_crs() {
 }
 
 #[test]
+fn plugins_can_be_archives_or_single_files() {
+    let rule = |id: u32| format!("SecRule ARGS:name \"@rx .\" \"id:{id}\"").into_bytes();
+    let mut files = Files::from_archive(&archive(&[("a-1.0/plugins/a-before.conf", &rule(3))])).unwrap();
+    for (name, id) in
+        [("b-config.conf", 1), ("b-before.conf", 2), ("rules/REQUEST-901.conf", 4), ("b-after.conf", 5)]
+    {
+        files.insert(name, rule(id));
+    }
+    let program = Program::compile(&RuleSet::parse(&files).unwrap(), &Settings::new(1)).unwrap();
+    assert_eq!(program.steps.iter().map(|step| step.rule.id).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
+}
+
+#[test]
 fn wrong_archives_are_refused() {
     let message = |archive: &[u8]| Files::from_archive(archive).unwrap_err().message;
     assert!(message(b"no archive").contains("download it again"));
