@@ -9,9 +9,11 @@ const ATTACK: &str = "1' or 1=1 --<script>";
 fn read(content_type: &[u8], target: &str, body: &[u8]) -> Option<Request> {
     let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
     let head = Head { path, query, ..Head::default() };
-    let mut request = Request::from_head(head, [("content-type", content_type)].into_iter()).ok()?;
+    let mut request = Request::from_head(head, [("content-type", content_type)].into_iter());
     let findings = inspect_head(&request, &[]);
     assert!(findings.iter().all(|finding| !finding.target.is_empty() && finding.score > 0));
+    // The gateway reads bodies of other types in this way.
+    let _ = request.clone().read_hidden_body(body.to_vec());
     request.read_body(body.to_vec()).ok()?;
     Some(request)
 }

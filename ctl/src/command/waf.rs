@@ -95,17 +95,30 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
             }
         }
     }
-    let exceptions: Vec<String> = exceptions.iter().map(format_exception).collect();
+    let (sizes, exceptions): (Vec<_>, Vec<_>) = exceptions.iter().partition(|one| is_about_size(one));
+    let mut advice: Vec<String> = sizes.into_iter().map(format_exception).collect();
+    if !exceptions.is_empty() {
+        let exceptions: Vec<String> = exceptions.into_iter().map(format_exception).collect();
+        advice.push(format!("except: [{}]", exceptions.join(", ")));
+    }
     format!(
         "{outcome} {policy} on node {node}, {age} ago, route {route}: score {score}, threshold {threshold}\n{}To let it \
-         pass: except: [{}]\n",
+         pass: {}\n",
         table.text(),
-        sanitize(&exceptions.join(", "))
+        sanitize(&advice.join(", and "))
     )
+}
+
+/// True if the body was too large. Other fields of the policy than `except` let such requests pass.
+fn is_about_size(exception: &SuggestedException) -> bool {
+    exception.target == "REQUEST_BODY_LENGTH" && exception.rules.contains(&waf::TOO_LARGE_RULE)
 }
 
 /// Formats an exception as it is written in a policy.
 fn format_exception(exception: &SuggestedException) -> String {
+    if is_about_size(exception) {
+        return "a larger `max`, or `larger: pass`".to_owned();
+    }
     let rules: Vec<String> = exception.rules.iter().map(ToString::to_string).collect();
     if exception.target.is_empty() {
         return format!("{{rules: [{}]}}", rules.join(", "));
@@ -152,7 +165,14 @@ mod tests {
             threshold: 5,
             findings: vec![finding(941_100), finding(941_110)],
         };
-        let text = describe(&AttackReports { nodes: [(NodeId(2), vec![report])].into(), silent: Vec::new() });
+        let explain = |report| {
+            describe(&AttackReports { nodes: [(NodeId(2), vec![report])].into(), silent: Vec::new() })
+        };
+        let too_large =
+            ReportedFinding { target: "REQUEST_BODY_LENGTH".into(), ..finding(waf::TOO_LARGE_RULE) };
+        let text = explain(AttackReport { findings: vec![too_large], ..report.clone() });
+        assert!(text.ends_with("To let it pass: a larger `max`, or `larger: pass`\n"), "{text}");
+        let text = explain(report);
         assert!(text.starts_with("refused by shield on node 2, "), "{text}");
         let exception = "except: [{rules: [941100, 941110], target: 'ARGS:it''s'}]\n";
         assert!(text.ends_with(exception), "{text}");

@@ -43,6 +43,7 @@ fn request(method: &str, target: &str) -> Request {
         ],
         cookies: vec![field("session", "4f1c9d2e7b"), field("theme", "dark")],
         query: query.collect(),
+        excess: None,
         body: Body::default(),
     }
 }

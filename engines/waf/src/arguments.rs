@@ -55,11 +55,6 @@ impl Arguments {
         Ok(())
     }
 
-    /// True if there is no room for more.
-    pub(crate) fn is_full(&self) -> bool {
-        self.left == 0
-    }
-
     pub(crate) fn fields(&self) -> &[Field] {
         &self.fields
     }

@@ -47,6 +47,8 @@ impl Request {
             Syntax::Form => {
                 form::read(&raw, &mut arguments)?;
                 form::check_charset(&arguments)?;
+                // `curl -d` calls every body a form, so applications accept JSON and XML with this type.
+                read_document(&raw, Syntax::guess(&raw), &mut body)?;
             }
             Syntax::Multipart => {
                 let boundary = media_type.as_ref().and_then(|media_type| media_type.parameter("boundary"));
@@ -59,7 +61,8 @@ impl Request {
                 xml::read(&raw, charset, &mut body)?;
             }
         }
-        self.body = Body { raw, arguments: arguments.into_fields(), ..body };
+        body.arguments.extend(arguments.into_fields());
+        self.body = Body { raw, ..body };
         Ok(())
     }
 
@@ -67,22 +70,20 @@ impl Request {
     /// are allowed: it may really have another type.
     ///
     /// # Errors
-    /// If the body has too many values.
+    /// If the body exceeds a limit, or is XML with a document type or a charset that is not allowed.
     pub fn read_hidden_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
         let syntax = Syntax::guess(&raw);
-        let mut arguments = Arguments::for_json();
         let mut body = Body { syntax, ..Body::default() };
         match syntax {
             Syntax::None | Syntax::Multipart => return Ok(()),
-            Syntax::Json => json::read_some(&raw, &mut arguments),
-            Syntax::Form => drop(form::read(&raw, &mut arguments)),
-            // The values before a mistake are read.
-            Syntax::Xml => drop(xml::read(&raw, None, &mut body)),
+            Syntax::Json | Syntax::Xml => read_document(&raw, syntax, &mut body)?,
+            Syntax::Form => {
+                let mut arguments = Arguments::for_json();
+                form::read(&raw, &mut arguments)?;
+                body.arguments = arguments.into_fields();
+            }
         }
-        if arguments.is_full() {
-            return Err(TOO_MANY);
-        }
-        self.body = Body { raw, arguments: arguments.into_fields(), ..body };
+        self.body = Body { raw, ..body };
         Ok(())
     }
 
@@ -96,11 +97,28 @@ impl Request {
     }
 }
 
+/// Reads a body that looks like JSON or XML. It may have mistakes.
+fn read_document(raw: &[u8], syntax: Syntax, body: &mut Body) -> Result<(), Unclear> {
+    let wide = guess::decode_wide(raw);
+    let text = wide.as_ref().map_or(raw, String::as_bytes);
+    match syntax {
+        Syntax::Json => {
+            let mut arguments = Arguments::for_json();
+            json::read_tolerantly(text, &mut arguments)?;
+            body.arguments = arguments.into_fields();
+            Ok(())
+        }
+        Syntax::Xml => xml::read_tolerantly(text, body),
+        Syntax::None | Syntax::Form | Syntax::Multipart => Ok(()),
+    }
+}
+
 fn syntax(media_type: Option<&MediaType>) -> Syntax {
     // Some frameworks read a body without a type as a form.
     let Some(media_type) = media_type else { return Syntax::Form };
     match media_type.essence() {
-        "application/x-www-form-urlencoded" => Syntax::Form,
+        // Some frameworks compare only the beginning.
+        name if name.starts_with("application/x-www-form-urlencoded") => Syntax::Form,
         "text/json" | "application/json" | "application/csp-report" => Syntax::Json,
         "text/xml" | "application/xml" => Syntax::Xml,
         name if name.starts_with("multipart/") => Syntax::Multipart,

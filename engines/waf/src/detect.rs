@@ -35,6 +35,9 @@ const SCRIPT: Rule = Rule { id: 941_100, tag: "attack-xss" };
 /// Finds requests that applications may read in different ways.
 const UNCLEAR: Rule = Rule { id: 200_002, tag: "attack-protocol" };
 
+/// The rule in findings about bodies that are too large to be inspected. It has no exceptions.
+pub const TOO_LARGE_RULE: u32 = 200_008;
+
 /// All rules that work without a rule set.
 pub const RULES: [Rule; 3] = [SQL, SCRIPT, UNCLEAR];
 
@@ -56,16 +59,24 @@ pub struct Finding {
 /// Returns the finding for a body that applications may read in different ways, unless an exception for
 /// `REQUEST_BODY` ignores it.
 pub fn unclear_body(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
-    let is_ignored = exceptions.iter().any(|exception| exception.covers(UNCLEAR, Variable::Body, b""));
-    let value = reason.to_string();
-    let finding = Finding {
+    unclear(Variable::Body, reason, exceptions)
+}
+
+/// Returns the finding for a head with too many values, unless an exception for `REQUEST_LINE` ignores it.
+pub fn unclear_head(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
+    unclear(Variable::Head, reason, exceptions)
+}
+
+fn unclear(variable: Variable, reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
+    let is_ignored = exceptions.iter().any(|exception| exception.covers(UNCLEAR, variable, b""));
+    let (target, value) = (variable.target(b""), reason.to_string());
+    (!is_ignored).then_some(Finding {
         rule: UNCLEAR.id,
-        target: Variable::Body.target(b""),
-        matched: String::new(),
+        target,
         value,
+        matched: String::new(),
         score: CRITICAL,
-    };
-    (!is_ignored).then_some(finding)
+    })
 }
 
 /// Inspects the path, the query, the cookies, and the headers that applications often store.
@@ -189,7 +200,7 @@ mod tests {
     fn request(path: &str, query: &str, headers: &[(&str, &str)], body: &str) -> Request {
         let head = Head { path, query: Some(query), ..Head::default() };
         let headers = headers.iter().map(|(name, value)| (*name, value.as_bytes()));
-        let mut request = Request::from_head(head, headers).unwrap();
+        let mut request = Request::from_head(head, headers);
         request.read_body(body.as_bytes().to_vec()).unwrap();
         request
     }

@@ -1,7 +1,7 @@
 //! Reads the query and the cookies.
 
 use crate::{
-    arguments::Arguments,
+    arguments::{ARGUMENTS_MAX, Arguments},
     body::form,
     escapes::decode_path,
     request::{Field, Request},
@@ -27,16 +27,10 @@ pub struct Head<'a> {
 
 impl Request {
     /// Reads the head of a request. The names of the headers are in lower case.
-    ///
-    /// # Errors
-    /// If the query has too many arguments.
-    pub fn from_head<'h>(
-        head: Head<'_>,
-        headers: impl Iterator<Item = (&'h str, &'h [u8])>,
-    ) -> Result<Self, Unclear> {
+    pub fn from_head<'h>(head: Head<'_>, headers: impl Iterator<Item = (&'h str, &'h [u8])>) -> Self {
         let mut query = Arguments::new(0);
-        form::read(head.query.unwrap_or_default().as_bytes(), &mut query)?;
-        read_path_parameters(head.path, &mut query)?;
+        let read = form::read(head.query.unwrap_or_default().as_bytes(), &mut query)
+            .and_then(|()| read_path_parameters(head.path, &mut query));
         let target = match head.query {
             Some(query) => format!("{}?{query}", head.path),
             None => head.path.to_owned(),
@@ -44,19 +38,23 @@ impl Request {
         let headers: Vec<Field> =
             headers.map(|(name, value)| Field { name: name.into(), value: value.into() }).collect();
         let cookies = headers.iter().filter(|header| header.name == b"cookie");
-        Ok(Self {
+        let cookies =
+            cookies.flat_map(|header| cookies_of(&header.value).chain(quoted_cookies_of(&header.value)));
+        let cookies: Vec<Field> = cookies.take(ARGUMENTS_MAX + 1).collect();
+        let too_many =
+            (cookies.len() > ARGUMENTS_MAX).then_some(Unclear::Malformed("it has more than 1,000 cookies"));
+        Self {
             id: head.id.to_owned(),
             method: head.method.into(),
             target: target.into(),
             protocol: head.protocol,
             client_address: head.client_address.to_owned(),
-            cookies: cookies
-                .flat_map(|header| cookies_of(&header.value).chain(quoted_cookies_of(&header.value)))
-                .collect(),
+            cookies,
             headers,
             query: query.into_fields(),
+            excess: read.err().or(too_many),
             body: Default::default(),
-        })
+        }
     }
 
     /// The path as it is forwarded.
@@ -144,7 +142,7 @@ mod tests {
     fn quoted_cookies_have_a_second_reading() {
         let cookies = |header: &str| {
             let headers = [("cookie", header.as_bytes())];
-            texts(&Request::from_head(Head::default(), headers.into_iter()).unwrap().cookies)
+            texts(&Request::from_head(Head::default(), headers.into_iter()).cookies)
         };
         assert_eq!(cookies(r#"a="1"; b=2"#), r#"a="1"|b=2"#);
         assert_eq!(cookies(r#"$Version=1; a="\074script\>""#), r#"$Version=1|a="\074script\>"|a=<script>"#);
@@ -153,10 +151,21 @@ mod tests {
     }
 
     #[test]
+    fn the_number_of_arguments_and_cookies_is_limited() {
+        let excess = |query: &str, cookies: &str| {
+            let head = Head { query: Some(query), ..Head::default() };
+            Request::from_head(head, [("cookie", cookies.as_bytes())].into_iter()).excess
+        };
+        assert_eq!(excess(&"a=1&".repeat(1000), &"a=1;".repeat(1000)), None);
+        assert!(excess(&"a=1&".repeat(1001), "").is_some());
+        assert!(excess("", &"a=1;".repeat(1001)).is_some());
+    }
+
+    #[test]
     fn paths_can_have_parameters() {
         let query = |path: &str| {
             let head = Head { path, query: Some("a=1"), ..Head::default() };
-            texts(&Request::from_head(head, std::iter::empty()).unwrap().query)
+            texts(&Request::from_head(head, std::iter::empty()).query)
         };
         assert_eq!(query("/cars;color=red;x/1"), "a=1|color=red");
         assert_eq!(query("/api/test&q=%27or%201"), "a=1|q='or 1");
@@ -169,7 +178,7 @@ mod tests {
         let head = Head { path: "/a%20b", query: Some("x=1&y=%27"), ..Head::default() };
         let headers: [(&str, &[u8]); 3] =
             [("cookie", b"a=1; b = \"x=y\" ;;c"), ("accept", b"*/*"), ("cookie", b"d=2")];
-        let request = Request::from_head(head, headers.into_iter()).unwrap();
+        let request = Request::from_head(head, headers.into_iter());
         assert_eq!(request.target, b"/a%20b?x=1&y=%27");
         assert_eq!(request.path(), b"/a%20b");
         assert_eq!(texts(&request.query), "x=1|y='");

@@ -18,7 +18,10 @@ mod target;
 mod unclear;
 
 pub use arguments::ARGUMENTS_MAX;
-pub use detect::{CRITICAL, FINDINGS_MAX, Finding, RULES, Rule, inspect_body, inspect_head, unclear_body};
+pub use detect::{
+    CRITICAL, FINDINGS_MAX, Finding, RULES, Rule, TOO_LARGE_RULE, inspect_body, inspect_head, unclear_body,
+    unclear_head,
+};
 pub use exception::Exception;
 pub use head::Head;
 pub use html::find_script;

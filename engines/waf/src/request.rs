@@ -1,5 +1,7 @@
 //! What is inspected of a request.
 
+use crate::unclear::Unclear;
+
 /// A named value: an argument, a header or a cookie. Both are decoded, and may hold any bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Field {
@@ -28,6 +30,8 @@ pub struct Request {
     pub cookies: Vec<Field>,
     /// The arguments of the query.
     pub query: Vec<Field>,
+    /// Set if the head has more arguments or cookies than are inspected.
+    pub excess: Option<Unclear>,
     /// The body.
     pub body: Body,
 }

@@ -1,8 +1,9 @@
 //! Names of the parts of a request, as in ModSecurity: `ARGS:comment`.
 
-use std::borrow::Cow;
-
 use regex::bytes::{Regex, RegexBuilder};
+
+/// The most bytes of a name that a finding has.
+const NAME_BYTES_MAX: usize = 100;
 
 /// The kind of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,15 +21,17 @@ pub(crate) enum Variable {
     XmlAttribute,
     /// The body as a whole, if it can't be read.
     Body,
+    /// The head as a whole, if it has too many values.
+    Head,
 }
 
 use Variable::{
-    Body, BodyArgument, BodyName, Cookie, CookieName, File, Header, Path, QueryArgument, QueryName,
+    Body, BodyArgument, BodyName, Cookie, CookieName, File, Head, Header, Path, QueryArgument, QueryName,
     XmlAttribute, XmlText,
 };
 
 /// The names in exceptions. The first one with a variable is also its name in findings.
-const NAMES: [(&str, &[Variable]); 14] = [
+const NAMES: [(&str, &[Variable]); 15] = [
     ("REQUEST_FILENAME", &[Path]),
     ("REQUEST_HEADERS", &[Header]),
     ("REQUEST_COOKIES", &[Cookie]),
@@ -43,6 +46,7 @@ const NAMES: [(&str, &[Variable]); 14] = [
     ("XML:/*", &[XmlText]),
     ("XML://@*", &[XmlAttribute]),
     ("REQUEST_BODY", &[Body]),
+    ("REQUEST_LINE", &[Head]),
 ];
 
 impl Variable {
@@ -50,22 +54,32 @@ impl Variable {
     pub(crate) fn target(self, name: &[u8]) -> String {
         let variable =
             NAMES.iter().find(|(_, variables)| variables.contains(&self)).map_or("", |(name, _)| name);
-        if name.is_empty() { variable.to_owned() } else { format!("{variable}:{}", selector(name)) }
+        format_target(variable, name)
     }
 }
 
-/// Writes a name for an exception. A name that the parser would change, or that is not UTF-8, becomes a
-/// pattern: `/^\x27a$/`.
-pub(crate) fn selector(name: &[u8]) -> Cow<'_, str> {
-    let is_changed = |byte: Option<&u8>| matches!(byte, Some(b'\'' | b'/'));
+/// Writes a value as exceptions name it: `ARGS:comment`. A name that the parser would change, that is not
+/// UTF-8, or that is long becomes a pattern: `ARGS:/^\x27a$/`.
+pub(crate) fn format_target(variable: &str, name: &[u8]) -> String {
+    // An exception for `ARGS` would be for all arguments, and not only for those without a name.
+    let has_names = matches!(variable, "ARGS" | "ARGS_GET" | "ARGS_POST" | "REQUEST_COOKIES" | "FILES");
+    if name.is_empty() && !has_names {
+        return variable.to_owned();
+    }
+    let is_long = name.len() > NAME_BYTES_MAX;
+    let name = name.get(..NAME_BYTES_MAX).unwrap_or(name);
+    let is_changed = |byte: Option<&u8>| matches!(byte, None | Some(b'\'' | b'/'));
     match std::str::from_utf8(name) {
-        Ok(text) if !is_changed(name.first()) && !is_changed(name.last()) => text.into(),
+        Ok(text) if !is_long && !is_changed(name.first()) && !is_changed(name.last()) => {
+            format!("{variable}:{text}")
+        }
         _ => {
             let escape = |byte: &u8| match byte {
                 b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'_' => char::from(*byte).to_string(),
                 _ => format!("\\x{byte:02x}"),
             };
-            format!("/^{}$/", name.iter().map(escape).collect::<String>()).into()
+            let end = if is_long { "" } else { "$" };
+            format!("{variable}:/^{}{end}/", name.iter().map(escape).collect::<String>())
         }
     }
 }
@@ -138,10 +152,19 @@ mod tests {
             (&b"comment"[..], "ARGS:comment"),
             (b"it's", "ARGS:it's"),
             (b"'a'", r"ARGS:/^\x27a\x27$/"),
+            (b"", "ARGS:/^$/"),
             (b"\xff/", r"ARGS:/^\xff\x2f$/"),
         ] {
             assert_eq!(Variable::QueryArgument.target(name), target);
         }
+    }
+
+    #[test]
+    fn long_names_become_patterns_for_their_beginning() {
+        let name = [b'a'; 100_000];
+        let target = Variable::QueryArgument.target(&name);
+        assert_eq!(target, format!("ARGS:/^{}/", "a".repeat(NAME_BYTES_MAX)));
+        assert!(Target::parse(&target).unwrap().contains(Variable::QueryArgument, &name));
     }
 
     proptest! {

@@ -25,7 +25,7 @@ use crate::{
 /// The most bytes of an unneeded body that are read and discarded to keep the connection open.
 pub(crate) const UNWANTED_BYTES_MAX: u64 = 64 * 1024;
 /// The most bytes of the beginning of a body that are kept to recognise its format.
-const BEGINNING_MAX: usize = 128;
+pub(crate) const BEGINNING_MAX: usize = 128;
 /// How long an upload may stall after the response to its request has ended.
 pub(crate) const UPLOAD_WAIT: Duration = Duration::from_secs(2);
 const CLOSE: HeaderValue = HeaderValue::from_static("close");

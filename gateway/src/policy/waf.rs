@@ -1,12 +1,14 @@
 //! Policy `waf`: refuses requests that carry attacks. The crate `waf` finds them.
 
 mod counts;
+mod grpc;
 mod inspection;
 mod log;
 pub(crate) mod programs;
 mod response;
 mod spec;
 mod tune;
+mod turns;
 
 use std::{sync::Arc, time::Instant};
 
@@ -23,8 +25,8 @@ use self::{
 pub(crate) use self::{log::AttackMetrics, spec::Spec};
 use super::{Context, Policy, figures::Figures};
 use crate::{
-    base::{helper, violations::Violations},
-    client::upload::{Content, Upload},
+    base::violations::Violations,
+    client::upload::{BEGINNING_MAX, Content, Upload},
     message::{
         decoding::BodyEncoding,
         reason::Reason,
@@ -97,15 +99,12 @@ impl Policy for Waf {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let request = match read_head(exchange) {
-            Ok(request) => request,
-            Err(unclear) => {
-                let mut inspection = Inspection::new(self, Request::default());
-                inspection.obstacle = Some(Obstacle::Unclear(unclear));
-                return self.finish(exchange, inspection);
-            }
-        };
-        self.inspect(exchange, Inspection::new(self, request), Part::Head, Self::continue_with_body)
+        self.inspect(
+            exchange,
+            Inspection::new(self, read_head(exchange)),
+            Part::Head,
+            Self::continue_with_body,
+        )
     }
 
     fn figures(&self) -> Option<&Arc<Figures>> {
@@ -113,10 +112,10 @@ impl Policy for Waf {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
-        let mut inspection = Inspection::new(self, read_head(exchange).ok()?);
+        let mut inspection = Inspection::new(self, read_head(exchange));
         for part in [Part::Head, Part::Rest] {
             inspection.begin(self, part);
-            while !inspection.advance(self, false) {}
+            while !inspection.advance(self) {}
         }
         let (_, findings) = inspection.into_findings();
         let found = findings.iter().map(|finding| match &*finding.target {
@@ -140,26 +139,21 @@ impl Waf {
         part: Part,
         next: Next,
     ) -> Result<Verdict, Refusal> {
-        let began = Instant::now();
+        let is_large = part.is_large();
         let mut part = Some(part);
         if let Some(part) = part.take_if(|part| !part.is_long(&inspection.request)) {
+            let began = Instant::now();
             inspection.begin(self, part);
-            let is_complete = inspection.advance(self, true);
+            let is_complete = !inspection.has_many_values() && inspection.advance(self);
             exchange.attacks.add_time(began.elapsed());
             if is_complete {
                 return next(self, exchange, inspection);
             }
         }
         // The policy lives as long as its Plan, and the computation may live longer.
-        let (policy, rest) = (self.clone(), self.clone());
-        let inspecting = helper::run_for(move |waiter| {
-            let began = Instant::now();
-            part.into_iter().for_each(|part| inspection.begin(&policy, part));
-            while !waiter.is_gone() && !inspection.advance(&policy, false) {}
-            (inspection, began.elapsed())
-        });
+        let rest = Arc::new(self.clone());
         Ok(Verdict::wait(async move {
-            let outcome = inspecting.await;
+            let outcome = turns::inspect(&rest, inspection, part, is_large).await;
             move |exchange: &mut Exchange<'_>| match outcome {
                 Some((inspection, took)) => {
                     exchange.attacks.add_time(took);
@@ -180,26 +174,27 @@ impl Waf {
         exchange: &mut Exchange<'_>,
         mut inspection: Inspection,
     ) -> Result<Verdict, Refusal> {
-        let is_decided = inspection.obstacle.is_some() || inspection.is_denied(self);
-        if is_decided && !self.is_shadow {
-            return self.finish(exchange, inspection);
+        // The body of a refused request is not read. But the other rules still see its head, so that the
+        // explanation has all of their findings.
+        let is_refused = !self.is_shadow && (inspection.obstacle.is_some() || inspection.is_denied(self));
+        if is_refused || exchange.body.is_none() {
+            return self.inspect(exchange, inspection, Part::Rest, Self::finish);
         }
-        let part = match exchange.body {
-            None => Part::Rest,
-            Some(upload) => match self.body_part(exchange.headers, upload, &mut inspection) {
-                Ok(part) => part,
-                Err(bytes_max) => {
-                    let policy = self.clone();
-                    return Ok(Verdict::read_body(bytes_max, move |exchange| {
-                        policy.continue_with_body(exchange, inspection)
-                    }));
-                }
-            },
-        };
-        if inspection.obstacle.is_some() && !self.is_shadow {
-            return self.finish(exchange, inspection);
+        if grpc::has_grpc_type(exchange.headers) {
+            grpc::check_body(self, exchange);
+            return self.inspect(exchange, inspection, Part::Rest, Self::finish);
         }
-        self.inspect(exchange, inspection, part, Self::finish)
+        let part =
+            exchange.body.as_ref().map(|upload| self.body_part(exchange.headers, upload, &mut inspection));
+        match part.unwrap_or(Ok(Part::Rest)) {
+            Ok(part) => self.inspect(exchange, inspection, part, Self::finish),
+            Err(bytes_max) => {
+                let policy = self.clone();
+                Ok(Verdict::read_body(bytes_max, move |exchange| {
+                    policy.continue_with_body(exchange, inspection)
+                }))
+            }
+        }
     }
 
     /// Returns the part of the request that comes after its head, or the number of bytes of the body that
@@ -211,8 +206,14 @@ impl Waf {
         inspection: &mut Inspection,
     ) -> Result<Part, usize> {
         let is_hidden = match inspection.request.body_syntax() {
-            Ok(Syntax::None) if is_grpc(headers) => return Ok(Part::Rest),
+            Ok(Syntax::None) if is_compressed(headers) => true,
             Ok(Syntax::None) if upload.content(0) == Content::Unread => return Err(0),
+            Ok(Syntax::None) if Syntax::needs_more(upload.beginning()) => {
+                if upload.content(BEGINNING_MAX) == Content::Unread {
+                    return Err(BEGINNING_MAX);
+                }
+                true
+            }
             Ok(Syntax::None) => match Syntax::guess(upload.beginning()) {
                 Syntax::None => return Ok(Part::Rest),
                 _ => true,
@@ -231,6 +232,10 @@ impl Waf {
             }
             Content::Whole(bytes) => bytes,
         };
+        // Frameworks don't decode other encodings, such as the `snappy` of Prometheus.
+        if is_hidden && !is_compressed(headers) {
+            return Ok(Part::Body { encoding: BodyEncoding::default(), bytes, is_hidden });
+        }
         if headers.get_all(header::CONTENT_ENCODING).iter().count() > 1 {
             inspection.fail(self, Unclear::Unsupported("it has two Content-Encoding headers"));
             return Ok(Part::Rest);
@@ -260,16 +265,7 @@ impl Waf {
         let (score, findings) = inspection.into_findings();
         if let Some(first) = findings.first() {
             exchange.hooks.note_attack(Attack { rule: first.rule, score });
-            let request = log::Inspection {
-                id: exchange.id.clone(),
-                policy: self.name.clone(),
-                route: exchange.route.clone(),
-                at_us: exchange.now_us,
-                outcome,
-                score,
-                threshold: self.threshold,
-            };
-            exchange.attacks.add(request, findings);
+            exchange.attacks.add(self.record(exchange, outcome, score), findings);
         }
         match (refusal, outcome) {
             (Some(refusal), WafOutcome::Refused) => {
@@ -284,6 +280,19 @@ impl Waf {
             exchange.hooks.on_response(InspectResponse::new(self, program, exchange));
         }
         Ok(Verdict::Pass)
+    }
+
+    /// Describes the request for the log of findings.
+    fn record(&self, exchange: &Exchange<'_>, outcome: WafOutcome, score: u32) -> log::Inspection {
+        log::Inspection {
+            id: exchange.id.clone(),
+            policy: self.name.clone(),
+            route: exchange.route.clone(),
+            at_us: exchange.now_us,
+            outcome,
+            score,
+            threshold: self.threshold,
+        }
     }
 
     fn refusal(&self, obstacle: Obstacle) -> Refusal {
@@ -304,14 +313,18 @@ impl Waf {
     }
 }
 
-/// True for gRPC, whose clients may wait for an answer before they send anything.
-fn is_grpc(headers: &HeaderMap) -> bool {
-    let content_type = headers.get(header::CONTENT_TYPE).map_or(&b""[..], |value| value.as_bytes());
-    content_type.get(..16).is_some_and(|start| start.eq_ignore_ascii_case(b"application/grpc"))
+/// True if `Content-Encoding` names a compression that web frameworks decode. Only the decoded body shows
+/// whether it is a form, JSON or XML.
+fn is_compressed(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::CONTENT_ENCODING).iter();
+    let mut names = values.flat_map(|value| value.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()));
+    names.any(|name| {
+        ["gzip", "deflate", "br", "zstd"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    })
 }
 
 /// Reads the request as the target will get it.
-fn read_head(exchange: &Exchange<'_>) -> Result<Request, Unclear> {
+fn read_head(exchange: &Exchange<'_>) -> Request {
     let client_address = exchange.client.nearest().to_string();
     let head = Head {
         id: exchange.id.to_str().unwrap_or_default(),
@@ -322,7 +335,10 @@ fn read_head(exchange: &Exchange<'_>) -> Result<Request, Unclear> {
         protocol: "HTTP/1.1",
         client_address: &client_address,
     };
-    Request::from_head(head, exchange.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
+    let headers = exchange.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
+    // The gateway has removed this header, and rules would miss it.
+    let is_chunked = exchange.body.is_some() && !exchange.headers.contains_key(header::CONTENT_LENGTH);
+    Request::from_head(head, headers.chain(is_chunked.then_some(("transfer-encoding", &b"chunked"[..]))))
 }
 
 #[cfg(test)]

@@ -95,6 +95,66 @@ async fn compressed_bodies_are_inspected() {
 }
 
 #[tokio::test]
+async fn bodies_of_other_types_hide_nothing() {
+    let origin = Origin::with_body("hello").await;
+    let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false}));
+    let attack = br#"{"a": "<script>"}"#;
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(attack).unwrap();
+    let gzip = gzip.finish().unwrap();
+    for (kind, body, status) in [
+        ("text/plain\r\nContent-Encoding: gzip", &*gzip, 403),
+        ("text/plain\r\nContent-Encoding: gzip", &gzip[..gzip.len() - 1], 415),
+        ("text/plain\r\nContent-Encoding: gzip, identity", &gzip, 415),
+        ("text/plain\r\nContent-Encoding: unknown", attack, 403),
+        ("application/x-protobuf\r\nContent-Encoding: snappy", b"\x05\x10hello", 200),
+    ] {
+        assert_eq!(post(&mut gateway.client().await, kind, body).await.status, status, "{kind}");
+    }
+    let mut client = gateway.client().await;
+    let head = "POST / HTTP/1.1\r\nHost: a\r\nContent-Type: text/plain\r\nTransfer-Encoding: chunked\r\n\r\n";
+    client.write(format!("{head}1\r\na\r\n9\r\n=<script>\r\n0\r\n\r\n")).await;
+    assert_eq!(client.response().await.status, 403, "the first chunk is too short to show a form");
+}
+
+#[tokio::test]
+async fn bodies_with_the_type_of_grpc_must_be_grpc() {
+    let origin = Origin::with_body("hello").await;
+    let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false}));
+    post(&mut gateway.client().await, "application/grpc", b"\0\0\0\0\x02ab").await;
+    assert_eq!(origin.last().body, "\0\0\0\0\x02ab");
+    for kind in ["application/grpc", "application/grpc-web"] {
+        let answer = post(&mut gateway.client().await, kind, br#"{"a": "<script>"}"#).await;
+        assert_ne!(answer.body, "hello", "{kind}");
+    }
+    assert_eq!(gateway.metric("phalanx_waf_findings_total{rule=\"200002\"}"), Some(1.0));
+}
+
+#[tokio::test]
+async fn refusals_for_limits_have_explanations() {
+    let origin = Origin::with_body("hello").await;
+    let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false, "max": "10B"}));
+    let found = |answer: ReceivedResponse| {
+        let problem: Value = serde_json::from_str(&answer.body).unwrap();
+        let finding =
+            gateway.inner.attacks(problem["request_id"].as_str().unwrap()).remove(0).findings.remove(0);
+        format!("{} {} {}", answer.status, finding.rule, finding.target)
+    };
+    let answer = post(&mut gateway.client().await, "application/json", b"[1, 2, 3, 4]").await;
+    assert_eq!(found(answer), "413 200008 REQUEST_BODY_LENGTH");
+    let get = async |first: &str| {
+        let mut client = gateway.client().await;
+        client.write(format!("GET /?{first}{} HTTP/1.1\r\nHost: a\r\n\r\n", "&a=1".repeat(1001))).await;
+        client.response().await
+    };
+    assert_eq!(found(get("").await), "400 200002 REQUEST_LINE");
+    let except = json!([{"rules": [200_002], "target": "REQUEST_LINE"}]);
+    gateway.put(&[(Kind::Policy, "p", json!({"type": "waf", "shadow": false, "except": except}))]).await;
+    assert_eq!(get("").await.status, 200);
+    assert_eq!(get("q=%3Cscript%3E").await.status, 403, "the first arguments are still inspected");
+}
+
+#[tokio::test]
 async fn explanations_name_the_rules() {
     let origin = Origin::with_body("hello").await;
     let gateway = with_policy(&origin, json!({"type": "waf", "shadow": true}));

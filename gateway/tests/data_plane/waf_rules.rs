@@ -115,6 +115,44 @@ async fn reported_findings_can_be_excepted() {
 }
 
 #[tokio::test]
+async fn a_refusal_for_the_head_has_the_findings_of_later_rules() {
+    let origin = Origin::with_body("hello").await;
+    let gateway = with_policy(&origin, json!({"type": "waf", "rules": "own", "shadow": false}));
+    assert_eq!(get(&mut gateway.client().await, "/?q=drop+table", "User-Agent: scanner\r\n").await, 403);
+    assert_eq!(gateway.metric("phalanx_waf_findings_total{rule=\"200\"}"), Some(1.0));
+}
+
+#[tokio::test]
+async fn rules_see_the_syntax_and_the_framing_of_the_body() {
+    let origin = Origin::with_body("hello").await;
+    let gateway = with_policy(&origin, json!({"type": "waf", "rules": "own", "shadow": false}));
+    let rules = r#"
+        SecRule REQBODY_PROCESSOR "@streq XML" "id:1,phase:1,deny"
+        SecRule REQUEST_HEADERS:Transfer-Encoding "@streq chunked" "id:2,phase:1,deny"
+    "#;
+    gateway.put(&[(Kind::RuleSet, "own", rule_set(rules))]).await;
+    assert_eq!(post(&mut gateway.client().await, "application/json", "{}").await, 200);
+    assert_eq!(post(&mut gateway.client().await, "text/xml", "<a/>").await, 403);
+    let mut client = gateway.client().await;
+    client.write("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n").await;
+    assert_eq!(client.response().await.status, 403);
+}
+
+#[tokio::test]
+async fn a_policy_for_larger_bodies_has_more_time() {
+    let origin = Origin::with_body("hello").await;
+    let policy = |max: &str| json!({"type": "waf", "rules": "own", "shadow": false, "max": max});
+    let gateway = with_policy(&origin, policy("256KiB"));
+    let rules: String =
+        (1..=120).map(|id| format!("SecRule ARGS \"!@contains x\" \"id:{id},deny\"\n")).collect();
+    gateway.put(&[(Kind::RuleSet, "own", rule_set(&rules))]).await;
+    let body = format!("\"{}\"", "x".repeat(200_000));
+    assert_eq!(post(&mut gateway.client().await, "application/json", &body).await, 400);
+    gateway.put(&[(Kind::Policy, "p", policy("1MiB"))]).await;
+    assert_eq!(post(&mut gateway.client().await, "application/json", &body).await, 200);
+}
+
+#[tokio::test]
 async fn a_new_rule_set_replaces_the_old_one() {
     let origin = Origin::with_body("hello").await;
     let gateway = with_policy(&origin, json!({"type": "waf", "rules": "own", "shadow": false}));

@@ -10,7 +10,8 @@ impl Syntax {
     /// applications read such a body without looking at its type. White space alone is taken for JSON, since
     /// anything can follow.
     pub fn guess(beginning: &[u8]) -> Self {
-        let text = beginning.strip_prefix(b"\xef\xbb\xbf").unwrap_or(beginning).trim_ascii_start();
+        let wide = decode_wide(beginning);
+        let text = skip_padding(wide.as_ref().map_or(beginning, String::as_bytes));
         match text.first() {
             None if beginning.is_empty() => Self::None,
             None | Some(b'{' | b'[') => Self::Json,
@@ -21,6 +22,42 @@ impl Syntax {
             }
         }
     }
+
+    /// True if the beginning of a body is too short for [`guess`](Self::guess). Attackers can send a body
+    /// byte by byte.
+    pub fn needs_more(beginning: &[u8]) -> bool {
+        let text = skip_padding(beginning);
+        beginning.len() < 4 || (text.len() <= NAME_MAX && text.iter().all(|byte| is_in_name(*byte)))
+    }
+}
+
+/// Skips the bytes that parsers ignore at the beginning.
+fn skip_padding(text: &[u8]) -> &[u8] {
+    let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
+    let padding = text.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == b'&').count();
+    text.get(padding..).unwrap_or_default()
+}
+
+/// Decodes a text in UTF-16 or UTF-32, which parsers for JSON and XML recognise by its first four bytes
+/// (RFC 4627, section 3). Returns `None` for other bytes.
+pub(super) fn decode_wide(bytes: &[u8]) -> Option<String> {
+    let (width, is_big_endian) = match bytes {
+        [0, 0, 0, 1..=127, ..] | [0, 0, 0xfe, 0xff, ..] => (4, true),
+        [1..=127, 0, 0, 0, ..] | [0xff, 0xfe, 0, 0, ..] => (4, false),
+        [0, 1..=127, ..] | [0xfe, 0xff, ..] => (2, true),
+        [1..=127, 0, ..] | [0xff, 0xfe, ..] => (2, false),
+        _ => return None,
+    };
+    let append = |code: u32, byte: &u8| code << 8 | u32::from(*byte);
+    let character = |unit: &[u8]| {
+        let code =
+            if is_big_endian { unit.iter().fold(0, append) } else { unit.iter().rev().fold(0, append) };
+        char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)
+    };
+    let text: String = bytes.chunks_exact(width).map(character).collect();
+    // Binary formats, such as MP4, begin with a number that looks like one character.
+    let is_binary = |second: char| second == '\0' || (width == 4 && second == char::REPLACEMENT_CHARACTER);
+    (!text.chars().nth(1).is_some_and(is_binary)).then_some(text)
 }
 
 fn is_in_name(byte: u8) -> bool {
@@ -41,6 +78,10 @@ mod tests {
             (b"<?xml", Syntax::Xml),
             (b"user%5Bname%5D=x&", Syntax::Form),
             (b"a=", Syntax::Form),
+            (b"&&a=", Syntax::Form),
+            (b"{\0\"\0", Syntax::Json),
+            (b"\xfe\xff\0 \0<", Syntax::Xml),
+            (b"\0\0\0<ftyp", Syntax::None),
             (b"Dear all, a=b", Syntax::None),
             (b"\x89PNG\r\n\x1a\n=", Syntax::None),
             (b"=", Syntax::None),
@@ -48,5 +89,15 @@ mod tests {
             assert_eq!(Syntax::guess(beginning), syntax, "{beginning:?}");
         }
         assert_eq!(Syntax::guess(&[b'a'; 100]), Syntax::None);
+    }
+
+    #[test]
+    fn short_beginnings_decide_nothing() {
+        for beginning in [&b"\xef"[..], b"\0\0\0", b"  comment"] {
+            assert!(Syntax::needs_more(beginning), "{beginning:?}");
+        }
+        for beginning in [&b"\0\0\0\0\0"[..], b"\x89PNG", b"Dear all", &[b'a'; 100]] {
+            assert!(!Syntax::needs_more(beginning), "{beginning:?}");
+        }
     }
 }

@@ -14,18 +14,49 @@ pub(super) fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear
     if reader.next_byte().is_none() { Ok(()) } else { Err(INVALID) }
 }
 
-/// Reads the values of documents that follow each other, up to the first mistake. Some applications stop
-/// reading after the first document, and so never see a mistake.
-pub(super) fn read_some(text: &[u8], arguments: &mut Arguments) {
-    let text = match std::str::from_utf8(text) {
-        Ok(text) => text,
-        Err(error) => text
-            .get(..error.valid_up_to())
-            .and_then(|text| std::str::from_utf8(text).ok())
-            .unwrap_or_default(),
-    };
-    let mut reader = Reader::new(text);
-    while reader.next_byte().is_some() && reader.read(arguments).is_ok() {}
+/// Reads the values of documents that follow each other, and may have mistakes. Many parsers accept some
+/// mistakes, such as `NaN`, comments or single quotes. So after the first mistake, every text between two
+/// quotes is a value.
+pub(super) fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+    let text = String::from_utf8_lossy(text);
+    let mut reader = Reader::new(&text);
+    while reader.next_byte().is_some() {
+        match reader.read(arguments) {
+            Err(INVALID) => {
+                let rest = reader.text.as_bytes().get(reader.value_end..).unwrap_or_default();
+                read_quoted(rest, b'"', arguments)?;
+                return read_quoted(rest, b'\'', arguments);
+            }
+            result => result?,
+        }
+    }
+    Ok(())
+}
+
+/// Reads the text between each two quotes. A quote in a comment can turn an opening quote into a closing
+/// one, so both kinds count.
+fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {
+    let mut bytes = text.iter().copied().skip_while(|byte| *byte != quote);
+    let mut value = Vec::new();
+    while let Some(byte) = bytes.next() {
+        if byte == quote {
+            let value = std::mem::take(&mut value);
+            if !value.iter().all(|byte| b" \t\r\n,:{}[]".contains(byte)) {
+                arguments.add("json", value)?;
+            }
+        } else if byte == b'\\' {
+            match bytes.next() {
+                Some(b'n' | b'r') => value.push(b'\n'),
+                Some(b't' | b'f') => value.push(b'\t'),
+                // `Arguments::add` decodes this escape.
+                Some(b'u') => value.extend(b"\\u"),
+                other => value.extend(other),
+            }
+        } else {
+            value.push(byte);
+        }
+    }
+    Ok(())
 }
 
 /// An object or array that has not ended.
@@ -41,6 +72,8 @@ struct Container {
 struct Reader<'a> {
     text: &'a str,
     at: usize,
+    /// The end of the last value that was read completely.
+    value_end: usize,
     /// The name of the present value.
     name: Vec<u8>,
     open: Vec<Container>,
@@ -49,7 +82,7 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn new(text: &'a str) -> Self {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        Self { text, at: 0, name: b"json".to_vec(), open: Vec::new() }
+        Self { text, at: 0, value_end: 0, name: b"json".to_vec(), open: Vec::new() }
     }
 
     /// Reads one document.
@@ -117,6 +150,7 @@ impl<'a> Reader<'a> {
         if first == b'"' || !self.is_further_element() {
             arguments.add(&*self.name, text)?;
         }
+        self.value_end = self.at;
         Ok(false)
     }
 

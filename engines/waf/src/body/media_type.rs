@@ -38,7 +38,8 @@ impl MediaType {
             let (name, after) = rest.split_once('=').ok_or(MALFORMED)?;
             let name = name.trim_ascii().to_ascii_lowercase();
             let (value, after) = parameter_value(after).ok_or(MALFORMED)?;
-            if !is_token(&name) {
+            // Some parsers join `boundary*0` and `boundary*1`, or decode `charset*` (RFC 2231).
+            if !is_token(&name) || name.contains('*') {
                 return Err(MALFORMED);
             }
             if parameters.iter().any(|(earlier, _)| *earlier == name) {
@@ -48,6 +49,9 @@ impl MediaType {
             rest = after;
         }
         let media_type = Self { essence, parameters };
+        if media_type.parameter("boundary").is_some_and(|boundary| !is_only_boundary(value, boundary)) {
+            return Err(Unclear::Malformed("its Content-Type has two boundaries"));
+        }
         media_type.parameter("charset").map_or(Ok(()), |charset| check_charset(charset.as_bytes()))?;
         Ok(media_type)
     }
@@ -60,6 +64,18 @@ impl MediaType {
     pub(super) fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
     }
+}
+
+/// True if parsers that only search a `Content-Type` for the word `boundary` find this boundary, too. PHP
+/// takes the value after the first occurrence, and Rack the value after the last one, up to `;` or `,`.
+fn is_only_boundary(content_type: &str, boundary: &str) -> bool {
+    let lower = content_type.to_ascii_lowercase();
+    let first = content_type.find("boundary").or_else(|| lower.find("boundary")).unwrap_or_default();
+    let after = content_type.get(first..).and_then(|rest| rest.split_once('='));
+    lower.matches("boundary=").count() == 1
+        && !boundary.contains([';', ','])
+        && !boundary.ends_with(' ')
+        && after.is_none_or(|(name, _)| name.eq_ignore_ascii_case("boundary"))
 }
 
 /// Returns an error for charsets in which attacks can hide, such as UTF-7.
@@ -98,10 +114,11 @@ mod tests {
     #[test]
     fn parameters_are_read_in_one_way() {
         let parse = |value: &str| MediaType::parse(value.as_bytes());
-        let media_type = parse("Multipart/Form-Data ; Boundary=\"a;b\";; charset=UTF-8 ;").unwrap();
+        let media_type = parse("Multipart/Form-Data ; Boundary=\"a b\";; charset=UTF-8 ;").unwrap();
         assert_eq!(media_type.essence(), "multipart/form-data");
-        assert_eq!(media_type.parameter("boundary"), Some("a;b"));
+        assert_eq!(media_type.parameter("boundary"), Some("a b"));
         assert_eq!(media_type.parameter("charset"), Some("UTF-8"));
+        assert!(parse("multipart/form-data; boundary=\"boundary_.oOo._MTI==\"").is_ok());
         for malformed in [
             "",
             "json",
@@ -116,6 +133,12 @@ mod tests {
             "a/b; boundary=\"x\\\"\"",
             "a/b; boundary=\"x\"y",
             "a/b; boundary=x; BOUNDARY=y",
+            "a/b; xboundary=x; boundary=y",
+            "a/b; boundary-x=x; boundary=y",
+            "a/b; boundary=x; a=\"boundary=y\"",
+            "a/b; boundary=x; boundary*0=y",
+            "a/b; boundary=\"x;y\"",
+            "a/b; charset*=utf-7",
             "a/b; charset=utf-8; charset=utf-7",
         ] {
             assert!(matches!(parse(malformed), Err(Unclear::Malformed(_))), "{malformed}");

@@ -3,11 +3,13 @@
 //! Parsers tolerate different mistakes, and attackers hide values in the differences. So everything that
 //! browsers and HTTP libraries don't send is an error.
 
+use base64::{Engine, engine::general_purpose::STANDARD};
 use memchr::memmem;
 
 use super::media_type::{MediaType, is_token};
 use crate::{
     arguments::Arguments,
+    escapes::decode_path,
     request::{Body, Field, File},
     unclear::Unclear,
 };
@@ -15,6 +17,7 @@ use crate::{
 /// The longest boundary.
 const BOUNDARY_BYTES_MAX: usize = 70;
 const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
+const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
 
 /// Reads the parts: fields become arguments, and files are listed.
 pub(super) fn read(
@@ -122,32 +125,51 @@ fn disposition(value: &str) -> Result<PartHead, Unclear> {
     if !is_token(kind.trim_ascii()) {
         return Err(HEADER);
     }
-    let mut part = PartHead::default();
+    let mut part = PartHead { may_be_field: kind != "form-data", ..PartHead::default() };
+    let mut encoded_file = None;
     let mut seen: Vec<String> = Vec::new();
     while !rest.trim_ascii().is_empty() {
-        let (name, after) = rest.split_once('=').ok_or(HEADER)?;
-        let name = name.trim_ascii().to_ascii_lowercase();
+        let (written, after) = rest.trim_ascii_start().split_once('=').ok_or(HEADER)?;
+        let name = written.trim_ascii().to_ascii_lowercase();
         let (value, after) = parameter_value(after, name.ends_with('*')).ok_or(HEADER)?;
         if !is_token(&name) || seen.contains(&name) || seen.len() >= 8 {
             return Err(HEADER);
         }
+        // PHP misses `filename` if a space follows it, or if another parameter has a quote.
+        part.may_be_field |= !matches!(written, "name" | "filename" | "filename*");
         match name.as_str() {
             "name" => part.name = Some(value.to_owned()),
             "filename" => part.file = Some(value.to_owned()),
             "filename*" => {
-                part.file = Some(value.to_owned());
-                part.may_be_field = true;
+                // Before `filename`, its quotes could hide that parameter.
+                part.may_be_field |= part.file.is_none();
+                encoded_file = Some(value);
             }
+            // Some parsers join `name*0` and `name*1` (RFC 2231).
+            _ if name.contains('*') => return Err(TWO_NAMES),
             _ => {}
         }
         seen.push(name);
         rest = after;
     }
-    let has = |name: &str| seen.iter().any(|seen| seen == name);
-    if has("filename") && has("filename*") || has("name*") {
-        return Err(Unclear::Malformed("a part of its body has two names"));
+    match (&part.file, encoded_file) {
+        (None, Some(encoded)) => part.file = Some(encoded.to_owned()),
+        // .NET sends the same name in both ways.
+        (Some(file), Some(encoded)) => part.file = Some(common_name(file, encoded).ok_or(TWO_NAMES)?),
+        (_, None) => {}
     }
+    // Go and Node.js take a part with an empty `filename` for a field.
+    part.may_be_field |= part.file.as_deref() == Some("");
+    part.may_be_field &= part.name.is_some();
     Ok(part)
+}
+
+/// Returns the name of a file if `filename` and `filename*` agree. In `filename`, .NET writes names that are
+/// not ASCII as `=?utf-8?B?…?=` (RFC 2047).
+fn common_name(file: &str, encoded: &str) -> Option<String> {
+    let (_, name) = encoded.split_once("''").filter(|(charset, _)| charset.eq_ignore_ascii_case("utf-8"))?;
+    let name = String::from_utf8(decode_path(name.as_bytes())).ok()?;
+    (name == file || file == format!("=?utf-8?B?{}?=", STANDARD.encode(&name))).then_some(name)
 }
 
 /// Returns the value of a parameter, and what follows the `;` after it. Encoded values look like

@@ -12,7 +12,7 @@ const MULTIPART: &str = "multipart/form-data; boundary=x";
 fn read(content_type: &str, body: impl AsRef<[u8]>) -> Result<Request, Unclear> {
     let head = Head { path: "/", ..Head::default() };
     let headers = [("content-type", content_type.as_bytes())];
-    let mut request = Request::from_head(head, headers.into_iter().filter(|header| !header.1.is_empty()))?;
+    let mut request = Request::from_head(head, headers.into_iter().filter(|header| !header.1.is_empty()));
     request.read_body(body.as_ref().to_vec())?;
     Ok(request)
 }
@@ -55,7 +55,7 @@ fn the_number_of_values_is_limited() {
     assert!(read("application/json", json(20_001)).is_err());
     let query = form(1000);
     let head = Head { path: "/", query: Some(&query), ..Head::default() };
-    let mut request = Request::from_head(head, std::iter::empty()).unwrap();
+    let mut request = Request::from_head(head, std::iter::empty());
     assert!(request.read_body(b"a=1".to_vec()).is_err(), "the query counts as well");
     // Each value would repeat the long name.
     let long = format!("{{\"{}\":{}}}", "a".repeat(2000), json(1000));
@@ -81,7 +81,7 @@ fn two_content_types_are_refused() {
     let head = Head { path: "/", ..Head::default() };
     let headers: [(&str, &[u8]); 2] =
         [("content-type", b"text/plain"), ("content-type", b"application/json")];
-    let request = Request::from_head(head, headers.into_iter()).unwrap();
+    let request = Request::from_head(head, headers.into_iter());
     assert!(request.body_syntax().is_err());
 }
 
@@ -127,6 +127,7 @@ fn multipart_bodies_that_parsers_read_differently_are_refused() {
         &["--x", "Content-Disposition: form-data; name=a; name=b", "", "1", "--x--"],
         &["--x", "Content-Disposition: form-data; name=a; filename=b; filename*=utf-8''c", "", "1", "--x--"],
         &["--x", "Content-Disposition: form-data; name*=utf-8''a", "", "1", "--x--"],
+        &["--x", "Content-Disposition: form-data; name*0=a", "", "1", "--x--"],
         &["--x", "Content-Disposition: form-data; name='a'", "", "1", "--x--"],
         &["--x", "Content-Disposition: form-data; name=\"a\\\"; filename=\"b\"", "", "1", "--x--"],
         &["--x", "Content-Disposition: form-data; name=\"a\" filename=\"b\"", "", "1", "--x--"],
@@ -184,6 +185,8 @@ fn xml_with_definitions_or_errors_is_refused() {
         "<!DOCTYPE a><a/>",
         "<a>&b;</a>",
         "<a>",
+        "{\"a\": 1}",
+        "<\0a\0/\0>\0",
         "<a></b>",
         "<a b=c/>",
         "<a b='1' b='2'/>",
@@ -224,14 +227,50 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
     assert_eq!(hidden(br#" {"a": "<x>"}"#), "json.a=<x>");
     // Some applications stop reading after the first document.
     assert_eq!(hidden(b"{\"a\": \"b\"}\n[\"c\"] \"d\" {{ \xff"), "json.a=b|json.0=c|json=d");
+    // Others accept mistakes.
+    assert_eq!(
+        hidden(br#"{"a": 1, "b": NaN /*"*/, "c": "1\nx"}"#),
+        "json.a=1|json=b|json=: NaN /*|json=*/, |json=c|json=1\nx"
+    );
+    assert_eq!(hidden(br"{'a': 'it\'s'}"), "json=a|json=it's");
+    assert_eq!(hidden(b"[\"\xff\", \"b\"]"), "json.0=\u{fffd}|json.1=b");
+    let units = || "[\"é\"]".encode_utf16();
+    assert_eq!(hidden(&units().flat_map(u16::to_le_bytes).collect::<Vec<_>>()), "json.0=é");
+    assert_eq!(hidden(&units().map(u32::from).flat_map(u32::to_be_bytes).collect::<Vec<_>>()), "json.0=é");
     assert_eq!(hidden(b"[section]\na = b"), "");
     assert_eq!(hidden(b"a=1&b=%3Cx%3E"), "a=1|b=<x>");
     assert_eq!(hidden(b"hello"), "");
     let mut request = read("text/plain", "").unwrap();
-    request.read_hidden_body(b"<a b='1'>2</a><!DOCTYPE x>".to_vec()).unwrap();
+    request.read_hidden_body(b"<!doctype html><a b='1'>2</a></b>".to_vec()).unwrap();
     assert_eq!((request.body.xml_texts.len(), request.body.xml_attributes.len()), (1, 1));
     let many = format!("[{}]", vec!["\"a\""; 20_001].join(","));
-    assert!(request.read_hidden_body(many.into_bytes()).is_err());
+    let long_name = format!("{{\"{}\": [{}]}}", "a".repeat(2000), vec!["\"a\""; 1000].join(","));
+    let entity = "<!DOCTYPE html [<!ENTITY b 'c'>]><a>&b;</a>";
+    for body in [&*many, &long_name, &"[".repeat(200), &"<a>".repeat(200), entity] {
+        assert!(request.read_hidden_body(body.into()).is_err(), "{body:.50}");
+    }
+}
+
+#[test]
+fn forms_that_look_like_json_or_xml_have_both_readings() {
+    for kind in ["", "application/x-www-form-urlencoded", "application/x-www-form-urlencoded-2"] {
+        assert_eq!(arguments(kind, r#"{"a":"b=c"}"#), r#"json.a=b=c|{"a":"b=c"}"#);
+        assert_eq!(read(kind, "<a>&#39;</a>").unwrap().body.xml_texts, [b"'"]);
+    }
+}
+
+#[test]
+fn files_that_some_parsers_take_for_fields_are_inspected() {
+    let fields = |parameters: &str| {
+        let disposition = format!("Content-Disposition: form-data; name=a; {parameters}");
+        arguments(MULTIPART, ["--x", &disposition, "", "1", "--x--"].join("\r\n"))
+    };
+    for parameters in ["filename=\"\"", "filename =\"b\"", "FILENAME=b", "c'=1; filename=b"] {
+        assert_eq!(fields(parameters), "a=1", "{parameters}");
+    }
+    // The uploads of .NET are only files.
+    assert_eq!(fields("filename=\"b c\"; filename*=utf-8''b%20c"), "");
+    assert_eq!(fields("filename=\"=?utf-8?B?w6k=?=\"; filename*=utf-8''%C3%A9"), "");
 }
 
 proptest! {

@@ -19,6 +19,18 @@ const CHARSETS: Unclear = Unclear::Malformed("its body names another charset tha
 
 /// Reads the texts and attributes of a document. `charset` is that of `Content-Type`.
 pub(super) fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result<(), Unclear> {
+    read_events(raw, charset, false, body)
+}
+
+/// Reads a body that may be XML or HTML, up to its first mistake. Parsers for XML stop there, too.
+pub(super) fn read_tolerantly(raw: &[u8], body: &mut Body) -> Result<(), Unclear> {
+    match read_events(raw, None, true, body) {
+        Err(INVALID) => Ok(()),
+        result => result,
+    }
+}
+
+fn read_events(raw: &[u8], charset: Option<&str>, allows_html: bool, body: &mut Body) -> Result<(), Unclear> {
     let (raw, marked) = match raw.strip_prefix(b"\xef\xbb\xbf") {
         Some(raw) => (raw, Some(UTF_8)),
         None => (raw, None),
@@ -31,6 +43,10 @@ pub(super) fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result
         return Err(CHARSETS);
     }
     let text = encoding.decode_without_bom_handling_and_without_replacement(raw).ok_or(INVALID)?;
+    // Parsers would read a text with zeros as UTF-16.
+    if text.contains('\0') {
+        return Err(INVALID);
+    }
     let mut reader = Reader::from_str(&text);
     let mut document = Document { body, text: String::new() };
     let mut depth = 0usize;
@@ -50,6 +66,10 @@ pub(super) fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result
             }
             // A comment within a text does not divide it.
             Event::Comment(_) | Event::PI(_) | Event::Decl(_) => {}
+            // Such a body may really be JSON or a form.
+            Event::Text(text) if depth == 0 && !text.xml10_content().trim_ascii().is_empty() => {
+                return Err(INVALID);
+            }
             Event::Text(text) => document.text.push_str(&text.xml10_content()),
             Event::CData(text) => document.text.push_str(&text.xml10_content()),
             Event::GeneralRef(reference) => {
@@ -63,11 +83,18 @@ pub(super) fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result
                 };
                 document.text.push(character);
             }
+            Event::DocType(kind) if allows_html && is_html(&kind.xml10_content()) => {}
             Event::DocType(_) => return Err(Unclear::Malformed("its body has a document type definition")),
             Event::Eof if depth == 0 => return document.end_text(),
             Event::Eof => return Err(INVALID),
         }
     }
+}
+
+/// True for the document type of a web page, which defines no entities.
+fn is_html(kind: &str) -> bool {
+    let name = kind.split_ascii_whitespace().next();
+    name.is_some_and(|name| name.eq_ignore_ascii_case("html")) && !kind.contains('[')
 }
 
 /// Returns the charset in `<?xml version="1.0" encoding="utf-8"?>`.

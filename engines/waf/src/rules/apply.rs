@@ -7,11 +7,12 @@ use super::{
     finding::{FINDINGS_MAX, Finding, VALUE_MAX},
     names::{CAPTURES, TxId},
     operator::number,
+    rule::Decision,
     run::{Match, Origin, Run},
     texts::Texts,
     variables::Content,
 };
-use crate::target::selector;
+use crate::target::format_target;
 
 impl Run<'_> {
     /// Returns a variable that rules set, and the value from which they computed it.
@@ -94,17 +95,20 @@ impl Run<'_> {
         let score = std::mem::take(&mut self.state.points);
         self.state.score += score;
         let rule = &self.step.rule;
-        if !rule.is_logged || self.state.findings.len() >= FINDINGS_MAX {
+        // A refusal needs an explanation, also if its rules have `nolog`.
+        let is_reported = rule.is_logged || score > 0 || rule.decision == Decision::Deny;
+        if !is_reported || self.state.findings.len() >= FINDINGS_MAX {
             return;
         }
-        let message = String::from_utf8_lossy(&self.render(&rule.message)).into_owned();
         let texts = &self.state.texts;
         let start = |text: &[u8]| text.get(..VALUE_MAX).unwrap_or(text).to_vec();
+        let message = String::from_utf8_lossy(&start(&self.render(&rule.message))).into_owned();
         let found = self.state.matches.last();
         let origin = found.map(|found| found.origin).unwrap_or_default();
+        // A count without a name, as `&ARGS`, is about all values.
         let target = match texts.bytes(origin.name) {
-            b"" => origin.variable.to_owned(),
-            name => format!("{}:{}", origin.variable, selector(name)),
+            b"" if origin.is_count => origin.variable.to_owned(),
+            name => format_target(origin.variable, name),
         };
         self.state.findings.push(Finding {
             rule: rule.id,

@@ -13,11 +13,8 @@ use super::{
 };
 use crate::request::{Request, Response};
 
-/// The most work for a request, in nanoseconds: 20 ms.
+/// The most work for a request by default, in nanoseconds: 20 ms.
 pub const WORK_MAX: usize = 20_000_000;
-
-/// From this work on, an inspection ends as soon as the request is certain to be refused.
-const WORK_ENOUGH: usize = 2_000_000;
 
 /// Whether an inspection has more to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +23,7 @@ pub enum Progress {
     Done,
     /// Let other requests run, and then call [`Inspection::advance`] again.
     More,
-    /// The request needs more work than [`WORK_MAX`]. Refuse it: attackers send such requests to get past
+    /// The request needs more work than it may have. Refuse it: attackers send such requests to get past
     /// rules, or to keep the gateway busy.
     TooMuch,
 }
@@ -39,7 +36,6 @@ pub struct Inspection {
     exceptions: Arc<[Exception]>,
     state: State,
     threshold: i64,
-    is_complete: bool,
     /// The next value whose conditions are checked, and the next of its transformations.
     next_value: usize,
     next_sequence: usize,
@@ -58,7 +54,6 @@ impl Inspection {
             exceptions,
             state,
             threshold,
-            is_complete: false,
             next_value: 0,
             next_sequence: 0,
             pending: Vec::new(),
@@ -67,9 +62,10 @@ impl Inspection {
         }
     }
 
-    /// Finds everything, also in a long request that is already certain to be refused.
-    pub fn complete(self) -> Self {
-        Self { is_complete: true, ..self }
+    /// Allows this work in place of [`WORK_MAX`], in nanoseconds.
+    pub fn with_work_max(mut self, work_max: usize) -> Self {
+        self.state.work_max = work_max;
+        self
     }
 
     /// Begins the rules for the head of the request.
@@ -111,14 +107,11 @@ impl Inspection {
         scratch.prepare(&self.program);
         let pause = self.state.texts.work.saturating_add(work);
         loop {
-            if self.state.texts.work > WORK_MAX || self.state.is_too_slow {
+            if self.state.is_over_limit() {
                 return Progress::TooMuch;
             }
             if self.state.texts.work >= pause {
                 return Progress::More;
-            }
-            if self.state.texts.work > WORK_ENOUGH && !self.is_complete && self.is_denied() {
-                return Progress::Done;
             }
             if let Some(text) = self.pending.pop_if(|_| self.next_sequence == 0) {
                 let met = self.state.texts.check(text, &self.program.filter, &mut scratch.filter);
@@ -195,6 +188,11 @@ impl Inspection {
     /// Returns the work so far, in nanoseconds. It is an estimate, and does not depend on the processor.
     pub fn work(&self) -> usize {
         self.state.texts.work
+    }
+
+    /// Returns the number of values so far. A rule that has begun is not interrupted before its last value.
+    pub fn values(&self) -> usize {
+        self.state.values.len()
     }
 
     /// Returns the number of searches by regular expressions.

@@ -10,6 +10,7 @@ use super::{
     exception::Exception,
     filter::Bits,
     finding::Finding,
+    inspection::WORK_MAX,
     operator::{Operator, number},
     program::{Program, Search, Step},
     rule::{Decision, Link},
@@ -27,6 +28,8 @@ const GROUPS_MAX: usize = 16 * 1024;
 const REGEX_COST: usize = 1;
 const GROUPS_COST: usize = 32;
 const SYNTAX_COST: usize = 10;
+/// The time for the effects of a match, in nanoseconds.
+const MATCH_COST: usize = 200;
 
 /// The value of a request that led to a match.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,6 +38,8 @@ pub(super) struct Origin {
     pub variable: &'static str,
     pub name: Span,
     pub value: Span,
+    /// True if the value is the number of values of the variable.
+    pub is_count: bool,
 }
 
 /// A value that a link compares.
@@ -81,15 +86,22 @@ pub(super) struct State {
     pub only_detects: bool,
     pub is_stopped: bool,
     pub is_too_slow: bool,
+    /// The most work for the request, in nanoseconds.
+    pub work_max: usize,
 }
 
 impl State {
     pub(super) fn new(program: &Program, threshold: i64) -> Self {
-        let mut state = Self { texts: Texts::new(), ..Self::default() };
+        let mut state = Self { texts: Texts::new(), work_max: WORK_MAX, ..Self::default() };
         if let Some(id) = program.threshold {
             state.variables.set(id, Content::Number(threshold), Origin::default());
         }
         state
+    }
+
+    /// True if the request needs more work than it may have.
+    pub(super) fn is_over_limit(&self) -> bool {
+        self.is_too_slow || self.texts.work > self.work_max
     }
 
     /// True if a value meets the condition of a rule, or the rule has none.
@@ -167,7 +179,7 @@ impl Run<'_> {
             return None;
         }
         let (variable, name) = (target.variable, value.name);
-        let origin = Origin { variable, name, value: self.state.texts.span(value.text) };
+        let origin = Origin { variable, name, value: self.state.texts.span(value.text), is_count: false };
         Some(Candidate { variable, name, text: value.text, list: Some(list), origin })
     }
 
@@ -199,7 +211,7 @@ impl Run<'_> {
         } else {
             Span::default()
         };
-        let origin = Origin { variable: target.variable, name, value };
+        let origin = Origin { variable: target.variable, name, value, is_count: true };
         let text = self.state.texts.add(value);
         let candidate = Candidate { variable: target.variable, name, text, list: None, origin };
         self.compare(number, link, candidate, parameter)
@@ -276,6 +288,10 @@ impl Run<'_> {
         {
             return false;
         }
+        // One rule can have thousands of values.
+        if self.state.is_over_limit() {
+            return false;
+        }
         let value = self.state.texts.span(text);
         let search = self.step.searches.get(number).and_then(Option::as_ref);
         let found = match search {
@@ -334,8 +350,12 @@ impl Run<'_> {
     /// Notes a match, and runs its effects.
     fn succeed(&mut self, number: usize, link: &Link, found: Option<Match>) {
         if let Some(found) = found {
-            // A rule may compare the same value again by `MATCHED_VARS`.
-            self.state.matches.retain(|known| (known.value, known.origin) != (found.value, found.origin));
+            // A later link may compare the same value again by `MATCHED_VARS`.
+            if number > 0 {
+                self.state.texts.work += self.state.matches.len();
+                self.state.matches.retain(|known| (known.value, known.origin) != (found.value, found.origin));
+            }
+            self.state.texts.work += MATCH_COST;
             self.state.matches.push(found);
             if link.captures {
                 self.capture(number, found);

@@ -25,6 +25,7 @@ fn request() -> Request {
         headers: vec![field("host", "shop.example"), field("referer", "https://a.example/")],
         cookies: vec![field("session", "c0ffee")],
         query: vec![field("q", "one"), field("q", "two")],
+        excess: None,
         body: Body {
             syntax: Syntax::Form,
             raw: b"name=Ann".to_vec(),

@@ -97,7 +97,13 @@ impl Values {
         self.add_one(texts, List::Query, query);
         self.add_one(texts, List::ClientAddress, request.client_address.as_bytes());
         self.add_one(texts, List::RequestId, request.id.as_bytes());
+        // The body may not have been read yet.
+        let has_type = request.headers.iter().any(|header| header.name == b"content-type");
         let syntax = match request.body.syntax {
+            Syntax::None if has_type => request.body_syntax().unwrap_or_default(),
+            syntax => syntax,
+        };
+        let syntax = match syntax {
             Syntax::None => "",
             Syntax::Form => "URLENCODED",
             Syntax::Multipart => "MULTIPART",

@@ -167,6 +167,7 @@ fn build(method: Vec<u8>, target: Vec<u8>, protocol: &str, headers: Vec<Field>, 
         headers,
         cookies,
         query,
+        excess: None,
         body,
     }
 }

@@ -14,10 +14,14 @@ use crate::message::decoding::{BodyEncoding, DecodeError};
 
 /// The longest part of a request that a worker thread inspects itself, in bytes.
 const WORKER_BYTES_MAX: usize = 8 << 10;
-/// The most work of a worker thread for one part of a request, in nanoseconds. A helper thread does the rest.
-const WORKER_WORK_MAX: usize = 1_000_000;
-/// The work after which a helper thread looks whether somebody still waits for it.
-const HELPER_WORK_MAX: usize = 2_000_000;
+/// The most values that a worker thread gives to the rules itself.
+const WORKER_VALUES_MAX: usize = 500;
+/// The largest body that doesn't wait in the queue for large ones, in bytes.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+/// The work after which an inspection lets other requests run, in nanoseconds.
+const TURN_WORK: usize = 500_000;
+/// The size of a body for which the usual limit of work is enough, in bytes.
+const USUAL_BYTES_MAX: usize = 256 << 10;
 /// The tag of the rules of CRS that only sum up the scores of the others.
 const SUM_TAG: &str = "anomaly-evaluation";
 
@@ -87,6 +91,11 @@ impl Part {
             }
         }
     }
+
+    /// True if the inspection of this part can take many milliseconds.
+    pub(super) fn is_large(&self) -> bool {
+        matches!(self, Self::Body { encoding, bytes, .. } if bytes.len() > SMALL_BYTES_MAX || encoding.is_long(0))
+    }
 }
 
 impl Inspection {
@@ -95,7 +104,10 @@ impl Inspection {
         let rules = program.as_ref().map(|program| {
             let exceptions = policy.exceptions.of_rules.clone();
             let inspection = rules::Inspection::new(program.clone(), exceptions, policy.threshold.into());
-            Box::new(if policy.is_shadow { inspection.complete() } else { inspection })
+            // A policy for larger bodies has more time.
+            Box::new(
+                inspection.with_work_max(rules::WORK_MAX * policy.bytes_max.div_ceil(USUAL_BYTES_MAX).max(1)),
+            )
         });
         Self { request, rules, program, findings: Vec::new(), obstacle: None, is_partial: false }
     }
@@ -104,6 +116,9 @@ impl Inspection {
     pub(super) fn begin(&mut self, policy: &Waf, part: Part) {
         let has_body = match part {
             Part::Head => {
+                if let Some(excess) = self.request.excess {
+                    self.note_unclear(excess, ::waf::unclear_head(excess, &policy.exceptions.built_in));
+                }
                 match &mut self.rules {
                     Some(rules) => rules.begin_head(&self.request),
                     None => self.add(::waf::inspect_head(&self.request, &policy.exceptions.built_in)),
@@ -121,14 +136,18 @@ impl Inspection {
     }
 
     /// Continues with the part, until it is complete or some work was done. Returns true if it is complete.
-    pub(super) fn advance(&mut self, policy: &Waf, is_worker: bool) -> bool {
+    pub(super) fn advance(&mut self, policy: &Waf) -> bool {
         let (Some(rules), Some(program)) = (&mut self.rules, &self.program) else { return true };
-        let work = if is_worker { WORKER_WORK_MAX } else { HELPER_WORK_MAX };
-        let progress = with_scratch(program, |scratch| rules.advance(scratch, work));
-        if progress == Progress::TooMuch {
+        let progress = with_scratch(program, |scratch| rules.advance(scratch, TURN_WORK));
+        if progress == Progress::TooMuch && !rules.is_denied() {
             self.fail(policy, Unclear::Malformed("inspecting it would take too long"));
         }
         progress != Progress::More
+    }
+
+    /// True if a single rule could take too long for a worker thread.
+    pub(super) fn has_many_values(&self) -> bool {
+        self.rules.as_ref().is_some_and(|rules| rules.values() > WORKER_VALUES_MAX)
     }
 
     /// Reads the body into the request. Returns false if that is not possible.
@@ -140,7 +159,6 @@ impl Inspection {
                 self.refuse_size(policy);
                 return false;
             }
-            Err(DecodeError::Invalid) if is_hidden => Ok(()),
             Err(DecodeError::Invalid) => {
                 Err(Unclear::Unsupported("its Content-Encoding is wrong or not supported"))
             }
@@ -150,8 +168,13 @@ impl Inspection {
 
     /// Notes that applications may read the body in different ways.
     pub(super) fn fail(&mut self, policy: &Waf, unclear: Unclear) {
-        let finding = ::waf::unclear_body(unclear, &policy.exceptions.built_in);
+        self.note_unclear(unclear, ::waf::unclear_body(unclear, &policy.exceptions.built_in));
+    }
+
+    /// Notes an obstacle with its finding. `None` stands for a finding that an exception ignores.
+    fn note_unclear(&mut self, unclear: Unclear, finding: Option<::waf::Finding>) {
         match finding {
+            Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
             Some(finding) => {
                 self.obstacle = Some(Obstacle::Unclear(unclear));
                 self.add(vec![finding]);
@@ -166,6 +189,14 @@ impl Inspection {
             self.is_partial = true;
         } else {
             self.obstacle = Some(Obstacle::TooLarge);
+            self.findings.push(Finding {
+                rule: ::waf::TOO_LARGE_RULE,
+                target: "REQUEST_BODY_LENGTH".to_owned(),
+                value: format!("more than {} bytes", policy.bytes_max),
+                matched: String::new(),
+                score: ::waf::CRITICAL,
+                message: "The body is too large to be inspected".to_owned(),
+            });
         }
     }
 

@@ -29,8 +29,6 @@ use crate::{
 
 /// The number of findings that a node keeps.
 const FINDINGS_MAX: usize = 10_000;
-/// The longest name of a value that is kept, in bytes.
-const TARGET_BYTES_MAX: usize = 200;
 
 /// The last findings of a node, and their counts. Requests add to it without a lock.
 #[derive(Debug, Default)]
@@ -91,7 +89,6 @@ impl AttackLog {
         for mut finding in findings {
             self.by_rule.add(finding.rule);
             finding.hide_secrets();
-            finding.target.truncate(finding.target.floor_char_boundary(TARGET_BYTES_MAX));
             let place = self.next.fetch_add(1, Relaxed) % FINDINGS_MAX;
             places[place].store(Some(Arc::new(Entry { inspection: inspection.clone(), finding })));
         }

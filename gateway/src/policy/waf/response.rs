@@ -121,7 +121,9 @@ impl InspectResponse {
 impl Rules {
     fn inspect(&self, response: &Inspected) -> Outcome {
         let mut inspection =
-            rules::Inspection::new(self.program.clone(), self.exceptions.clone(), self.threshold.into());
+            rules::Inspection::new(self.program.clone(), self.exceptions.clone(), self.threshold.into())
+                // `max` limits the time, and a leak must not pass because it comes late.
+                .with_work_max(usize::MAX);
         with_scratch(&self.program, |scratch| {
             let mut run = |inspection: &mut rules::Inspection| {
                 while inspection.advance(scratch, usize::MAX) == Progress::More {}

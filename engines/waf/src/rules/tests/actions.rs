@@ -120,6 +120,21 @@ fn findings_have_their_points() {
 }
 
 #[test]
+fn rules_that_lead_to_a_refusal_are_reported_despite_nolog() {
+    assert_eq!(ids("SecRule ARGS:name \"@rx .\" \"id:1,nolog,deny\""), [1]);
+    assert_eq!(ids("SecRule ARGS:name \"@rx .\" \"id:1,nolog,setvar:tx.inbound_anomaly_score_pl1=+5\""), [1]);
+}
+
+#[test]
+fn findings_are_short_whatever_the_request_has() {
+    let long = "a".repeat(10_000);
+    let request = Request { query: vec![field(&long, &long)], ..Request::default() };
+    let inspection = inspect("SecRule ARGS \"@rx .+\" \"id:1,msg:'%{MATCHED_VAR}'\"", &request);
+    let Finding { target, value, matched, message, .. } = &inspection.findings()[0];
+    assert!([target.len(), value.len(), matched.len(), message.len()].iter().all(|len| *len <= 200));
+}
+
+#[test]
 fn exceptions_hide_values_from_rules() {
     let score = |exceptions: Vec<Exception>| {
         let inspection = inspect_with(compile(SCORES).unwrap(), exceptions, &request());

@@ -1,0 +1,123 @@
+//! Bodies with the type of gRPC. The policy can't wait for them, since their clients may wait for an answer
+//! before they send anything. But applications that ignore the type would read JSON in them. So their first
+//! bytes are checked on the way to the target.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use ::waf::Unclear;
+use bytes::Bytes;
+use http::{HeaderMap, header};
+use http_body::{Body, Frame, SizeHint};
+use model::api::WafOutcome;
+
+use super::{
+    Waf,
+    log::{self, AttackLog, Finding},
+};
+use crate::{
+    client::upload::{ChangedBody, RequestBody},
+    message::body::BodyError,
+    policy::exchange::Exchange,
+};
+
+/// The number of bytes that are checked.
+const CHECKED_BYTES: usize = 7;
+const NOT_GRPC: Unclear = Unclear::Malformed("its body has the type of gRPC, but no gRPC message");
+
+/// True if the only `Content-Type` is that of gRPC.
+pub(super) fn has_grpc_type(headers: &HeaderMap) -> bool {
+    let mut types = headers.get_all(header::CONTENT_TYPE).iter();
+    let rest = types.next().and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    matches!(rest, Some([] | [b'+' | b';', ..])) && types.next().is_none()
+}
+
+/// Has the body end with an error unless it begins as gRPC does.
+pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
+    let Some(finding) = ::waf::unclear_body(NOT_GRPC, &policy.exceptions.built_in) else { return };
+    let outcome = if policy.is_shadow { WafOutcome::WouldRefuse } else { WafOutcome::Refused };
+    let report = Some((policy.record(exchange, outcome, finding.score), finding.into()));
+    let attacks = exchange.attacks.clone();
+    if let Some(body) = exchange.body {
+        body.change(|source| CheckedBody { source, beginning: Vec::new(), report, attacks });
+    }
+}
+
+/// False for the beginning of a text. A gRPC message begins with a flag and four bytes for its length.
+fn may_be_grpc(beginning: &[u8]) -> bool {
+    match beginning {
+        // UTF-8, or UTF-16, which would be a message of more than 144 MiB.
+        [2..=255, ..] | [_, b'\t'..=255, ..] => false,
+        // UTF-32, which would be a message that begins with zeros. No field of Protobuf does.
+        [0, 0, _, 1..=255, 0, 0, 0] => false,
+        _ => true,
+    }
+}
+
+#[derive(Debug)]
+struct CheckedBody {
+    source: RequestBody,
+    beginning: Vec<u8>,
+    /// The finding for a wrong body, until it is recorded.
+    report: Option<(log::Inspection, Finding)>,
+    attacks: Arc<AttackLog>,
+}
+
+impl ChangedBody for CheckedBody {
+    fn source(&self) -> &RequestBody {
+        &self.source
+    }
+}
+
+impl Body for CheckedBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let frame = ready!(Pin::new(&mut self.source).poll_frame(cx));
+        if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
+            let missing = CHECKED_BYTES - self.beginning.len();
+            self.beginning.extend(data.iter().take(missing));
+        }
+        if !may_be_grpc(&self.beginning)
+            && let Some((request, finding)) = self.report.take()
+        {
+            let is_refused = request.outcome == WafOutcome::Refused;
+            self.attacks.add(request, vec![finding]);
+            if is_refused {
+                return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::InvalidData, NOT_GRPC).into())));
+            }
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.source.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.source.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_differ_from_texts() {
+        for message in [&b""[..], b"\0\0\0\0\0\0\0", b"\x01\0\0\x01\0\x1f\x8b", b"\0\x01\0\0\0\x0a\0"] {
+            assert!(may_be_grpc(message), "{message:?}");
+        }
+        for text in [&b"{"[..], b"a=b", b"\0{\0\"", b"\0\0\0{\0\0\0"] {
+            assert!(!may_be_grpc(text), "{text:?}");
+        }
+    }
+}
