@@ -237,7 +237,7 @@ impl Fetcher {
         if documents.keys != known.documents.keys || provider.keys().is_none() {
             let (keys, skipped) = documents.read_keys()?;
             for key in skipped {
-                tracing::debug!(
+                tracing::info!(
                     issuer,
                     key = key.key,
                     reason = key.reason,

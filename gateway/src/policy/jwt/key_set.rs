@@ -320,7 +320,7 @@ impl Jwk {
     }
 
     fn rsa(&self) -> Result<Vec<(Algorithm, DecodingKey)>, &'static str> {
-        let (n, e) = (bytes(&self.n)?, bytes(&self.e)?);
+        let (n, e) = (number(&self.n)?, number(&self.e)?);
         let bits = n.first().map_or(0, |first| 8 * n.len() - first.leading_zeros() as usize);
         if !RSA_BITS.contains(&bits) {
             return Err("is an RSA key with fewer than 2,048 or more than 8,192 bits");
@@ -335,11 +335,12 @@ impl Jwk {
 
     /// Returns the point of a curve in its uncompressed form (SEC 1, section 2.3.3).
     fn point(&self, size: usize) -> Result<Vec<u8>, &'static str> {
-        let (x, y) = (bytes(&self.x)?, bytes(&self.y)?);
-        if (x.len(), y.len()) != (size, size) {
-            return Err("has coordinates of a wrong length");
+        let mut point = vec![4];
+        for coordinate in [number(&self.x)?, number(&self.y)?] {
+            let zeros = size.checked_sub(coordinate.len()).ok_or("has coordinates of a wrong length")?;
+            point.extend(std::iter::repeat_n(0, zeros).chain(coordinate));
         }
-        Ok([&[4], &*x, &*y].concat())
+        Ok(point)
     }
 }
 
@@ -352,7 +353,15 @@ fn check(
     ParsedPublicKey::new(algorithm, key).map(drop).map_err(|_| reason)
 }
 
+/// Decodes a member of a key. Some providers use the other alphabet of base64, or padding.
 fn bytes(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
     let text = member.as_ref().ok_or("lacks a member")?;
+    let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
     URL_SAFE_NO_PAD.decode(text).map_err(|_| "has a member that is not base64url")
+}
+
+/// Decodes a number without its leading zeros. Some providers add one as a sign (RFC 7518, section
+/// 6.3.1.1).
+fn number(member: &Option<String>) -> Result<Vec<u8>, &'static str> {
+    Ok(bytes(member)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }

@@ -1,6 +1,7 @@
 //! Tests of the policy with tokens of a made-up provider.
 
 mod keys;
+mod wycheproof;
 
 use aws_lc_rs::{
     rand::SystemRandom,

@@ -1,6 +1,14 @@
 //! Tests of key sets and signatures.
 
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use aws_lc_rs::{
+    rand::SystemRandom,
+    rsa,
+    signature::{KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents},
+};
+use base64::{
+    Engine,
+    engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
+};
 use serde_json::{Value, json};
 
 use super::{Signer, encode};
@@ -103,7 +111,7 @@ fn unsafe_keys_are_left_out() {
         (with("crv", json!("P-521")), "not supported"),
         (with("d", json!("AA")), "private key"),
         (with("x", json!(encode([1; 32]))), "not a point"),
-        (with("x", json!(encode([1; 31]))), "wrong length"),
+        (with("x", json!(encode([1; 33]))), "wrong length"),
         (with("kid", json!(1)), "wrong type"),
         (json!({"kty": "oct", "k": "AA"}), "symmetric"),
         (rsa(255, "AQAB"), "2,048"),
@@ -123,5 +131,18 @@ fn unsafe_keys_are_left_out() {
         [(&*many, "at most 100"), (r#"{"keys": []}"#, "no key"), ("[]", "not a JSON Web Key Set")]
     {
         assert!(KeySet::read(set.as_bytes()).unwrap_err().to_string().contains(want), "{want}");
+    }
+}
+
+#[test]
+fn keys_with_padding_or_a_leading_zero_can_be_used() {
+    let pair = rsa::KeyPair::generate(rsa::KeySize::Rsa2048).unwrap();
+    let mut signature = vec![0; pair.public_modulus_len()];
+    pair.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), b"text", &mut signature).unwrap();
+    let modulus = RsaPublicKeyComponents::<Vec<u8>>::from(pair.public_key()).n;
+    for n in [STANDARD.encode(&modulus), encode([&[0], &*modulus].concat())] {
+        let set = json!({"keys": [{"kty": "RSA", "n": n, "e": "AAEAAQ=="}]}).to_string();
+        let (keys, _) = KeySet::read(set.as_bytes()).unwrap();
+        assert_eq!(keys.verify(Algorithm::Rs256, None, b"text", &signature), Signature::Valid, "{n}");
     }
 }
