@@ -192,7 +192,7 @@ impl Fetcher {
         let (keys, _) = documents.read_keys().ok()?;
         provider.store(keys);
         provider.store_endpoints(documents.endpoints.clone());
-        provider.end_fetch(false);
+        provider.end_fetch(Some(fetched_s));
         known.documents = documents;
         self.metrics.set_fetched(&provider.source.issuer, fetched_s);
         Some(Duration::from_secs(now_s.saturating_sub(fetched_s)))
@@ -203,13 +203,13 @@ impl Fetcher {
         provider.start_fetch();
         let issuer = &*provider.source.issuer;
         let outcome = match self.slots.acquire().await {
-            Ok(_slot) => document::fetch(&provider.source, &self.client).await,
+            Ok(_slot) => document::fetch(&provider.source, &known.documents, &self.client).await,
             Err(_) => return FAILURE_PAUSE.1,
         };
         let read = outcome.and_then(|documents| self.accept(provider, documents, known));
         let label = if read.is_ok() { "success" } else { "failure" };
         self.metrics.requests.with_label_values(&[issuer, label]).inc();
-        provider.end_fetch(read.is_err());
+        provider.end_fetch(read.is_ok().then(|| timer::unix_us() / 1_000_000));
         match read {
             Ok(()) => {
                 if known.failures > 0 {

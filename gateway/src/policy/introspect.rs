@@ -79,6 +79,15 @@ impl Policy for IntrospectPolicy {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         match self.0.identity.check_isolation(exchange) {
+            Ok(()) if self.0.lacks_url(exchange) => {
+                let policy = self.0.clone();
+                let fetching =
+                    policy.provider.fetch_endpoints(exchange.client.single(), &policy.providers.waiting);
+                Ok(Verdict::wait(async move {
+                    fetching.await;
+                    move |exchange: &mut Exchange<'_>| policy.decide(exchange)
+                }))
+            }
             Ok(()) => self.0.decide(exchange),
             Err(refusal) => self.0.identity.refuse(exchange, refusal),
         }
@@ -127,6 +136,13 @@ impl Authenticator for Introspect {
 }
 
 impl Introspect {
+    /// True if the request has a token, and the provider's discovery document is needed first.
+    fn lacks_url(&self, exchange: &Exchange<'_>) -> bool {
+        self.client.url.is_none()
+            && self.provider.endpoints().is_none()
+            && place::find(&self.places, exchange).is_ok()
+    }
+
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let token = match place::find(&self.places, exchange) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => token.into_owned(),

@@ -166,30 +166,38 @@ impl Jwt {
             },
             Err(problem) => problem,
         };
-        let reason = match (problem, &self.rules.keys) {
-            (Problem::Refused(reason), _) => reason,
-            (Problem::UnknownKey(_), Keys::Config(_)) => Reason::TokenKeyUnknown,
+        // The reasons if the keys were fetched a moment ago, and if they can't be fetched.
+        let (provider, seen, too_soon, failed) = match (problem, &self.rules.keys) {
             (Problem::UnknownKey(seen), Keys::Provider(provider)) => {
-                match provider.refresh(seen, exchange.client.single(), &self.providers.waiting) {
-                    Refresh::Changed if checks < CHECKS_MAX => return self.decide(exchange, checks + 1),
-                    Refresh::Wait(fetched) if checks < CHECKS_MAX && !self.identity.is_shadow() => {
-                        let policy = self.clone();
-                        return Ok(Verdict::wait(async move {
-                            let is_fetched = fetched.await;
-                            move |exchange: &mut Exchange<'_>| match is_fetched {
-                                true => policy.decide(exchange, checks + 1),
-                                false => policy.identity.refuse(exchange, refusal(Reason::KeysUnavailable)),
-                            }
-                        }));
-                    }
-                    // The key may be newer than the known ones.
-                    Refresh::TooSoon if self.is_newer(exchange, provider) => Reason::KeysUnavailable,
-                    Refresh::TooSoon => Reason::TokenKeyUnknown,
-                    _ => Reason::KeysUnavailable,
-                }
+                // A client must not discard a token whose key may just be newer than the known ones.
+                let is_newer = self.is_newer(exchange, provider);
+                let too_soon = if is_newer { Reason::KeysUnavailable } else { Reason::TokenKeyUnknown };
+                (provider, seen, too_soon, Reason::KeysUnavailable)
             }
+            (Problem::WrongSignature(seen), Keys::Provider(provider))
+                if self.is_newer(exchange, provider) =>
+            {
+                (provider, Some(seen), Reason::TokenSignature, Reason::TokenSignature)
+            }
+            (Problem::WrongSignature(_), _) => return self.refuse(exchange, Reason::TokenSignature),
+            (Problem::UnknownKey(_), _) => return self.refuse(exchange, Reason::TokenKeyUnknown),
+            (Problem::Refused(reason), _) => return self.refuse(exchange, reason),
         };
-        self.identity.refuse(exchange, self.refusal(reason))
+        match provider.refresh(seen, exchange.client.single(), &self.providers.waiting) {
+            Refresh::Changed if checks < CHECKS_MAX => self.decide(exchange, checks + 1),
+            Refresh::Wait(fetched) if checks < CHECKS_MAX && !self.identity.is_shadow() => {
+                let policy = self.clone();
+                Ok(Verdict::wait(async move {
+                    let is_fetched = fetched.await;
+                    move |exchange: &mut Exchange<'_>| match is_fetched {
+                        true => policy.decide(exchange, checks + 1),
+                        false => policy.refuse(exchange, failed),
+                    }
+                }))
+            }
+            Refresh::TooSoon => self.refuse(exchange, too_soon),
+            _ => self.refuse(exchange, failed),
+        }
     }
 
     /// True if the token of the request claims to be issued after the keys were fetched.
@@ -200,15 +208,15 @@ impl Jwt {
         issued_s.is_some_and(|issued_s| issued_s.saturating_add(LEEWAY_S) > provider.fetched_s())
     }
 
-    /// Returns the response for a reason, which tells clients where to get a token.
-    fn refusal(&self, reason: Reason) -> Refusal {
+    /// Refuses a request. The response tells the client where to get a token.
+    fn refuse(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Result<Verdict, Refusal> {
         let mut refusal = refusal(reason);
         for (_, challenge) in refusal.headers.iter_mut().filter(|(name, _)| *name == header::WWW_AUTHENTICATE)
         {
             let extended = self.rules.metadata.as_deref().and_then(|with| resource::extend(challenge, with));
             *challenge = extended.unwrap_or_else(|| challenge.clone());
         }
-        refusal
+        self.identity.refuse(exchange, refusal)
     }
 
     /// Accepts a request with a valid token, if the caller may use it here.

@@ -302,13 +302,10 @@ impl Login {
         if let Some(endpoints) = self.provider.endpoints() {
             return next(self, exchange, &endpoints);
         }
-        let seen = self.provider.keys().map(|keys| keys.version());
-        let refresh = self.provider.refresh(seen, exchange.client.single(), &self.providers.waiting);
+        let fetching = self.provider.fetch_endpoints(exchange.client.single(), &self.providers.waiting);
         let login = self.clone();
         Ok(Verdict::wait(async move {
-            if let Refresh::Wait(fetched) = refresh {
-                fetched.await;
-            }
+            fetching.await;
             let endpoints = login.provider.endpoints().unwrap_or_default();
             move |exchange: &mut Exchange<'_>| next(&login, exchange, &endpoints)
         }))
@@ -325,18 +322,19 @@ impl Login {
     ) -> Result<Value, Reason> {
         for _ in 0..CHECKS_MAX {
             let keys = self.provider.keys();
-            let seen = match Token::read_type(token, is_type)
+            let (seen, reason) = match Token::read_type(token, is_type)
                 .map_err(Problem::from)
                 .and_then(|token| token.verify(keys.as_deref(), &check))
             {
                 Ok((claims, ())) => return Ok(claims),
                 Err(Problem::Refused(reason)) => return Err(reason),
-                Err(Problem::UnknownKey(seen)) => seen,
+                Err(Problem::UnknownKey(seen)) => (seen, Reason::TokenKeyUnknown),
+                Err(Problem::WrongSignature(seen)) => (Some(seen), Reason::TokenSignature),
             };
             let has_new_keys = match self.provider.refresh(seen, client, &self.providers.waiting) {
                 Refresh::Changed => true,
                 Refresh::Wait(fetched) => fetched.await,
-                Refresh::TooSoon => return Err(Reason::TokenKeyUnknown),
+                Refresh::TooSoon => return Err(reason),
                 Refresh::Unavailable => false,
             };
             if !has_new_keys {

@@ -4,9 +4,12 @@
 //! fetches their documents regularly, and stores them here. A request whose token has an unknown key
 //! asks for one more fetch, and waits for its end.
 
+mod address;
 pub(crate) mod client;
 pub(crate) mod own_token;
 pub(crate) mod refresh;
+#[cfg(test)]
+mod tests;
 mod waiting;
 
 use std::{
@@ -22,27 +25,24 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use http::{HeaderValue, Response, Uri};
+use http::{HeaderValue, Response};
 use model::Revocation;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+pub(super) use self::address::TlsSpec;
+pub(crate) use self::address::{is_loopback, parse_url};
 use self::{
     own_token::OwnToken,
     refresh::{Answers, RefreshJob},
     waiting::Waiting,
 };
 use super::jwt::{cache::TokenCache, key_set::KeySet};
-use crate::{
-    base::{timer, violations::Violations},
-    tls::roots,
-};
 
-/// The shortest time between two fetches because of unknown keys, and while no keys are known.
+/// The shortest time between two fetches because of unknown keys, and after a fetch has failed.
 const PAUSE_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
-/// How long a request waits for a key set.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a request waits for a provider.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Where the keys of an issuer come from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -54,27 +54,6 @@ pub(crate) struct KeySource {
     /// The authorities that the gateway trusts for these connections, as PEM. `None`: those of the
     /// system.
     pub(crate) ca: Option<Box<str>>,
-}
-
-/// How to connect to a provider.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-pub(super) struct TlsSpec {
-    /// The authorities that may sign the provider's certificate, as PEM. By default, those that the
-    /// system trusts.
-    ca: Option<String>,
-}
-
-impl TlsSpec {
-    /// Checks and returns the authorities. Errors are reported below this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<Box<str>> {
-        let ca = self.ca?;
-        if let Err(error) = roots::read_trusted(&ca) {
-            violations.add(format!("{path}.tls.ca"), error);
-        }
-        Some(ca.into())
-    }
 }
 
 /// The URLs where a provider takes requests, as its discovery document says (OpenID Connect Discovery,
@@ -159,7 +138,7 @@ struct Fetches {
 pub(crate) enum Refresh<F> {
     /// The keys have just changed. Check the token again.
     Changed,
-    /// Wait for this future. It returns `false` if that took too long.
+    /// Wait for this future. It returns `false` if the fetch has failed, or takes too long.
     Wait(F),
     /// The keys were fetched a moment ago, so the token is not valid.
     TooSoon,
@@ -203,7 +182,7 @@ impl Provider {
         if self.keys.load().as_ref().map(|keys| keys.version()) != seen {
             return Refresh::Changed;
         }
-        let pause = if seen.is_some() { PAUSE_MIN.0 } else { PAUSE_MIN.1 };
+        let pause = if seen.is_some() && !state.has_failed { PAUSE_MIN.0 } else { PAUSE_MIN.1 };
         let may_start = |state: &Fetches| state.requested.is_none_or(|last| last.elapsed() >= pause);
         if !state.is_running && !may_start(&state) {
             return if state.has_failed { Refresh::Unavailable } else { Refresh::TooSoon };
@@ -222,8 +201,22 @@ impl Provider {
         Refresh::Wait(async move {
             let _place = place;
             let finished = receiver.wait_for(|now| now.finished > state.finished);
-            matches!(tokio::time::timeout(WAIT_MAX, finished).await, Ok(Ok(_)))
+            matches!(tokio::time::timeout(WAIT_MAX, finished).await, Ok(Ok(now)) if !now.has_failed)
         })
+    }
+
+    /// Asks for the discovery document, and waits until the fetch has ended.
+    pub(crate) fn fetch_endpoints(
+        &self,
+        client: Option<IpAddr>,
+        waiting: &Arc<Waiting>,
+    ) -> impl Future<Output = ()> + use<> {
+        let refresh = self.refresh(self.keys().map(|keys| keys.version()), client, waiting);
+        async move {
+            if let Refresh::Wait(fetched) = refresh {
+                fetched.await;
+            }
+        }
     }
 
     /// Returns when the keys were last fetched, in seconds since the Unix epoch.
@@ -246,13 +239,14 @@ impl Provider {
         self.endpoints.store(endpoints.map(Arc::new));
     }
 
-    /// Marks the end of a fetch, and wakes the requests that wait for it.
-    pub(crate) fn end_fetch(&self, has_failed: bool) {
-        if !has_failed {
-            self.fetched_s.store(timer::unix_us() / 1_000_000, Relaxed);
+    /// Marks the end of a fetch, and wakes the requests that wait for it. `fetched_s` is the time of
+    /// the keys in seconds since the Unix epoch, or `None` if the fetch has failed.
+    pub(crate) fn end_fetch(&self, fetched_s: Option<u64>) {
+        if let Some(fetched_s) = fetched_s {
+            self.fetched_s.store(fetched_s, Relaxed);
         }
         self.fetches.send_modify(|state| {
-            (state.is_running, state.has_failed) = (false, has_failed);
+            (state.is_running, state.has_failed) = (false, fetched_s.is_none());
             state.finished += 1;
         });
     }
@@ -275,7 +269,10 @@ pub(crate) struct Providers {
     /// The answers to refreshes that this node has sent.
     refreshed: Answers,
     pub(crate) tokens: TokenCache,
+    /// The requests that wait for a key set.
     pub(crate) waiting: Arc<Waiting>,
+    /// The requests for which the gateway asks a provider something.
+    asking: Arc<Waiting>,
 }
 
 impl fmt::Debug for Providers {
@@ -293,7 +290,7 @@ impl Providers {
         refreshes: mpsc::Sender<RefreshJob>,
     ) -> (Arc<Self>, ProviderTasks) {
         let (added, added_receiver) = mpsc::unbounded_channel();
-        let (requests, requests_receiver) = mpsc::channel(waiting::TOTAL_MAX);
+        let (requests, requests_receiver) = mpsc::channel(waiting::FOR_ANSWERS.total);
         let (own_tokens, own_tokens_receiver) = mpsc::unbounded_channel();
         let providers = Self {
             known: Mutex::default(),
@@ -304,7 +301,8 @@ impl Providers {
             refreshes,
             refreshed: refresh::answers(),
             tokens: TokenCache::new(),
-            waiting: Arc::new(Waiting::new()),
+            waiting: Arc::new(Waiting::new(waiting::FOR_KEYS)),
+            asking: Arc::new(Waiting::new(waiting::FOR_ANSWERS)),
         };
         (
             Arc::new(providers),
@@ -335,7 +333,7 @@ impl Providers {
         client: Option<IpAddr>,
     ) -> impl Future<Output = ProviderResponse> + use<> {
         let (sender, receiver) = oneshot::channel();
-        let place = self.waiting.enter(client);
+        let place = self.asking.enter(client);
         // Without a place or if the queue is full, the sender is dropped, which ends the wait.
         let is_sent = place.is_some() && self.requests.try_send((request, sender)).is_ok();
         async move {
@@ -373,27 +371,4 @@ impl Providers {
         let _ = self.added.send(Arc::downgrade(&provider));
         provider
     }
-}
-
-/// Parses the URL of a provider.
-///
-/// # Errors
-/// What is wrong with the URL, as the end of a sentence.
-pub(crate) fn parse_url(text: &str) -> Result<Uri, &'static str> {
-    let uri: Uri = text.parse().map_err(|_| "is not a URL")?;
-    let host = uri.host().filter(|host| !host.is_empty()).ok_or("is not a URL: write https://HOST/PATH")?;
-    match uri.scheme_str() {
-        Some("https") => Ok(uri),
-        Some("http") if is_loopback(host) => Ok(uri),
-        Some("http") => {
-            Err("must begin with https://, because keys that are fetched without encryption prove nothing")
-        }
-        _ => Err("must begin with https://"),
-    }
-}
-
-/// True for `localhost` and loopback addresses.
-pub(crate) fn is_loopback(host: &str) -> bool {
-    let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    host.eq_ignore_ascii_case("localhost") || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
 }

@@ -105,8 +105,8 @@ fn to(target: &Origin) -> Value {
 async fn the_provider_is_asked_once_about_each_token() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let gateway = gateway(&provider, to(&target), json!({}));
-    // The discovery document may not be there for the first request.
-    while get(&gateway, "/", "good").await == 503 {}
+    // The first request waits for the discovery document.
+    assert_eq!(get(&gateway, "/", "good").await, 200);
     assert_eq!(header(&target.last().head, "x-user"), Some("ann"));
     assert_eq!(header(&target.last().head, "authorization"), None);
     let asked = provider.count("POST /introspect ");
@@ -125,7 +125,7 @@ async fn the_provider_is_asked_once_about_each_token() {
 async fn old_answers_count_while_the_provider_is_down() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let gateway = gateway(&provider, to(&target), json!({"good": "0s", "keep": "1h"}));
-    while get(&gateway, "/", "good").await == 503 {}
+    assert_eq!(get(&gateway, "/", "good").await, 200);
     provider.is_down.store(true, Relaxed);
     assert_eq!(get(&gateway, "/", "good").await, 200);
     assert_eq!(get(&gateway, "/", "new").await, 503);
@@ -137,7 +137,7 @@ async fn old_answers_count_while_the_provider_is_down() {
 async fn an_explanation_says_what_the_provider_says_now() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let gateway = gateway(&provider, to(&target), json!({}));
-    while get(&gateway, "/", "good").await == 503 {}
+    assert_eq!(get(&gateway, "/", "good").await, 200);
     for (token, why) in [
         ("good", None),
         ("foreign", Some("the token is valid, but its audience is not `shop`")),

@@ -2,7 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -29,13 +32,18 @@ pub(crate) fn new_key() -> EcdsaKeyPair {
 pub(crate) struct Provider {
     server: Origin,
     keys: Arc<Mutex<HashMap<String, EcdsaKeyPair>>>,
+    is_down: Arc<AtomicBool>,
 }
 
 impl Provider {
     pub(crate) async fn start() -> Self {
         let keys = Arc::new(Mutex::new(HashMap::from([("k1".to_owned(), new_key())])));
-        let published = keys.clone();
+        let is_down = Arc::new(AtomicBool::new(false));
+        let (published, down) = (keys.clone(), is_down.clone());
         let server = Origin::with_response(move |request| {
+            if down.load(Relaxed) {
+                return String::new();
+            }
             let issuer = format!("http://{}", header(&request.head, "host").unwrap());
             if request.head.starts_with("GET /.well-known/openid-configuration ") {
                 return ok(&json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string());
@@ -44,14 +52,14 @@ impl Provider {
             ok(&json!({"keys": keys}).to_string())
         })
         .await;
-        Self { server, keys }
+        Self { server, keys, is_down }
     }
 
     pub(crate) fn issuer(&self) -> String {
         format!("http://{}", self.server.address)
     }
 
-    /// Replaces all keys by a new one, and returns its id.
+    /// Replaces all keys by a new key with this id.
     fn rotate(&self, id: &str) {
         *self.keys.lock().unwrap() = HashMap::from([(id.to_owned(), new_key())]);
     }
@@ -59,8 +67,8 @@ impl Provider {
     pub(crate) fn token(&self, id: &str, subject: &str) -> String {
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let claims = json!({
-            "iss": self.issuer(), "aud": "shop-api", "exp": now_s + 600, "sub": subject, "scope": "orders.read",
-            "realm_access": {"roles": ["ops", "offline_access"]}
+            "iss": self.issuer(), "aud": "shop-api", "iat": now_s, "exp": now_s + 600, "sub": subject,
+            "scope": "orders.read", "realm_access": {"roles": ["ops", "offline_access"]}
         });
         sign(&self.keys.lock().unwrap()[id], id, &claims)
     }
@@ -133,10 +141,36 @@ async fn a_provider_can_replace_its_key_without_notice_while_requests_run() {
     let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
     assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
     provider.rotate("k2");
-    let tokens: Vec<String> = (0..50).map(|number| provider.token("k2", &number.to_string())).collect();
+    // All these requests come from one address.
+    let tokens: Vec<String> = (0..150).map(|number| provider.token("k2", &number.to_string())).collect();
     let statuses = futures::future::join_all(tokens.iter().map(|token| send(&gateway, token))).await;
     assert!(statuses.iter().all(|status| *status == 200), "{statuses:?}");
     assert_eq!(provider.fetches(), 2);
+}
+
+#[tokio::test]
+async fn a_provider_can_replace_its_key_and_keep_the_id() {
+    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
+    let old = provider.token("k1", "ann");
+    assert_eq!(send(&gateway, &old).await, 200);
+    provider.rotate("k1");
+    assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
+    assert_eq!(send(&gateway, &old).await, 401);
+}
+
+#[tokio::test]
+async fn a_provider_can_come_back_with_a_new_key() {
+    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
+    let old = provider.token("k1", "ann");
+    assert_eq!(send(&gateway, &old).await, 200);
+    provider.is_down.store(true, Relaxed);
+    provider.rotate("k2");
+    let new = provider.token("k2", "ann");
+    assert_eq!((send(&gateway, &new).await, send(&gateway, &old).await), (503, 200));
+    provider.is_down.store(false, Relaxed);
+    while send(&gateway, &new).await != 200 {}
 }
 
 #[tokio::test]
@@ -146,7 +180,8 @@ async fn invented_keys_cause_one_fetch() {
     let good = provider.token("k1", "ann");
     assert_eq!(send(&gateway, &good).await, 200);
     let claims = URL_SAFE_NO_PAD.decode(good.split('.').nth(1).unwrap()).unwrap();
-    let claims: Value = serde_json::from_slice(&claims).unwrap();
+    let mut claims: Value = serde_json::from_slice(&claims).unwrap();
+    claims["iat"] = 1.into();
     let key = new_key();
     for number in 0..50 {
         assert_eq!(send(&gateway, &sign(&key, &format!("invented-{number}"), &claims)).await, 401);

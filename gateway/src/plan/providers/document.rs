@@ -2,6 +2,7 @@
 //! Discovery, section 4).
 
 use bytes::Bytes;
+use futures::future::{OptionFuture, join};
 use serde::Deserialize;
 
 use super::http::{Client, FetchError};
@@ -15,6 +16,8 @@ use crate::policy::{
 pub(super) struct Documents {
     /// The key set. Empty if the provider has none.
     pub(super) keys: Bytes,
+    /// The URL of the key set, if the discovery document has named it.
+    pub(super) keys_url: Option<String>,
     /// `None` if the config has the URL of the key set, so that the discovery document is not needed.
     pub(super) endpoints: Option<Endpoints>,
 }
@@ -38,21 +41,29 @@ struct Discovery {
     endpoints: Endpoints,
 }
 
-/// Fetches the documents of a provider.
-pub(super) async fn fetch(source: &KeySource, client: &Client) -> Result<Documents, FetchError> {
+/// Fetches the documents of a provider. `last` are the documents of the previous fetch.
+pub(super) async fn fetch(
+    source: &KeySource,
+    last: &Documents,
+    client: &Client,
+) -> Result<Documents, FetchError> {
     let ca = source.ca.as_deref();
     if let Some(url) = &source.url {
-        return Ok(Documents { keys: client.get(url, ca).await?, endpoints: None });
+        return Ok(Documents { keys: client.get(url, ca).await?, ..Documents::default() });
     }
     let url = format!("{}/.well-known/openid-configuration", source.issuer.trim_end_matches('/'));
-    let document = client.get(&url, ca).await?;
-    let (url, endpoints) = read(source, &document)?;
-    let keys = match url {
-        Some(url) => client.get(&url, ca).await?,
+    // Requests may wait for the keys, whose URL hardly ever changes. So both documents are fetched at
+    // the same time.
+    let at_last_url = OptionFuture::from(last.keys_url.as_ref().map(|url| client.get(url, ca)));
+    let (document, at_last_url) = join(client.get(&url, ca), at_last_url).await;
+    let (keys_url, endpoints) = read(source, &document?)?;
+    let keys = match (&keys_url, at_last_url) {
+        (_, Some(keys)) if keys_url == last.keys_url => keys?,
+        (Some(url), _) => client.get(url, ca).await?,
         // Such a provider has only tokens that it checks itself.
-        None => Bytes::new(),
+        (None, _) => Bytes::new(),
     };
-    Ok(Documents { keys, endpoints: Some(endpoints) })
+    Ok(Documents { keys, keys_url, endpoints: Some(endpoints) })
 }
 
 /// Returns the URL of the key set, and the other endpoints.
@@ -79,7 +90,34 @@ fn read(source: &KeySource, document: &[u8]) -> Result<(Option<String>, Endpoint
 
 #[cfg(test)]
 mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
     use super::*;
+    use crate::upstream::names::resolver::Resolver;
+
+    #[tokio::test]
+    async fn the_keys_are_fetched_while_the_discovery_document_is_on_its_way() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (issuer, keys_url) = (format!("http://{address}"), format!("http://{address}/keys"));
+        let body = format!(r#"{{"issuer": "{issuer}", "jwks_uri": "{keys_url}"}}"#);
+        let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        // The provider answers only when it has both requests.
+        tokio::spawn(async move {
+            for (stream, _) in [listener.accept().await.unwrap(), listener.accept().await.unwrap()] {
+                let mut lines = BufReader::new(stream).lines();
+                while lines.next_line().await.unwrap().is_some_and(|line| !line.is_empty()) {}
+                lines.get_mut().write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let source = KeySource { issuer: issuer.into(), url: None, ca: None };
+        let last = Documents { keys_url: Some(keys_url), ..Documents::default() };
+        let client = Client::new(Resolver::new(vec![address]).unwrap());
+        assert_eq!(fetch(&source, &last, &client).await.unwrap().keys, body);
+    }
 
     #[test]
     fn a_discovery_document_counts_only_for_its_own_issuer() {

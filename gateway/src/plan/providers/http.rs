@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
@@ -39,6 +40,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const BYTES_MAX: usize = 1024 * 1024;
 /// The most addresses of a host that are tried.
 const ADDRESSES_MAX: usize = 4;
+/// How long an address has to answer before the next address is tried as well.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// The most idle connections to one provider.
 const IDLE_MAX: usize = 8;
 
@@ -199,14 +202,27 @@ async fn handshake(
 async fn connect(uri: &Uri, resolver: &RefCell<Resolver>) -> Result<TcpStream, FetchError> {
     let host = uri.host().unwrap_or_default();
     let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
+    let addresses = addresses(host, resolver).await?.into_iter().take(ADDRESSES_MAX);
+    let connected = first_success(addresses.map(|address| TcpStream::connect((address, port)))).await;
+    connected.map_err(|error| FetchError::Connect(format!("{host}:{port}"), error))
+}
+
+/// Returns the result of the first attempt that succeeds, or the last error. The next attempt begins
+/// when an attempt fails or is slow, since an address may never answer (RFC 8305, section 5).
+async fn first_success<T>(
+    attempts: impl Iterator<Item = impl Future<Output = io::Result<T>>>,
+) -> io::Result<T> {
+    let (mut attempts, mut running) = (attempts.fuse(), FuturesUnordered::new());
     let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
-    for address in addresses(host, resolver).await?.into_iter().take(ADDRESSES_MAX) {
-        match TcpStream::connect((address, port)).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => failure = error,
+    loop {
+        running.extend(attempts.next());
+        match tokio::time::timeout(ATTEMPT_DELAY, running.next()).await {
+            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) => return Err(failure),
+            Err(_) => {}
         }
     }
-    Err(FetchError::Connect(format!("{host}:{port}"), failure))
 }
 
 async fn addresses(host: &str, resolver: &RefCell<Resolver>) -> Result<Vec<IpAddr>, FetchError> {
@@ -235,4 +251,21 @@ fn tls(ca: Option<&str>) -> io::Result<Arc<ClientConfig>> {
     let mut config = config.with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_that_never_answers_does_not_hide_the_others() {
+        let attempt = async |number: u8| match number {
+            0 => std::future::pending().await,
+            1 => Err(io::Error::from(io::ErrorKind::ConnectionRefused)),
+            _ => Ok(number),
+        };
+        assert_eq!(first_success([attempt(0), attempt(1), attempt(2)].into_iter()).await.unwrap(), 2);
+        let failure = first_success([attempt(1)].into_iter()).await.unwrap_err();
+        assert_eq!(failure.kind(), io::ErrorKind::ConnectionRefused);
+    }
 }

@@ -27,6 +27,7 @@ struct Stored {
     /// When it was fetched, in seconds since the Unix epoch.
     fetched_s: u64,
     keys: Option<Box<RawValue>>,
+    keys_url: Option<String>,
     endpoints: Option<Endpoints>,
 }
 
@@ -47,17 +48,17 @@ impl Store {
     /// Returns the documents of this source and their time, if there are some that are not too old.
     pub(super) fn load(&self, source: &KeySource, now_s: u64) -> Option<(Documents, u64)> {
         let bytes = fs::read(self.path(source)?).ok()?;
-        let Stored { fetched_s, keys, endpoints, .. } = serde_json::from_slice(&bytes).ok()?;
+        let Stored { fetched_s, keys, keys_url, endpoints, .. } = serde_json::from_slice(&bytes).ok()?;
         // A time in the future means that the clock was wrong once.
         let is_recent = now_s.checked_sub(fetched_s).is_some_and(|age_s| age_s <= AGE_MAX_S);
         let keys = keys.map(|keys| Bytes::from(keys.get().to_owned())).unwrap_or_default();
-        is_recent.then_some((Documents { keys, endpoints }, fetched_s))
+        is_recent.then_some((Documents { keys, keys_url, endpoints }, fetched_s))
     }
 
     /// Stores the documents of a source.
     pub(super) fn save(&self, source: &KeySource, documents: &Documents, fetched_s: u64) {
         let Some(path) = self.path(source) else { return };
-        let Documents { keys, endpoints } = documents;
+        let Documents { keys, keys_url, endpoints } = documents;
         // Nothing stands for no keys.
         let keys: &[u8] = if keys.is_empty() { b"null" } else { keys };
         let written = serde_json::from_slice(keys).map_err(io::Error::from).and_then(|keys| {
@@ -65,6 +66,7 @@ impl Store {
                 issuer: source.issuer.clone(),
                 fetched_s,
                 keys,
+                keys_url: keys_url.clone(),
                 endpoints: endpoints.clone(),
             })?;
             let unfinished = path.with_extension("new");
@@ -113,7 +115,7 @@ mod tests {
         let source = |issuer: &str| KeySource { issuer: issuer.into(), url: None, ca: None };
         let (one, other) = (source("https://a"), source("https://b"));
         let endpoints = Some(Endpoints { token: Some("https://a/token".into()), ..Endpoints::default() });
-        let documents = Documents { keys: Bytes::from_static(br#"{"keys": []}"#), endpoints };
+        let documents = Documents { keys: Bytes::from_static(br#"{"keys": []}"#), keys_url: None, endpoints };
         store.save(&one, &documents, 100_000);
         let loaded = store.load(&one, 100_000).map(|(documents, _)| documents.endpoints);
         assert_eq!(loaded, Some(documents.endpoints));

@@ -19,6 +19,9 @@ pub(in crate::policy) enum Problem {
     Refused(Reason),
     /// The key of the token is not known. The keys had this version; `None`: there were none.
     UnknownKey(Option<u64>),
+    /// The key that the token names has not signed it. The keys had this version. Some providers
+    /// replace a key and keep its id.
+    WrongSignature(u64),
 }
 
 impl From<Reason> for Problem {
@@ -43,7 +46,7 @@ impl Token<'_> {
         let keys = keys.ok_or(Problem::UnknownKey(None))?;
         match keys.verify(self.algorithm, self.key_id.as_deref(), self.message, &self.signature) {
             Signature::Valid => Ok((claims.0, checked)),
-            Signature::Invalid => Err(Reason::TokenSignature.into()),
+            Signature::Invalid => Err(Problem::WrongSignature(keys.version())),
             Signature::UnknownKey => Err(Problem::UnknownKey(Some(keys.version()))),
         }
     }

@@ -12,14 +12,27 @@ use ahash::RandomState;
 
 use crate::base::addresses;
 
-/// The most requests that wait on a node.
-pub(super) const TOTAL_MAX: usize = 4_096;
-/// The most requests of one client network that wait.
-const CLIENT_MAX: usize = 64;
+/// The most requests that wait.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Capacity {
+    /// On a node.
+    pub(super) total: usize,
+    /// From one client network.
+    client: usize,
+}
+
+/// Each of these requests causes a request to a provider.
+pub(super) const FOR_ANSWERS: Capacity = Capacity { total: 4_096, client: 64 };
+/// These requests share one fetch. When a provider replaces its key, all requests of a busy client
+/// wait together.
+pub(super) const FOR_KEYS: Capacity = Capacity { total: 16_384, client: 4_096 };
+/// The number of counters for clients.
+const COUNTERS: usize = 4_096;
 
 /// Limits how many requests wait for identity providers.
 #[derive(Debug)]
 pub(crate) struct Waiting {
+    capacity: Capacity,
     total: AtomicUsize,
     /// The number for each client, by a hash of its network. Clients may share a number.
     clients: Box<[AtomicUsize]>,
@@ -33,9 +46,9 @@ pub(super) struct Place {
 }
 
 impl Waiting {
-    pub(super) fn new() -> Self {
-        let clients = (0..TOTAL_MAX).map(|_| AtomicUsize::new(0)).collect();
-        Self { total: AtomicUsize::new(0), clients, hasher: RandomState::new() }
+    pub(super) fn new(capacity: Capacity) -> Self {
+        let clients = (0..COUNTERS).map(|_| AtomicUsize::new(0)).collect();
+        Self { capacity, total: AtomicUsize::new(0), clients, hasher: RandomState::new() }
     }
 
     /// Returns a place, or `None` if too many requests wait. Requests of unknown clients, such as those
@@ -48,7 +61,7 @@ impl Waiting {
         let place = Place { waiting: self.clone(), client };
         let total = self.total.fetch_add(1, Relaxed);
         let of_client = client.map_or(0, |client| self.clients[client].fetch_add(1, Relaxed));
-        (total < TOTAL_MAX && of_client < CLIENT_MAX).then_some(place)
+        (total < self.capacity.total && of_client < self.capacity.client).then_some(place)
     }
 }
 

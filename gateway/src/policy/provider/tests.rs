@@ -1,0 +1,31 @@
+//! Tests in which the test itself plays the thread that talks to providers.
+
+use super::*;
+
+/// Returns a registry with one provider, and the tasks for the thread.
+fn start() -> (Arc<Providers>, Arc<Provider>, ProviderTasks) {
+    let (providers, tasks) = Providers::new(mpsc::channel(1).0, mpsc::channel(1).0);
+    let provider = providers.watch(KeySource { issuer: "https://idp".into(), url: None, ca: None });
+    (providers, provider, tasks)
+}
+
+#[test]
+fn many_requests_of_one_client_can_wait_for_new_keys() {
+    let (providers, provider, _tasks) = start();
+    let client = Some(IpAddr::from([192, 0, 2, 1]));
+    let requests: Vec<_> = (0..5_000).map(|_| provider.refresh(None, client, &providers.waiting)).collect();
+    assert_eq!(requests.iter().filter(|request| matches!(request, Refresh::Wait(_))).count(), 4_096);
+}
+
+#[test]
+fn the_pause_between_fetches_is_short_after_a_failure() {
+    for (fetched_s, waits) in [(Some(1), false), (None, true)] {
+        let (providers, provider, _tasks) = start();
+        let keys = KeySet::new(Vec::new());
+        let seen = Some(keys.version());
+        provider.store(keys);
+        provider.end_fetch(fetched_s);
+        provider.fetches.send_modify(|state| state.requested = Instant::now().checked_sub(PAUSE_MIN.1));
+        assert_eq!(matches!(provider.refresh(seen, None, &providers.waiting), Refresh::Wait(_)), waits);
+    }
+}
