@@ -8,6 +8,7 @@ pub(crate) mod client_lag;
 pub(crate) mod helper;
 pub(crate) mod lease;
 pub(crate) mod limits;
+pub(crate) mod log_limit;
 pub(crate) mod memory;
 pub(crate) mod packed;
 pub(crate) mod random;

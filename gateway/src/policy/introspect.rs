@@ -30,7 +30,7 @@ use super::{
     sentence::{list, quoted, span},
 };
 use crate::{
-    base::violations::Violations,
+    base::{log_limit::LogLimit, violations::Violations},
     message::{reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
@@ -53,8 +53,10 @@ struct Introspect {
     client: Client,
     providers: Arc<Providers>,
     answers: Answers,
-    /// True while the provider does not answer.
+    /// True if the log says that the provider does not answer.
     has_failed: AtomicBool,
+    /// Strangers can make questions fail and succeed in turn.
+    reports: LogLimit,
 }
 
 /// The policy itself. A request that waits holds it, because its Plan may end before.
@@ -163,7 +165,8 @@ impl Introspect {
         let policy = self.clone();
         Ok(Verdict::wait(async move {
             let answer = asking.await.and_then(|response| policy.read(&response));
-            if policy.has_failed.swap(answer.is_err(), Relaxed) != answer.is_err() {
+            if policy.has_failed.load(Relaxed) != answer.is_err() && policy.reports.is_due() {
+                policy.has_failed.store(answer.is_err(), Relaxed);
                 policy.report(answer.as_ref().err());
             }
             if let Ok(answer) = &answer {
@@ -185,10 +188,8 @@ impl Introspect {
             Some(url) => url.clone(),
             None => self.provider.endpoints()?.introspection.clone()?,
         };
-        let ca = self.provider.source.ca.clone();
         let form = format!("token={}&token_type_hint=access_token", form_encoded(token));
-        let authorization = Some(self.client.authorization.clone());
-        Some(ProviderRequest { url, ca, authorization, form, is_repeatable: true })
+        Some(self.provider.request(url, self.client.authorization.clone(), form))
     }
 
     /// Writes to the log that the provider has begun or stopped to answer.

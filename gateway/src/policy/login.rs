@@ -55,7 +55,7 @@ use super::{
     provider::{Endpoints, Provider, ProviderRequest, Providers, Refresh},
 };
 use crate::{
-    base::violations::Violations,
+    base::{log_limit::LogLimit, violations::Violations},
     message::{body::ResponseBody, changed_body, reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
@@ -87,6 +87,14 @@ struct Login {
     places: [Place; 1],
     sealer: Sealer,
     refreshes: Refreshes,
+    warnings: Warnings,
+}
+
+/// Limits for the lines in the log that strangers can cause.
+#[derive(Debug, Default)]
+struct Warnings {
+    grant: LogLimit,
+    logout: LogLimit,
 }
 
 /// The policy itself. A request that waits holds it, because its Plan may end before.
@@ -346,9 +354,9 @@ impl Login {
 
     /// Returns a request for tokens (RFC 6749, section 4.1.3).
     fn token_request(&self, url: Box<str>, form: String) -> ProviderRequest {
-        let (ca, authorization) = (self.provider.source.ca.clone(), Some(self.authorization.clone()));
-        // The provider may accept a code or refresh token only once.
-        ProviderRequest { url, ca, authorization, form, is_repeatable: false }
+        let request = self.provider.request(url, self.authorization.clone(), form);
+        // The provider may accept a code only once.
+        ProviderRequest { is_repeatable: false, ..request }
     }
 }
 

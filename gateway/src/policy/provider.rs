@@ -78,14 +78,14 @@ pub(crate) struct Endpoints {
 /// A request of a policy to a provider: a form, sent with POST.
 #[derive(Debug)]
 pub(crate) struct ProviderRequest {
+    pub(crate) source: KeySource,
     pub(crate) url: Box<str>,
-    /// See [`KeySource::ca`].
-    pub(crate) ca: Option<Box<str>>,
-    pub(crate) authorization: Option<HeaderValue>,
+    pub(crate) authorization: HeaderValue,
     /// The encoded form.
     pub(crate) form: String,
     /// True if the provider may get the request twice. Such requests use kept connections.
     pub(crate) is_repeatable: bool,
+    pub(crate) timeout: Duration,
 }
 
 /// Why there is no response of a provider.
@@ -168,6 +168,12 @@ impl Provider {
     /// Returns where the provider takes requests, or `None` if its discovery document is not known.
     pub(crate) fn endpoints(&self) -> Option<Arc<Endpoints>> {
         self.endpoints.load_full()
+    }
+
+    /// Returns a request that the provider may get twice.
+    pub(crate) fn request(&self, url: Box<str>, authorization: HeaderValue, form: String) -> ProviderRequest {
+        let source = self.source.clone();
+        ProviderRequest { source, url, authorization, form, is_repeatable: true, timeout: WAIT_MAX }
     }
 
     /// Asks for a new key set. `seen` is the version of the keys with which the token was checked.
@@ -333,12 +339,14 @@ impl Providers {
         client: Option<IpAddr>,
     ) -> impl Future<Output = ProviderResponse> + use<> {
         let (sender, receiver) = oneshot::channel();
+        // The thread ends the request after its timeout. This limit is for a thread that is stuck.
+        let wait_max = request.timeout + WAIT_MAX;
         let place = self.asking.enter(client);
         // Without a place or if the queue is full, the sender is dropped, which ends the wait.
         let is_sent = place.is_some() && self.requests.try_send((request, sender)).is_ok();
         async move {
             let _place = place.filter(|_| is_sent).ok_or(ProviderFailure::Busy)?;
-            let answered = tokio::time::timeout(WAIT_MAX, receiver).await;
+            let answered = tokio::time::timeout(wait_max, receiver).await;
             answered.ok().and_then(Result::ok).unwrap_or(Err(ProviderFailure::Unreachable))
         }
     }

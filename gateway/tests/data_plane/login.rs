@@ -1,5 +1,7 @@
 //! People who log in with a browser at an identity provider. Many cases are bugs of other gateways.
 
+mod refresh;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},

@@ -25,7 +25,7 @@ use tokio_rustls::TlsConnector;
 use crate::{
     policy::{
         jwt::key_set::KeySetError,
-        provider::{ProviderRequest, is_loopback, parse_url},
+        provider::{ProviderRequest, WAIT_MAX, is_loopback, parse_url},
     },
     tls::{roots, verify::ServerVerifier},
     upstream::{
@@ -34,8 +34,6 @@ use crate::{
     },
 };
 
-/// How long one request may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest document, in bytes.
 const BYTES_MAX: usize = 1024 * 1024;
 /// The most addresses of a host that are tried.
@@ -60,8 +58,8 @@ pub(super) enum FetchError {
     Status(String, StatusCode),
     #[error("the document {0} is incomplete, or larger than 1 MiB: {1}")]
     Body(String, Box<dyn std::error::Error + Send + Sync>),
-    #[error("{0} did not send the whole document within 5 s")]
-    Timeout(String),
+    #[error("{0} did not send the whole document within {1:?}")]
+    Timeout(String, Duration),
     #[error("the discovery document is not valid: {0}")]
     Discovery(serde_json::Error),
     #[error(
@@ -94,7 +92,7 @@ impl Client {
 
     /// Fetches a document. Redirects are not followed.
     pub(super) async fn get(&self, url: &str, ca: Option<&str>) -> Result<Bytes, FetchError> {
-        let response = self.send(url, ca, Request::new(Full::default()), false).await?;
+        let response = self.send(url, ca, Request::new(Full::default()), false, WAIT_MAX).await?;
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
             status => Err(FetchError::Status(url.to_owned(), status)),
@@ -103,13 +101,13 @@ impl Client {
 
     /// Sends a form, and returns the response whatever its status is.
     pub(super) async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
-        let ProviderRequest { url, ca, authorization, form, is_repeatable } = request;
+        let ProviderRequest { source, url, authorization, form, is_repeatable, timeout } = request;
         let mut post = Request::new(Full::from(form));
         *post.method_mut() = Method::POST;
         let form_type = HeaderValue::from_static("application/x-www-form-urlencoded");
         post.headers_mut().insert(header::CONTENT_TYPE, form_type);
-        post.headers_mut().extend(authorization.map(|value| (header::AUTHORIZATION, value)));
-        self.send(&url, ca.as_deref(), post, is_repeatable).await
+        post.headers_mut().insert(header::AUTHORIZATION, authorization);
+        self.send(&url, source.ca.as_deref(), post, is_repeatable, timeout).await
     }
 
     async fn send(
@@ -118,6 +116,7 @@ impl Client {
         ca: Option<&str>,
         mut request: Request<Full<Bytes>>,
         may_reuse: bool,
+        timeout: Duration,
     ) -> Result<Response<Bytes>, FetchError> {
         let uri = parse_url(url).map_err(|problem| FetchError::Url(url.to_owned(), problem))?;
         let host = uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
@@ -142,8 +141,8 @@ impl Client {
         };
         // The future has the state of a TLS handshake.
         let sending = Box::pin(sending);
-        let sent = tokio::time::timeout(TIMEOUT, sending).await;
-        sent.unwrap_or_else(|_| Err(FetchError::Timeout(url.to_owned())))
+        let sent = tokio::time::timeout(timeout, sending).await;
+        sent.unwrap_or_else(|_| Err(FetchError::Timeout(url.to_owned(), timeout)))
     }
 
     fn take_idle(&self, destination: &Destination) -> Option<Sender> {

@@ -12,7 +12,7 @@ use super::{
     answers::{Answers, Durations},
 };
 use crate::{
-    base::violations::Violations,
+    base::{log_limit::LogLimit, violations::Violations},
     policy::{
         Context,
         identity::{self, Identity},
@@ -122,6 +122,7 @@ impl Spec {
             providers,
             answers: Answers::new(Durations { good, bad, keep }),
             has_failed: AtomicBool::new(false),
+            reports: LogLimit::default(),
         })
     }
 }

@@ -104,7 +104,9 @@ impl Login {
                 }
                 Err(reason) => {
                     let (policy, reason) = (login.identity.name(), reason.as_str());
-                    tracing::warn!(%policy, reason, "refused a logout token");
+                    if login.warnings.logout.is_due() {
+                        tracing::warn!(%policy, reason, "refused a logout token");
+                    }
                     Err(invalid_token())
                 }
             }

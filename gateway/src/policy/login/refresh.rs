@@ -8,12 +8,16 @@ use std::{
     },
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use http::Response;
+
 use super::{Login, OpenSession, SessionProblem, page, session::Grant, tokens::GrantProblem};
 use crate::{
     message::refusal::Refusal,
     policy::{
         exchange::{Exchange, Verdict},
-        provider::refresh::{self, Answers, TokenRefresh},
+        provider::refresh::{self, Answer, Answers, TokenRefresh},
     },
 };
 
@@ -41,6 +45,16 @@ impl fmt::Debug for Refreshes {
 impl Refreshes {
     pub(super) fn new(is_off: bool) -> Self {
         Self { answers: refresh::answers(), paused_until_s: AtomicU64::new(0), is_off }
+    }
+
+    /// Asks the provider about a refreshed access token, unless another request has asked already.
+    pub(super) fn ask_once<F>(&self, access_token: &str, ask: impl FnOnce() -> F) -> Answer
+    where
+        F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
+    {
+        let mut id = [0; 32];
+        id.copy_from_slice(digest(&SHA256, access_token.as_bytes()).as_ref());
+        refresh::ask_once(&self.answers, id, ask)
     }
 }
 
@@ -84,7 +98,10 @@ impl Login {
                 Ok(grant) => login.admit_refreshed(exchange, open, grant),
                 // The provider has ended the session, for example because the person was blocked.
                 Err(GrantProblem::Ended) => login.decide_without_session(exchange, SessionProblem::Ended),
-                Err(_) => {
+                // The provider is there, so other sessions can be refreshed. This session tries again
+                // when the answer is no longer kept.
+                Err(GrantProblem::Invalid) => login.admit_without_provider(exchange, open),
+                Err(GrantProblem::Unavailable) => {
                     login.refreshes.answers.invalidate(&id);
                     login.refreshes.paused_until_s.store(exchange.now_s() + PAUSE_S, Relaxed);
                     login.admit_without_provider(exchange, open)

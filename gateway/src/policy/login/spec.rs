@@ -6,7 +6,7 @@ use model::{Name, rotating_key::SESSION_IDLE_S_MAX};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::Deserialize;
 
-use super::{Login, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
+use super::{Login, Warnings, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
 use crate::{
     base::violations::Violations,
     policy::{
@@ -154,6 +154,7 @@ impl Spec {
             cookies,
             sealer,
             refreshes: Refreshes::new(context.is_trial),
+            warnings: Warnings::default(),
             providers,
         })
     }

@@ -1,18 +1,24 @@
 //! Reads and checks what the provider says about a person: the ID token, and the claims that it lacks.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use expression::Value;
+use futures::FutureExt;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize;
 
 use super::{Login, session::Grant};
-use crate::{
-    base::timer,
-    message::reason::Reason,
-    policy::{jwt::token::Claims, provider::ProviderRequest},
-};
+use crate::{base::timer, message::reason::Reason, policy::jwt::token::Claims};
+
+/// Errors of the token endpoint that are not about one session (RFC 6749, section 5.2).
+const GENERAL_ERRORS: [&str; 5] = [
+    "invalid_client",
+    "server_error",
+    "temporarily_unavailable",
+    "unauthorized_client",
+    "unsupported_grant_type",
+];
 
 /// Why a provider grants no tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,13 +46,13 @@ impl Login {
         nonce: Option<&str>,
         client: Option<IpAddr>,
     ) -> Result<Grant, GrantProblem> {
-        let mut grant = self.read_grant(response)?;
+        let mut grant = self.read_grant(response, nonce.is_none())?;
         let Some(token) = &grant.id_token else {
             return if nonce.is_none() { Ok(grant) } else { Err(self.invalid(Reason::TokenMissing)) };
         };
         let claims = self.verify_id_token(token, nonce, client).await?;
         if self.lacks_claims(&claims) {
-            grant.other_claims = self.ask_for_claims(&grant, &claims, client).await;
+            grant.other_claims = self.ask_for_claims(&grant, &claims, client, nonce.is_none()).await;
             if grant.other_claims.is_none() && nonce.is_none() {
                 // The session keeps its claims until the next refresh.
                 grant.id_token = None;
@@ -55,7 +61,11 @@ impl Login {
         Ok(grant)
     }
 
-    fn read_grant(&self, response: Option<&Response<Bytes>>) -> Result<Grant, GrantProblem> {
+    fn read_grant(
+        &self,
+        response: Option<&Response<Bytes>>,
+        is_refresh: bool,
+    ) -> Result<Grant, GrantProblem> {
         let response = response.ok_or(GrantProblem::Unavailable)?;
         if response.status() == StatusCode::OK
             && let Ok(grant) = serde_json::from_slice(response.body())
@@ -64,11 +74,15 @@ impl Login {
         }
         let error = serde_json::from_slice(response.body()).map(|GrantError { error }| error);
         let error = error.unwrap_or_default().chars().take(100).collect::<String>();
-        if error == "invalid_grant" {
+        // Some providers refuse a refresh token with another error, or with none.
+        let is_refused = is_refresh && response.status() == StatusCode::BAD_REQUEST;
+        if error == "invalid_grant" || (is_refused && !GENERAL_ERRORS.contains(&&*error)) {
             return Err(GrantProblem::Ended);
         }
         let (policy, status) = (self.identity.name(), response.status().as_u16());
-        tracing::warn!(%policy, status, error, "the identity provider grants no tokens; check the client and its secret");
+        if self.warnings.grant.is_due() {
+            tracing::warn!(%policy, status, error, "the identity provider grants no tokens; check the client and its secret");
+        }
         Err(if response.status().is_server_error() {
             GrantProblem::Unavailable
         } else {
@@ -115,15 +129,22 @@ impl Login {
     }
 
     /// Asks the provider for the claims of a person (OpenID Connect Core, section 5.3).
-    async fn ask_for_claims(&self, grant: &Grant, claims: &Value, client: Option<IpAddr>) -> Option<Bytes> {
-        let url = self.provider.endpoints()?.userinfo.clone()?;
-        let mut authorization =
-            HeaderValue::try_from(format!("Bearer {}", grant.access_token.as_ref()?)).ok()?;
+    async fn ask_for_claims(
+        &self,
+        grant: &Grant,
+        claims: &Value,
+        client: Option<IpAddr>,
+        is_refresh: bool,
+    ) -> Option<Bytes> {
+        let (url, token) = (self.provider.endpoints()?.userinfo.clone()?, grant.access_token.as_ref()?);
+        let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
         authorization.set_sensitive(true);
-        let (ca, form) = (self.provider.source.ca.clone(), String::new());
-        let request =
-            ProviderRequest { url, ca, authorization: Some(authorization), form, is_repeatable: true };
-        let response = self.providers.send(request, client).await.ok()?;
+        let ask = || {
+            let request = self.provider.request(url, authorization, String::new());
+            self.providers.send(request, client).map(|response| response.ok().map(Arc::new))
+        };
+        // All requests with the old cookies get the same new token.
+        let response = if is_refresh { self.refreshes.ask_once(token, ask).await } else { ask().await }?;
         let more =
             Value::from_json(response.body().clone()).ok().filter(|_| response.status() == StatusCode::OK);
         // Otherwise, these could be the claims of somebody else (section 5.3.2).
@@ -133,6 +154,6 @@ impl Login {
             tracing::warn!(%policy, status, "the identity provider does not tell the claims of a person");
             return None;
         }
-        Some(response.into_body())
+        Some(response.body().clone())
     }
 }

@@ -56,12 +56,7 @@ impl OwnToken {
 
     /// Returns the request for a new token, or `None` if it is not known yet where to send it.
     pub(crate) fn request(&self) -> Option<ProviderRequest> {
-        Some(ProviderRequest {
-            url: self.provider.endpoints()?.token.clone()?,
-            ca: self.provider.source.ca.clone(),
-            authorization: Some(self.client.clone()),
-            form: self.form.clone(),
-            is_repeatable: true,
-        })
+        let url = self.provider.endpoints()?.token.clone()?;
+        Some(self.provider.request(url, self.client.clone(), self.form.clone()))
     }
 }

@@ -17,7 +17,7 @@ use moka::sync::Cache;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::{KeySource, ProviderRequest, Providers, client::form_encoded};
+use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::form_encoded};
 use crate::base::timer;
 
 /// How long the answers of providers are kept, for requests with the old cookies.
@@ -26,6 +26,9 @@ pub(in crate::policy) const ANSWER_KEPT: Duration = Duration::from_secs(60);
 pub(in crate::policy) const ANSWERS_MAX: u64 = 10_000;
 /// How long the responsible node may take, in which it waits for the provider.
 const OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long the gateway waits for new tokens, also after all requests have given up. A slow provider
+/// uses up the refresh token nevertheless, so its answer is the only way to keep the session.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The answer of a provider, for which several requests can wait. `None` if there is none.
 pub(in crate::policy) type Answer = Shared<BoxFuture<'static, Option<Arc<Response<Bytes>>>>>;
@@ -37,6 +40,19 @@ pub(in crate::policy) type Answers = Cache<[u8; 32], Answer, ahash::RandomState>
 pub(in crate::policy) fn answers() -> Answers {
     let answers = Cache::builder().max_capacity(ANSWERS_MAX).time_to_live(ANSWER_KEPT);
     answers.build_with_hasher(ahash::RandomState::new())
+}
+
+/// Returns the answer with this id, and calls `ask` if there is none. The question goes on if all
+/// requests that wait for it end.
+pub(in crate::policy) fn ask_once<F>(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> F) -> Answer
+where
+    F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
+{
+    let entry = answers.entry(id).or_insert_with(|| ask().boxed().shared());
+    if entry.is_fresh() {
+        tokio::spawn(entry.value().clone());
+    }
+    entry.into_value()
 }
 
 /// A request for new tokens of a session (RFC 6749, section 6).
@@ -137,39 +153,33 @@ impl Providers {
         answer.boxed().shared()
     }
 
-    /// Refreshes tokens at the provider, or returns its last answer.
-    pub(crate) fn refresh_here(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
-        let id = refresh.id();
-        self.refreshed.get_with(id, || {
-            let providers = self.clone();
-            let sending = async move {
-                let response = providers.send_refresh(refresh).await;
-                // Another answer may not be the last one.
-                let is_final = |response: &Arc<Response<Bytes>>| {
-                    matches!(response.status(), StatusCode::OK | StatusCode::BAD_REQUEST)
-                };
-                if !response.as_ref().is_some_and(is_final) {
-                    providers.refreshed.invalidate(&id);
-                }
-                response
+    /// Refreshes tokens at the provider, or returns its last answer. Returns `None` if the provider does
+    /// not answer in time.
+    async fn refresh_here(self: &Arc<Self>, refresh: TokenRefresh) -> Option<Arc<Response<Bytes>>> {
+        let (id, providers) = (refresh.id(), self.clone());
+        let answer = ask_once(&self.refreshed, id, || async move {
+            let response = providers.send_refresh(refresh).await;
+            // Another answer may not be the last one.
+            let is_final = |response: &Arc<Response<Bytes>>| {
+                matches!(response.status(), StatusCode::OK | StatusCode::BAD_REQUEST)
             };
-            sending.boxed().shared()
-        })
+            if !response.as_ref().is_some_and(is_final) {
+                providers.refreshed.invalidate(&id);
+            }
+            response
+        });
+        tokio::time::timeout(WAIT_MAX, answer).await.ok().flatten()
     }
 
     async fn send_refresh(&self, refresh: TokenRefresh) -> Option<Arc<Response<Bytes>>> {
         let TokenRefresh { provider, authorization, refresh_token, .. } = refresh;
         // Other nodes can only name providers of the config, so they can't make this node send anything else.
-        let url = self.known(&provider)?.endpoints()?.token.clone()?;
+        let provider = self.known(&provider)?;
         let mut authorization = HeaderValue::try_from(authorization).ok()?;
         authorization.set_sensitive(true);
-        let request = ProviderRequest {
-            url,
-            ca: provider.ca,
-            authorization: Some(authorization),
-            form: format!("grant_type=refresh_token&refresh_token={}", form_encoded(&refresh_token)),
-            is_repeatable: false,
-        };
+        let form = format!("grant_type=refresh_token&refresh_token={}", form_encoded(&refresh_token));
+        let request = provider.request(provider.endpoints()?.token.clone()?, authorization, form);
+        let request = ProviderRequest { is_repeatable: false, timeout: REFRESH_TIMEOUT, ..request };
         // The client has a valid session, so it needs no limit of its own.
         self.send(request, None).await.ok().map(Arc::new)
     }

@@ -29,3 +29,16 @@ fn the_pause_between_fetches_is_short_after_a_failure() {
         assert_eq!(matches!(provider.refresh(seen, None, &providers.waiting), Refresh::Wait(_)), waits);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_late_answer_to_a_refresh_serves_the_next_request() {
+    let (providers, provider, mut tasks) = start();
+    provider
+        .store_endpoints(Some(Endpoints { token: Some("https://idp/token".into()), ..Endpoints::default() }));
+    let refresh = refresh::TokenRefresh::new(&provider.source, &HeaderValue::from_static("a"), "r".into(), 0);
+    assert!(providers.refresh(refresh.clone()).await.is_none(), "the request gives up");
+    let (_, sender) = tasks.requests.try_recv().unwrap();
+    sender.send(Ok(Response::new("tokens".into()))).unwrap();
+    assert_eq!(*providers.refresh(refresh).await.unwrap().body(), "tokens");
+    assert!(tasks.requests.is_empty(), "the provider sees the refresh token once");
+}
