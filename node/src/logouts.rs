@@ -79,11 +79,9 @@ async fn store(consensus: &Consensus, revocations: Vec<Revocation>) {
 /// Returns the operation that stores a revocation. Its name depends only on the content, so that a logout
 /// that a provider reports twice is stored once.
 fn operation(revocation: &Revocation) -> Option<Op> {
-    let Revocation { issuer, tokens, issued_before_s, .. } = revocation;
-    let identity = serde_json::to_vec(&(issuer, tokens, issued_before_s)).ok()?;
-    let digest = digest::digest(&digest::SHA256, &identity);
-    let name = Name::new(&format!("v{}", tokens::hex(digest.as_ref().first_chunk::<8>()?))).ok()?;
     let doc = document::canonical(&serde_json::to_value(revocation).ok()?);
+    let digest = digest::digest(&digest::SHA256, &doc);
+    let name = Name::new(&format!("v{}", tokens::hex(digest.as_ref().first_chunk::<8>()?))).ok()?;
     Some(Op::Put { kind: Kind::Revocation, name, doc })
 }
 
@@ -102,7 +100,10 @@ mod tests {
             ends_at_s,
         };
         let name = |revocation: Revocation| operation(&revocation).unwrap().target().1.clone();
-        assert_eq!(name(revocation("ann", 200)), name(revocation("ann", 201)));
+        assert_eq!(name(revocation("ann", 200)), name(revocation("ann", 200)));
+        // A provider reports a logout to each policy. One with short sessions must not replace the
+        // revocation for one with long sessions.
+        assert_ne!(name(revocation("ann", 200)), name(revocation("ann", 9_000)));
         assert_ne!(name(revocation("ann", 200)), name(revocation("bob", 200)));
     }
 }

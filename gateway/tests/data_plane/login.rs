@@ -467,6 +467,16 @@ async fn a_session_that_is_too_large_gets_a_page_that_names_the_cause() {
 }
 
 #[tokio::test]
+async fn a_session_with_few_claims_still_knows_that_the_groups_were_left_out() {
+    let fields = json!({"groups": "claims.groups", "session": {"claims": ["groups"]}});
+    let Shop { gateway, provider, .. } = shop(fields).await;
+    provider.set(|now| now.claims = json!({"_claim_names": {"groups": "src1"}}));
+    let mut browser = Browser::default();
+    browser.log_in(&gateway, &provider, "/a").await;
+    assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 403);
+}
+
+#[tokio::test]
 async fn other_sites_can_not_use_a_session() {
     let Shop { gateway, provider, target, .. } = shop(json!({})).await;
     let mut browser = Browser::default();
@@ -679,7 +689,7 @@ async fn problems_of_the_provider_are_explained() {
 
 #[tokio::test]
 async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
-    let Shop { gateway, .. } = shop(json!({})).await;
+    let Shop { gateway, provider, .. } = shop(json!({})).await;
     let mut proxied = settings();
     proxied.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let behind = start(proxied, &{
@@ -713,8 +723,8 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
     }
     // Paths of any length end in a valid URL, and never on another site.
     for path in ["//evil.example/", "/%2e%2e//evil.example"] {
-        let response = Browser::default().send(&gateway, &format!("GET {path}"), PAGE).await;
-        assert_eq!(response.status, 303);
+        let to = Browser::default().log_in(&gateway, &provider, path).await;
+        assert!(to.starts_with("/evil.example"), "{to}");
     }
     let long = format!("/{}?{}", "a".repeat(3_000), "b".repeat(3_000));
     let url = Browser::default().redirect(&gateway, &long).await;

@@ -36,9 +36,8 @@ impl Login {
         }
         let session = self.session(exchange).ok().map(|open| open.session);
         if let Some(session) = &session {
-            let now_s = exchange.now_s();
             let tokens = RevokedTokens::Token(session.id.to_string());
-            if !self.providers.revoke(self.revocation(tokens, now_s, now_s)) {
+            if !self.providers.revoke(self.revocation(tokens, exchange.now_s())) {
                 let policy = self.identity.name();
                 tracing::warn!(%policy, "a logout has only deleted the cookies of the browser, because the cluster can't store it now");
             }
@@ -88,8 +87,8 @@ impl Login {
             let check = |claims: &Claims| login.ended_tokens(claims, now_s).map(drop);
             let checked = login.verify(&token, client, is_logout_token, check).await;
             let ended = checked.and_then(|claims| login.ended_tokens(&Claims(claims), now_s));
-            let stored = ended
-                .map(|(tokens, issued_s)| login.providers.revoke(login.revocation(tokens, issued_s, now_s)));
+            let stored =
+                ended.map(|(tokens, issued_s)| login.providers.revoke(login.revocation(tokens, issued_s)));
             move |_: &mut Exchange<'_>| match stored {
                 Ok(true) => {
                     let mut response = Response::new(ResponseBody::empty());
@@ -146,12 +145,15 @@ impl Login {
 
     /// Returns a revocation of the tokens that were issued until this time. It lasts until every copy of a
     /// session's cookies has expired.
-    fn revocation(&self, tokens: RevokedTokens, issued_until_s: u64, now_s: u64) -> Revocation {
+    fn revocation(&self, tokens: RevokedTokens, issued_until_s: u64) -> Revocation {
+        // The end does not depend on the present time, so a logout token that arrives twice causes the
+        // same revocation.
+        let duration_s = LOGOUT_TOKEN_S_MAX + self.rules.idle_s + 2 * CLOCK_DIFFERENCE_S;
         Revocation {
             issuer: self.expected.issuer.to_string(),
             tokens,
             issued_before_s: issued_until_s.saturating_add(CLOCK_DIFFERENCE_S),
-            ends_at_s: now_s.saturating_add(self.rules.idle_s).saturating_add(2 * CLOCK_DIFFERENCE_S),
+            ends_at_s: issued_until_s.saturating_add(duration_s),
         }
     }
 }

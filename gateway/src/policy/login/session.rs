@@ -11,8 +11,9 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use crate::policy::{caller::AccessToken, revocations};
 
-/// Claims that are always stored, because revocations select sessions by them.
-const KEPT_CLAIMS: [&str; 3] = ["iss", "sub", "sid"];
+/// Claims that are always stored. Revocations select sessions by the first three, and the others say
+/// that the provider has left out the groups.
+const KEPT_CLAIMS: [&str; 5] = ["iss", "sub", "sid", "_claim_names", "hasgroups"];
 /// How long an access token is valid if the provider does not say it, in seconds.
 const TOKEN_LIFETIME_S: u64 = 3_600;
 
@@ -50,6 +51,10 @@ pub(super) struct Session {
     token_parts: Option<TokenParts>,
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub(super) tokens: Option<Tokens>,
+    /// The provider's id of the session (`sid`), if a refreshed ID token no longer has it. Logouts at
+    /// the provider name this id.
+    #[serde(rename = "d", default, skip_serializing_if = "Option::is_none")]
+    earlier_sid: Option<String>,
 }
 
 /// The head and the signature of a token.
@@ -110,12 +115,22 @@ impl Session {
     pub(super) fn new(id: String, grant: Grant, rules: &Rules, now_s: u64) -> Option<Self> {
         let (claims, token_parts) = read_claims(&grant, rules)?;
         let tokens = Tokens::new(grant, rules, now_s);
-        Some(Self { id: id.into(), started_s: now_s, renewed_s: now_s, claims, token_parts, tokens })
+        Some(Self {
+            id: id.into(),
+            started_s: now_s,
+            renewed_s: now_s,
+            claims,
+            token_parts,
+            tokens,
+            earlier_sid: None,
+        })
     }
 
     /// Replaces the tokens by refreshed ones. Providers may leave out tokens that have not changed.
     pub(super) fn refresh(&mut self, mut grant: Grant, rules: &Rules, now_s: u64) {
         if let Some((claims, token_parts)) = read_claims(&grant, rules) {
+            let before = read_sid(&self.claims).or(self.earlier_sid.take());
+            self.earlier_sid = before.filter(|_| read_sid(&claims).is_none());
             (self.claims, self.token_parts) = (claims, token_parts);
         }
         let before = self.tokens.take().and_then(|tokens| tokens.refresh);
@@ -150,7 +165,8 @@ impl Session {
     pub(super) fn caller(&self, issuer: &str, client: &str) -> Option<AccessToken> {
         let mut token = AccessToken::new(Value::from_json(self.claims.get().to_owned()).ok()?, issuer);
         let own = [RevokedTokens::Token(self.id.to_string()), RevokedTokens::Client(client.to_owned())];
-        let own = own.iter().map(|tokens| revocations::group(issuer, tokens));
+        let own = own.into_iter().chain(self.earlier_sid.clone().map(RevokedTokens::Session));
+        let own = own.map(|tokens| revocations::group(issuer, &tokens));
         token.groups = token.groups.iter().copied().chain(own).collect();
         // Revocations allow for the clock of the issuer. The session began by our own clock, so that a new
         // login is accepted at once.
@@ -182,6 +198,11 @@ impl Session {
         sizes.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
         sizes
     }
+}
+
+/// Returns the provider's id of the session.
+fn read_sid(claims: &RawValue) -> Option<String> {
+    Some(Value::from_json(claims.get().to_owned()).ok()?.member("sid")?.as_text()?.into_owned())
 }
 
 /// Returns the claims that a session stores, and the rest of the ID token if these are exactly its claims.

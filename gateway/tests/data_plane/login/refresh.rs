@@ -45,3 +45,16 @@ async fn the_provider_is_asked_once_for_the_claims_after_a_refresh() {
     let questions = requests.iter().filter(|request| request.head.starts_with("POST /userinfo "));
     assert_eq!(questions.count(), 2, "for the login, and for the refresh");
 }
+
+#[tokio::test]
+async fn a_logout_at_the_provider_counts_although_the_refreshed_token_has_no_session_id() {
+    let Shop { gateway, provider, .. } = shop(json!({"forward": "access_token"})).await;
+    let mut browser = expired_session(&gateway, &provider).await;
+    provider.set(|now| now.claims = json!({"sid": null}));
+    assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);
+    let revocation = json!({
+        "issuer": provider.issuer(), "tokens": {"session": "s1"}, "issued_before_s": u64::MAX, "ends_at_s": u64::MAX
+    });
+    put(&gateway, &[(Kind::Revocation, "v1", revocation)]).await;
+    assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 401);
+}
