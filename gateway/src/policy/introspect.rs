@@ -22,7 +22,7 @@ use super::{
     authenticator::{Authenticator, Fit},
     figures::Figures,
     identity::{self, Identity},
-    jwt,
+    jwt::{self, token::Token},
     place::{self, Place},
     provider::{
         Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers, client::form_encoded,
@@ -157,6 +157,11 @@ impl Introspect {
             Known::Stale(answer) => Some(answer),
             Known::Nothing => None,
         };
+        // Some providers describe a refresh token like an access token, but mark it in its own claims.
+        let own_claims = Token::read(&token).and_then(|mut token| token.claims());
+        if own_claims.is_ok_and(|claims| jwt::token::is_refresh_or_event(&claims.0)) {
+            return self.refuse(exchange, Reason::TokenUnsupported);
+        }
         let Some(request) = self.question(&token) else {
             return self.finish_without_provider(exchange, last.as_deref());
         };
@@ -240,6 +245,9 @@ impl Introspect {
         if claims.member("iss").is_some_and(|issuer| !is(&issuer, &self.issuer)) {
             return Some(Reason::TokenIssuer);
         }
+        if jwt::token::is_refresh_or_event(claims) {
+            return Some(Reason::TokenUnsupported);
+        }
         if self.audience.is_empty() {
             return None;
         }
@@ -289,6 +297,7 @@ impl Introspect {
         let token = place::find(&self.places, exchange).ok()?;
         Some(match reason {
             Reason::TokenInactive => "the identity provider says that the token is not active".to_owned(),
+            Reason::TokenUnsupported => "it is a refresh token, and no access token".to_owned(),
             Reason::TokenIssuer => {
                 format!("the token has another issuer than {}", quoted(&self.issuer))
             }

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::{
     explain::explain,
+    jwt::{new_key, sign},
     support::{Origin, TestGateway, header, ok, settings, start, tcp::put, wait_until},
 };
 
@@ -53,6 +54,14 @@ impl Provider {
                 "token=bound&token_type_hint=access_token" => {
                     json!({"active": true, "aud": "shop", "cnf": {"jkt": "x"}})
                 }
+                // As Hydra and Keycloak describe refresh tokens.
+                "token=refresh&token_type_hint=access_token" => {
+                    json!({"active": true, "aud": "shop", "token_use": "refresh_token"})
+                }
+                "token=offline&token_type_hint=access_token" => {
+                    json!({"active": true, "aud": "shop", "typ": "Offline"})
+                }
+                body if body.starts_with("token=eyJ") => active("shop"),
                 "token=foreign&token_type_hint=access_token" => active("other"),
                 _ => json!({"active": false}),
             }
@@ -114,6 +123,10 @@ async fn the_provider_is_asked_once_about_each_token() {
         assert_eq!(get(&gateway, "/", token).await, status, "{token}");
     }
     assert_eq!(provider.count("POST /introspect ") - asked, 3);
+    let marked = sign(&new_key(), "k", &json!({"token_use": "refresh"}));
+    for token in ["refresh", "offline", &marked] {
+        assert_eq!(get(&gateway, "/", token).await, 401, "{token}");
+    }
 
     // The provider's answers don't name it as the issuer.
     let revocation = json!({"issuer": provider.issuer(), "tokens": "all", "issued_before_s": u64::MAX, "ends_at_s": u64::MAX});

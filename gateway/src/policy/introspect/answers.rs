@@ -18,8 +18,11 @@ use moka::sync::Cache;
 use super::{ProviderFailure, ProviderResponse};
 use crate::{message::reason::Reason, policy::identity::ClaimedIdentity};
 
-/// The memory for the answers of a policy.
+/// The memory for the answers of a policy about valid tokens.
 const BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// The most refused tokens that a policy remembers. They have a cache of their own, so that strangers
+/// can't push out the valid tokens.
+const REFUSED_MAX: u64 = 8_192;
 /// An estimate of the memory for each answer, besides its claims.
 const OVERHEAD_BYTES: usize = 512;
 
@@ -61,7 +64,8 @@ pub(super) type Asking = Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, 
 /// The answers of a provider for one policy.
 pub(super) struct Answers {
     durations: Durations,
-    known: Cache<TokenDigest, (Instant, Arc<Answer>), ahash::RandomState>,
+    accepted: Cache<TokenDigest, (Instant, Arc<Answer>), ahash::RandomState>,
+    refused: Cache<TokenDigest, Arc<Answer>, ahash::RandomState>,
     asking: Mutex<HashMap<TokenDigest, Asking>>,
 }
 
@@ -80,32 +84,37 @@ impl Answers {
             };
             u32::try_from(bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX)
         };
-        let known = Cache::builder()
+        let accepted = Cache::builder()
             .max_capacity(BYTES_MAX)
             .weigher(weigh)
-            .time_to_live((durations.good + durations.keep).max(durations.bad));
+            .time_to_live(durations.good + durations.keep);
+        let refused = Cache::builder().max_capacity(REFUSED_MAX).time_to_live(durations.bad);
         Self {
             durations,
-            known: known.build_with_hasher(ahash::RandomState::new()),
+            accepted: accepted.build_with_hasher(ahash::RandomState::new()),
+            refused: refused.build_with_hasher(ahash::RandomState::new()),
             asking: Mutex::default(),
         }
     }
 
     /// Returns what is known about a token.
     pub(super) fn get(&self, token: &TokenDigest) -> Known {
-        let Some((since, answer)) = self.known.get(token) else { return Known::Nothing };
-        let age = since.elapsed();
-        match &*answer {
-            Answer::Accepted { .. } if age < self.durations.good => Known::Fresh(answer),
-            Answer::Accepted { .. } => Known::Stale(answer),
-            Answer::Refused(_) if age < self.durations.bad => Known::Fresh(answer),
-            Answer::Refused(_) => Known::Nothing,
+        match self.accepted.get(token) {
+            Some((since, answer)) if since.elapsed() < self.durations.good => Known::Fresh(answer),
+            Some((_, answer)) => Known::Stale(answer),
+            None => self.refused.get(token).map_or(Known::Nothing, Known::Fresh),
         }
     }
 
+    /// Stores the newest answer about a token.
     pub(super) fn insert(&self, token: TokenDigest, answer: Arc<Answer>) {
         self.asking.lock().unwrap_or_else(PoisonError::into_inner).remove(&token);
-        self.known.insert(token, (Instant::now(), answer));
+        if matches!(*answer, Answer::Refused(_)) {
+            self.refused.insert(token, answer);
+            self.accepted.invalidate(&token);
+        } else {
+            self.accepted.insert(token, (Instant::now(), answer));
+        }
     }
 
     /// Asks about a token, or waits for the answer to the same question of another request.
@@ -119,5 +128,19 @@ impl Answers {
         let sent =
             asking.entry(token).or_insert_with(|| send().map(|sent| sent.map(Arc::new)).boxed().shared());
         sent.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_tokens_take_no_memory_from_valid_ones() {
+        let hour = Duration::from_secs(3_600);
+        let answers = Answers::new(Durations { good: hour, bad: hour, keep: hour });
+        answers.insert([1; 32], Arc::new(Answer::Refused(Reason::TokenInactive)));
+        assert!(matches!(answers.get(&[1; 32]), Known::Fresh(_)));
+        assert_eq!(answers.accepted.iter().count(), 0);
     }
 }

@@ -9,7 +9,7 @@ use super::{
     Jwt, Keys,
     cache::{self, CheckedToken},
     key_set::{Algorithm, KeySet, Signature},
-    token::{Claims, TOKEN_BYTES_MAX, Token, is_expired},
+    token::{Claims, TOKEN_BYTES_MAX, Token, is_expired, is_refresh_or_event},
 };
 use crate::message::reason::Reason;
 
@@ -82,7 +82,7 @@ impl Jwt {
             let is_valid = !is_expired(checked.expires_s, now_s);
             return is_valid.then_some(checked).ok_or(Reason::TokenExpired.into());
         }
-        let check = |claims: &Claims| match claims.is_refresh_or_event() {
+        let check = |claims: &Claims| match is_refresh_or_event(&claims.0) {
             true => Err(Reason::TokenUnsupported),
             false => claims.check(&self.rules.expected, now_s),
         };

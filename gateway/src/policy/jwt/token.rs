@@ -111,18 +111,19 @@ impl<'t> Token<'t> {
     }
 }
 
-impl Claims {
-    /// True for refresh tokens of some providers, and for logout tokens and other events (RFC 8417). Their
-    /// heads can look like those of access tokens (RFC 8725, section 3.12).
-    pub(super) fn is_refresh_or_event(&self) -> bool {
-        let is = |name: &str, value: &str| {
-            self.0
-                .member(name)
-                .is_some_and(|found| found.as_text().is_some_and(|text| text.eq_ignore_ascii_case(value)))
-        };
-        self.0.member("events").is_some() || is("typ", "refresh") || is("token_use", "refresh")
-    }
+/// True for the claims of refresh tokens of some providers, and for those of logout tokens and other
+/// events (RFC 8417). Such tokens can look like access tokens (RFC 8725, section 3.12), and providers
+/// confirm them as active (RFC 7662, section 2.1).
+pub(in crate::policy) fn is_refresh_or_event(claims: &Value) -> bool {
+    let is_refresh = |value: Value| {
+        let kinds = ["refresh", "refresh_token", "offline"];
+        value.as_text().is_some_and(|text| kinds.iter().any(|kind| text.eq_ignore_ascii_case(kind)))
+    };
+    let mut kinds = ["typ", "token_use", "token_type"].iter().filter_map(|name| claims.member(name));
+    claims.member("events").is_some() || kinds.any(is_refresh)
+}
 
+impl Claims {
     /// Checks the issuer, the audience and the times (RFC 7519, section 4.1). Returns when the token
     /// expires, in seconds since the Unix epoch.
     ///
