@@ -84,6 +84,7 @@ reasons! {
     ConsumerDisabled "consumer_disabled" "denied",
     ConsumerNotAllowed "consumer_not_allowed" "denied",
     ConsumerDiffers "consumer_differs" "denied",
+    AccessEnded "access_ended" "denied",
     GroupsOmitted "groups_omitted" "denied",
     RuleDenied "rule_denied" "denied",
     ScopeMissing "scope_missing" "denied",

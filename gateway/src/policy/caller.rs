@@ -29,7 +29,7 @@ pub(crate) struct Caller<'a> {
 }
 
 /// By what a caller has been accepted.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct CallerId {
     consumer: Option<Name>,
     key: Option<Name>,

@@ -21,22 +21,23 @@ use crate::{
         error::{Fault, X_REQUEST_ID},
         forwarded, grpc, headers,
         reason::Reason,
+        refusal::Refusal,
     },
     plan::{
         Matched,
         new_path::join_queries,
         route::{NewPath, SplitChanges},
     },
-    proxy::owned_streams::OwnedBody,
+    proxy::owned_streams::{OwnedBody, unless_revoked},
     upstream::{
         self, TargetResponse, Timeouts, body_timeout::BodyTimeout, caller::Caller, mirror::Copies,
-        raw_body::RawBody, response_body::TargetBody,
+        pool::Lease, raw_body::RawBody, response_body::TargetBody,
     },
 };
 
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 const TE: HeaderValue = HeaderValue::from_static("te");
-/// Responses of up to this length are not ended when their caller loses the access.
+/// Bodies of up to this length are not ended when their caller loses the access.
 const SHORT_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Where a request is forwarded, and for whom.
@@ -53,6 +54,11 @@ pub(super) struct Forwarding<'f> {
     pub(super) scheme: Scheme,
     /// What the client's headers asked for.
     pub(super) found: headers::HopInfo,
+}
+
+/// True if a body can take a long time.
+fn is_long(body: &impl Body) -> bool {
+    body.size_hint().exact().is_none_or(|length| length > SHORT_BODY_BYTES_MAX)
 }
 
 impl Flow<'_> {
@@ -149,6 +155,9 @@ impl Flow<'_> {
         }
         let has_body = self.upload.is_some();
         let body = self.upload.as_mut().map_or(RequestBody::Empty, Upload::take);
+        // A target may answer only at the end of an upload, which can take hours.
+        let uploader = self.caller.as_ref().filter(|_| is_long(&body));
+        let uploader = uploader.map(|caller| self.services.open_stream(caller.clone()));
         let mut request = Box::new(Request::from_parts(*head, body));
         let upgrade = if found.upgrade { requested_upgrade(&mut request, version) } else { None };
         let timeout = self.call.as_ref().and_then(|call| call.timeout);
@@ -159,31 +168,26 @@ impl Flow<'_> {
             copies.send(client, self.connection);
         }
         let caller = Caller::client(self.connection, address, version);
-        let forwarded =
-            upstream::forward(client, upstream, times, &caller, request, &mut self.ending.note).await;
+        let forwarded = {
+            let note = &mut self.ending.note;
+            let forwarding =
+                std::pin::pin!(upstream::forward(client, upstream, times, &caller, request, note));
+            unless_revoked(uploader, forwarding).await
+        };
+        let Some(forwarded) = forwarded else {
+            let text = "The access of this caller has ended.";
+            return Err(Rejection::Refusal(Refusal::new(Code::Denied, Reason::AccessEnded, text)));
+        };
         if let Some(copies) = copies {
             copies.send(client, self.connection);
         }
         if shows_response_time(&forwarded, has_body) {
             self.hooks.responded(timer::unix_us);
         }
-        let TargetResponse { mut response, lease, target: answered_by, .. } = forwarded?;
+        let TargetResponse { response, lease, target: answered_by, .. } = forwarded?;
         self.upload = None;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            if let RawBody::Http1(body) = response.body_mut() {
-                // The other protocol begins after the body of the request (RFC 9110, section 7.8).
-                let uploading = std::future::poll_fn(|cx| body.poll_upload(cx));
-                client.deadlines.until(times.end_ms, std::pin::pin!(uploading)).await;
-            }
-            let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
-            let guards = self.hooks.take_guards();
-            let owned = self.caller.take().map(|caller| self.services.open_stream(caller));
-            let opened = accepted.and_then(|accepted| {
-                upgrade::open(self.services, self.connection, accepted, response, (lease, guards, owned))
-            });
-            let (response, tunnel) = opened.ok_or(Fault::from_target(Reason::InvalidResponse))?;
-            self.tunnel = tunnel;
-            return Ok(response);
+            return self.switch_protocols(response, lease, upgrade, times.end_ms).await;
         }
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
@@ -209,6 +213,30 @@ impl Flow<'_> {
         Ok(self.finished(route, response))
     }
 
+    /// Opens the tunnel after a target has answered with 101, if the client has requested this upgrade.
+    async fn switch_protocols(
+        &mut self,
+        mut response: Response<RawBody>,
+        lease: Lease,
+        upgrade: Option<upgrade::RequestedUpgrade>,
+        end_ms: Option<u64>,
+    ) -> Result<Response<ResponseBody>, Rejection> {
+        if let RawBody::Http1(body) = response.body_mut() {
+            // The other protocol begins after the body of the request (RFC 9110, section 7.8).
+            let uploading = std::future::poll_fn(|cx| body.poll_upload(cx));
+            self.services.client.deadlines.until(end_ms, std::pin::pin!(uploading)).await;
+        }
+        let accepted = upgrade.filter(|upgrade| upgrade.is_accepted_by(&response));
+        let guards = self.hooks.take_guards();
+        let owned = self.caller.take().map(|caller| self.services.open_stream(caller));
+        let opened = accepted.and_then(|accepted| {
+            upgrade::open(self.services, self.connection, accepted, response, (lease, guards, owned))
+        });
+        let (response, tunnel) = opened.ok_or(Fault::from_target(Reason::InvalidResponse))?;
+        self.tunnel = tunnel;
+        Ok(response)
+    }
+
     /// Makes the changes to a response that the route has only for its upstream.
     fn finish_split(&self, split: &SplitChanges, response: &mut Response<ResponseBody>) {
         let status = response.status();
@@ -221,7 +249,7 @@ impl Flow<'_> {
 
     /// Ends a long response when its caller loses the access.
     pub(super) fn watch_access(&mut self, body: &mut ResponseBody) {
-        if body.size_hint().exact().is_none_or(|length| length > SHORT_BODY_BYTES_MAX)
+        if is_long(body)
             && let Some(caller) = self.caller.take()
         {
             let stream = self.services.open_stream(caller);

@@ -89,6 +89,17 @@ impl OwnedStream {
     }
 }
 
+/// Polls a future until it is ready. Returns `None` if the caller of the stream loses the access before.
+pub(super) fn unless_revoked<F: Future>(
+    stream: Option<Rc<OwnedStream>>,
+    mut future: Pin<&mut F>,
+) -> impl Future<Output = Option<F::Output>> {
+    poll_fn(move |cx| match &stream {
+        Some(stream) if stream.poll_revoked(cx).is_ready() => Poll::Ready(None),
+        _ => future.as_mut().poll(cx).map(Some),
+    })
+}
+
 /// The body of a response that ends with an error when its caller loses the access.
 pub(super) struct OwnedBody {
     pub(super) body: ResponseBody,

@@ -268,6 +268,30 @@ async fn open_streams_end_when_their_caller_loses_the_access() {
     }
 }
 
+#[tokio::test]
+async fn an_upload_ends_when_its_caller_loses_the_access() {
+    let other = Origin::with_body("hello").await;
+    let gateway = gateway(&other).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let upstream = json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}]});
+    put(&gateway, &[(Kind::Upstream, "u", upstream)]).await;
+    let (_, granted) = ask(&gateway, Some(("acme", &credential(1))), GRANT).await;
+    let token = granted["access_token"].as_str().unwrap();
+    let mut client = gateway.client().await;
+    let head = format!("POST /a HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {token}\r\n");
+    client.write(format!("{head}Transfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n")).await;
+    let (mut target, _) = listener.accept().await.unwrap();
+    target.read_u8().await.unwrap();
+    let mut config = Config::clone(&gateway.config.borrow());
+    config.remove(Kind::Key, &Name::new("k1").unwrap());
+    config.revision = config.revision.next();
+    install(&gateway, config).await;
+    assert_eq!(client.response().await.status, 403);
+    let mut received = String::new();
+    target.read_to_string(&mut received).await.unwrap();
+    assert!(!received.ends_with("0\r\n\r\n"), "the target must not take the upload for complete");
+}
+
 /// Such a config passes no check of the cluster. It can come from a node with a newer version.
 #[tokio::test]
 async fn revoked_keys_are_refused_although_the_rest_of_the_config_can_not_be_installed() {
