@@ -31,7 +31,7 @@ Examples:
   gwctl revocation add --issuer https://idp.corp/realms/shop --subject 7f9c2a --wait all
   gwctl revocation add --issuer https://idp.corp/realms/shop --all")]
     Add {
-        /// Issuer of the tokens (`iss`), or the name of a token-issuer policy.
+        /// Issuer of the tokens (`iss`), or the name of a policy that has this issuer.
         #[arg(long, value_name = "URL")]
         issuer: String,
         #[command(flatten)]

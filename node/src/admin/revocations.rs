@@ -1,10 +1,10 @@
 //! Refusing tokens before they expire, and replacing the signing keys of token issuers.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use http::StatusCode;
 use model::{
-    Code, Kind, Name, Op, Revocation, RotatingKey,
+    Code, Config, Kind, Name, Op, Revocation, RotatingKey,
     api::{Created, RevocationRequest, RotateIssuerRequest, WriteResult},
     document, revocation,
 };
@@ -18,6 +18,8 @@ use crate::{
 
 /// The longest duration of a revocation, in seconds.
 const DURATION_S_MAX: u64 = 3_650 * 86_400;
+/// The most issuers that an error lists.
+const ISSUERS_SHOWN_MAX: usize = 10;
 
 /// `POST /v1/revocations`
 pub(super) async fn add(node: Arc<Node>, call: Call) -> Answer {
@@ -30,14 +32,12 @@ pub(super) async fn add(node: Arc<Node>, call: Call) -> Answer {
         return Err(Refusal::invalid("duration must be from 1s to 3650d"));
     }
     let config = objects::config(&node, &call).await?;
-    let own = config.policies.iter().filter_map(|(name, entry)| Some((name, entry.spec.token_issuer(name)?)));
-    let own =
-        own.into_iter().find(|(name, issuer)| name.as_str() == request.issuer || *issuer == request.issuer);
+    let (issuer, is_own) = find_issuer(&config, &request.issuer)?;
     let now_s = identity::now_ms() / 1_000;
     // Tokens of this second are refused, too.
-    let difference_s = if own.is_some() { 1 } else { revocation::CLOCK_DIFFERENCE_S };
+    let difference_s = if is_own { 1 } else { revocation::CLOCK_DIFFERENCE_S };
     let revocation = Revocation {
-        issuer: own.map_or(request.issuer, |(_, issuer)| issuer),
+        issuer,
         tokens: request.tokens,
         issued_before_s: now_s + difference_s,
         ends_at_s: now_s + duration_s,
@@ -48,6 +48,25 @@ pub(super) async fn add(node: Arc<Node>, call: Call) -> Answer {
     let WriteResult { revision, lagging, .. } =
         write::change(&node, &call, vec![op], Vec::new(), None).await?;
     reply::tagged(StatusCode::CREATED, &Created { id, revision, lagging }, revision, revision)
+}
+
+/// Returns the issuer with this address or policy, and whether this cluster is the issuer.
+///
+/// # Errors
+/// If no policy has the issuer. A revocation with a mistyped issuer would refuse nothing.
+fn find_issuer(config: &Config, named: &str) -> Result<(String, bool), Refusal> {
+    let issuers = config.policies.iter().filter_map(|(name, entry)| {
+        let other = || Some((entry.spec.body.get("issuer")?.as_str()?.to_owned(), false));
+        Some((name, entry.spec.token_issuer(name).map(|own| (own, true)).or_else(other)?))
+    });
+    let issuers: Vec<(&Name, (String, bool))> = issuers.collect();
+    let fitting = issuers.iter().filter(|(name, (issuer, _))| name.as_str() == named || issuer == named);
+    fitting.map(|(_, found)| found.clone()).max_by_key(|(_, is_own)| *is_own).ok_or_else(|| {
+        let known: BTreeSet<&str> = issuers.iter().map(|(_, (issuer, _))| &**issuer).collect();
+        let known = known.into_iter().take(ISSUERS_SHOWN_MAX).collect::<Vec<_>>().join(", ");
+        let hint = if known.is_empty() { known } else { format!("; write exactly one of these: {known}") };
+        Refusal::invalid(format!("no policy accepts tokens of the issuer {named}{hint}"))
+    })
 }
 
 /// `POST /v1/issuers/{name}/rotate`

@@ -101,6 +101,26 @@ fn tokens_end_on_all_nodes_with_their_key_and_when_the_secrets_are_replaced() {
 }
 
 #[test]
+fn a_revocation_needs_an_issuer_that_a_policy_has() {
+    let (cluster, issuer) = (Cluster::form(1), "http://127.0.0.1:9/shop");
+    let policy = json!({"type": "jwt", "issuer": issuer, "audience": ["a"]});
+    apply(&cluster, &json!({"version": 1, "policies": {"staff": policy}}));
+    let admin = cluster.admin(0);
+    let revoke = |issuer: &str| {
+        let request = json!({"issuer": issuer, "tokens": {"subject": "7f"}});
+        admin.ask("POST", "/v1/revocations?wait=all", &request).unwrap()
+    };
+    let mistyped = revoke(&format!("{issuer}/"));
+    assert_eq!(mistyped.status, 400);
+    assert!(mistyped.json()["detail"].as_str().unwrap().ends_with(&format!("one of these: {issuer}")));
+    assert_eq!((revoke(issuer).status, revoke("staff").status), (201, 201));
+    let listed = admin.must("GET", "/v1/revocations", &Value::Null);
+    let issuers: Vec<_> =
+        listed["items"].as_array().unwrap().iter().map(|one| &one["spec"]["issuer"]).collect();
+    assert_eq!(issuers, [issuer, issuer]);
+}
+
+#[test]
 fn every_node_knows_when_a_key_was_last_used() {
     let mut cluster = Cluster::form(2);
     let document = json!({
