@@ -31,7 +31,7 @@ use crate::{
             CacheMetrics, CertificateExpiry, ComposeMetrics, PolicyMetrics, RouteCounts, RouteMetrics,
             SinkMetrics, TcpRouteMetrics, UpstreamMetrics, cache_requests,
         },
-        providers::{self, KeySetMetrics},
+        providers::{self, ProviderMetrics},
     },
     policy::{
         cache::NodeCache,
@@ -106,7 +106,7 @@ impl Gateway {
         let figures = names::DnsMetrics::new(registry)?;
         names::start(names, unresolved, settings.dns_servers.clone(), figures, ended.clone())?;
         let folder = settings.data.as_ref().map(|data| data.join("keys"));
-        let figures = KeySetMetrics::new(registry)?;
+        let figures = ProviderMetrics::new(registry)?;
         providers::start(new_providers, settings.dns_servers.clone(), folder, figures, ended.clone())?;
         install(&plan, &first, &publish, &failures);
         let settings = Arc::new(settings);

@@ -16,7 +16,7 @@ use prometheus::{
 };
 
 use crate::{
-    observe::metrics::{counter, family, labels},
+    observe::metrics::{counter, family, gauge, labels},
     plan::Plan,
     policy::login,
 };
@@ -31,7 +31,7 @@ pub(crate) use upstreams::UpstreamMetrics;
 /// Exports the counters of the policies in the current Plan.
 pub(crate) struct PolicyMetrics {
     plan: Arc<ArcSwap<Plan>>,
-    descs: [Desc; 3],
+    descs: [Desc; 5],
 }
 
 const POLICY: (&str, &str) = (
@@ -44,6 +44,12 @@ const EXPRESSION: (&str, &str) = (
 );
 const LOGINS: (&str, &str) =
     ("phalanx_logins_total", "Logins of people with a policy of the type login, by outcome.");
+const AUTH_REFUSALS: (&str, &str) = (
+    "phalanx_auth_refusals_total",
+    "Requests that a policy for callers refused, or would refuse if it did not only observe, by reason.",
+);
+const REVOCATIONS: (&str, &str) =
+    ("phalanx_revocations", "Revocations of tokens and sessions, also by logouts.");
 const OUTCOMES: [&str; 3] = ["admitted", "refused", "would_refuse"];
 
 impl PolicyMetrics {
@@ -54,7 +60,10 @@ impl PolicyMetrics {
         let expression = Desc::new(EXPRESSION.0.into(), EXPRESSION.1.into(), labels, HashMap::new())?;
         let labels = ["policy", "outcome"].map(String::from).to_vec();
         let logins = Desc::new(LOGINS.0.into(), LOGINS.1.into(), labels, HashMap::new())?;
-        Ok(Self { plan, descs: [policy, expression, logins] })
+        let labels = ["policy", "reason"].map(String::from).to_vec();
+        let refusals = Desc::new(AUTH_REFUSALS.0.into(), AUTH_REFUSALS.1.into(), labels, HashMap::new())?;
+        let revocations = Desc::new(REVOCATIONS.0.into(), REVOCATIONS.1.into(), Vec::new(), HashMap::new())?;
+        Ok(Self { plan, descs: [policy, expression, logins, refusals, revocations] })
     }
 }
 
@@ -66,7 +75,11 @@ impl Collector for PolicyMetrics {
     fn collect(&self) -> Vec<MetricFamily> {
         let plan = self.plan.load();
         let (mut counters, mut failures, mut logins) = (Vec::new(), Vec::new(), Vec::new());
+        let mut refusals = Vec::new();
         for (name, figures) in plan.figures() {
+            for (reason, value) in figures.reasons() {
+                refusals.push(counter(&[("policy", name.as_str()), ("reason", reason.as_str())], value));
+            }
             for (outcome, value) in OUTCOMES.into_iter().zip(figures.sums()) {
                 counters.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
             }
@@ -81,6 +94,8 @@ impl Collector for PolicyMetrics {
             family(POLICY, MetricType::COUNTER, counters),
             family(EXPRESSION, MetricType::COUNTER, failures),
             family(LOGINS, MetricType::COUNTER, logins),
+            family(AUTH_REFUSALS, MetricType::COUNTER, refusals),
+            family(REVOCATIONS, MetricType::GAUGE, vec![gauge(&[], plan.config.revocations.len() as f64)]),
         ]
     }
 }

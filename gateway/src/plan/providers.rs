@@ -14,6 +14,8 @@ use std::{
     time::Duration,
 };
 
+use ::http::{Response, StatusCode};
+use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use prometheus::{IntCounterVec, IntGaugeVec, Opts};
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -37,17 +39,17 @@ const FAILURE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::f
 /// The most concurrent fetches.
 const FETCHES_MAX: usize = 16;
 
-/// The metrics of key sets.
+/// The metrics of identity providers.
 #[derive(Clone)]
-pub(crate) struct KeySetMetrics {
+pub(crate) struct ProviderMetrics {
     requests: IntCounterVec,
     fetched: IntGaugeVec,
 }
 
-impl KeySetMetrics {
+impl ProviderMetrics {
     pub(crate) fn new(registry: &prometheus::Registry) -> Result<Self, prometheus::Error> {
         let (requests, fetched) = (
-            ("phalanx_provider_requests_total", "Fetches of key sets from identity providers."),
+            ("phalanx_provider_requests_total", "Requests to identity providers, by outcome."),
             (
                 "phalanx_key_set_fetched_seconds",
                 "When the keys of an identity provider were last fetched, in seconds since the Unix epoch.",
@@ -62,6 +64,10 @@ impl KeySetMetrics {
         Ok(metrics)
     }
 
+    fn count(&self, issuer: &str, is_successful: bool) {
+        self.requests.with_label_values(&[issuer, if is_successful { "success" } else { "failure" }]).inc();
+    }
+
     fn set_fetched(&self, issuer: &str, fetched_s: u64) {
         self.fetched.with_label_values(&[issuer]).set(i64::try_from(fetched_s).unwrap_or(i64::MAX));
     }
@@ -73,7 +79,7 @@ pub(crate) fn start(
     tasks: ProviderTasks,
     servers: Vec<SocketAddr>,
     folder: Option<PathBuf>,
-    metrics: KeySetMetrics,
+    metrics: ProviderMetrics,
     mut ended: watch::Receiver<()>,
 ) -> Result<(), Error> {
     let runtime =
@@ -96,10 +102,10 @@ struct Fetcher {
     client: Client,
     slots: Semaphore,
     store: Store,
-    metrics: KeySetMetrics,
+    metrics: ProviderMetrics,
 }
 
-async fn run(mut tasks: ProviderTasks, servers: Vec<SocketAddr>, store: Store, metrics: KeySetMetrics) {
+async fn run(mut tasks: ProviderTasks, servers: Vec<SocketAddr>, store: Store, metrics: ProviderMetrics) {
     let resolver = match Resolver::new(servers) {
         Ok(resolver) => resolver,
         Err(error) => {
@@ -142,7 +148,7 @@ async fn answer(
 ) {
     let url = request.url.clone();
     let response = tokio::select! {
-        response = fetcher.client.post(request) => response,
+        response = fetcher.post(request) => response,
         () = sender.closed() => return,
     };
     let response = response.map_err(|error| {
@@ -185,6 +191,16 @@ async fn wait(wake: &Notify, pause: Duration) {
 }
 
 impl Fetcher {
+    /// Sends a form to a provider, and counts the request.
+    async fn post(&self, request: ProviderRequest) -> Result<Response<Bytes>, FetchError> {
+        let issuer = request.source.issuer.clone();
+        let response = self.client.post(request).await;
+        // A 400 is the right answer to a wrong code or token, which everybody can send.
+        let is_answer = |status: StatusCode| status.is_success() || status == StatusCode::BAD_REQUEST;
+        self.metrics.count(&issuer, response.as_ref().is_ok_and(|response| is_answer(response.status())));
+        response
+    }
+
     /// Uses the stored keys of a provider, and returns their age.
     fn load(&self, provider: &Provider, known: &mut Known) -> Option<Duration> {
         let now_s = timer::unix_us() / 1_000_000;
@@ -207,8 +223,7 @@ impl Fetcher {
             Err(_) => return FAILURE_PAUSE.1,
         };
         let read = outcome.and_then(|documents| self.accept(provider, documents, known));
-        let label = if read.is_ok() { "success" } else { "failure" };
-        self.metrics.requests.with_label_values(&[issuer, label]).inc();
+        self.metrics.count(issuer, read.is_ok());
         provider.end_fetch(read.is_ok().then(|| timer::unix_us() / 1_000_000));
         match read {
             Ok(()) => {

@@ -237,6 +237,7 @@ impl AnyOf {
             return Ok(Verdict::Pass);
         }
         self.figures.refuse();
+        self.figures.count_reason(Reason::CredentialMissing);
         let mut challenges: Vec<HeaderValue> = Vec::new();
         for challenge in self.members.iter().flat_map(|member| authenticators(&member.policy)) {
             challenges.extend(challenge.challenge().filter(|challenge| !challenges.contains(challenge)));

@@ -237,7 +237,7 @@ impl Policy for Authorize {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if self.deny.iter().any(|rule| rule.denies(exchange)) {
-            return refused::refuse(&self.figures, self.is_shadow, || refusal(Reason::RuleDenied, &[]));
+            return self.refuse(Reason::RuleDenied, &[]);
         }
         let Some(allow) = &self.allow else {
             self.figures.admit();
@@ -256,7 +256,7 @@ impl Policy for Authorize {
             }
         }
         let reason = if missing.is_some() { Reason::ScopeMissing } else { Reason::RuleDenied };
-        refused::refuse(&self.figures, self.is_shadow, || refusal(reason, missing.unwrap_or_default()))
+        self.refuse(reason, missing.unwrap_or_default())
     }
 
     fn figures(&self) -> Option<&Arc<Figures>> {
@@ -265,6 +265,14 @@ impl Policy for Authorize {
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
         Some(self.deciding_rule(exchange))
+    }
+}
+
+impl Authorize {
+    /// Refuses a request, unless the policy is in shadow mode.
+    fn refuse(&self, reason: Reason, scopes: &[Box<str>]) -> Result<Verdict, Refusal> {
+        self.figures.count_reason(reason);
+        refused::refuse(&self.figures, self.is_shadow, || refusal(reason, scopes))
     }
 }
 

@@ -12,7 +12,10 @@ use limits::Gradient;
 use model::Name;
 
 use super::cache::CacheOutcome;
-use crate::base::stripes::{self, STRIPES};
+use crate::{
+    base::stripes::{self, STRIPES},
+    message::reason::Reason,
+};
 
 /// The counts of a policy.
 #[derive(Debug, Default)]
@@ -23,6 +26,8 @@ pub(crate) struct Figures {
     adaptive_limit: ArcSwap<OrdMap<Name, Arc<AdaptiveLimit>>>,
     /// Logins of people that have succeeded, and that have failed. They are rare.
     logins: [AtomicU64; 2],
+    /// Refusals by their reason. Only policies that check callers have these.
+    reasons: OnceLock<Box<[AtomicU64; Reason::ALL.len()]>>,
     /// Only policies of the type `cache` have these.
     cache: OnceLock<Box<[CacheStripe; STRIPES]>>,
 }
@@ -70,6 +75,19 @@ impl Figures {
     /// Counts a request that was admitted only because the policy is in shadow mode.
     pub(crate) fn would_refuse(&self) {
         self.stripe().would_refuse.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts why a caller was refused, or would be refused without shadow mode.
+    pub(crate) fn count_reason(&self, reason: Reason) {
+        let counts = self.reasons.get_or_init(|| Box::new(std::array::from_fn(|_| AtomicU64::new(0))));
+        counts[reason as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the reasons that were counted, and how often.
+    pub(crate) fn reasons(&self) -> impl Iterator<Item = (Reason, u64)> {
+        let counts = self.reasons.get().into_iter().flat_map(|counts| counts.iter());
+        let counts = counts.map(|count| count.load(Ordering::Relaxed));
+        Reason::ALL.iter().copied().zip(counts).filter(|(_, count)| *count > 0)
     }
 
     /// Counts a login of a person.

@@ -159,7 +159,7 @@ impl ForwardAuth {
                 self.accept(exchange, &acceptance)
             }
             Ok(mut response) if is_answer(response.status()) => {
-                if self.identity.lets_pass(exchange, "the service refuses it") {
+                if self.identity.lets_pass(exchange, Reason::RuleDenied) {
                     forged::remove_forged(exchange, &self.service.take);
                     return Ok(Verdict::Pass);
                 }

@@ -136,7 +136,7 @@ impl Identity {
 
     /// Refuses a request. In shadow mode, the request passes without a caller.
     pub(super) fn refuse(&self, exchange: &mut Exchange<'_>, refusal: Refusal) -> Result<Verdict, Refusal> {
-        match self.lets_pass(exchange, refusal.reason.as_str()) {
+        match self.lets_pass(exchange, refusal.reason) {
             true => Ok(Verdict::Pass),
             false => Err(refusal),
         }
@@ -144,9 +144,10 @@ impl Identity {
 
     /// Counts a refusal. Returns `true` if the request passes nevertheless, without a caller, because the
     /// policy is in shadow mode.
-    pub(super) fn lets_pass(&self, exchange: &mut Exchange<'_>, reason: &str) -> bool {
+    pub(super) fn lets_pass(&self, exchange: &mut Exchange<'_>, reason: Reason) -> bool {
+        self.figures.count_reason(reason);
         if self.is_shadow {
-            tracing::debug!(policy = %self.name, reason, "the policy would refuse a request");
+            tracing::debug!(policy = %self.name, reason = reason.as_str(), "the policy would refuse a request");
             self.figures.would_refuse();
             forged::remove_forged(exchange, &self.header_names);
         } else {

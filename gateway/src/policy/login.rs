@@ -291,6 +291,7 @@ impl Login {
     ) -> Result<Verdict, Refusal> {
         if !self.identity.is_shadow() && site::opens_page(exchange) {
             self.identity.figures().refuse();
+            self.identity.figures().count_reason(Reason::SessionMissing);
             return self.ask_to_log_in(exchange, problem);
         }
         let text =

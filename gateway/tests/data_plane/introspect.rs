@@ -132,6 +132,15 @@ async fn the_provider_is_asked_once_about_each_token() {
     let revocation = json!({"issuer": provider.issuer(), "tokens": "all", "issued_before_s": u64::MAX, "ends_at_s": u64::MAX});
     put(&gateway, &[(Kind::Revocation, "v1", revocation)]).await;
     assert_eq!(get(&gateway, "/", "good").await, 401);
+
+    let refusals = |reason| {
+        gateway.metric(&format!("phalanx_auth_refusals_total{{policy=\"opaque\",reason=\"{reason}\"}}"))
+    };
+    assert_eq!((refusals("token_inactive"), refusals("token_revoked")), (Some(2.0), Some(1.0)));
+    assert_eq!(gateway.metric("phalanx_revocations"), Some(1.0));
+    let requests =
+        format!("phalanx_provider_requests_total{{issuer=\"{}\",outcome=\"success\"}}", provider.issuer());
+    assert_eq!(gateway.metric(&requests), Some(7.0), "the discovery document and six tokens");
 }
 
 #[tokio::test]

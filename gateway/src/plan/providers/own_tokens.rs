@@ -66,7 +66,7 @@ pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Weak<OwnToken>) {
 /// Returns a new token as an `Authorization` header, and its lifetime.
 async fn fetch(fetcher: &Fetcher, token: &OwnToken) -> Result<(HeaderValue, Duration), String> {
     let request = token.request().ok_or("the provider's discovery document is not known")?;
-    let response = fetcher.client.post(request).await.map_err(|error| error.to_string())?;
+    let response = fetcher.post(request).await.map_err(|error| error.to_string())?;
     read(&response)
 }
 
