@@ -121,7 +121,10 @@ impl Policy for JwtPolicy {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
-        self.0.explain(exchange, refused?)
+        match refused {
+            Some(reason) => self.0.explain(exchange, reason),
+            None => self.0.explain_groups(exchange),
+        }
     }
 }
 

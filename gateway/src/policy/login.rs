@@ -166,6 +166,9 @@ impl Policy for LoginPolicy {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let problem = match self.0.session(exchange) {
+            Ok(open) if refused.is_none() => {
+                return self.0.identity.explain_groups(exchange, &open.caller.claims);
+            }
             Ok(open) => {
                 let found = self.0.identity.read_token(open.caller);
                 return self.0.identity.explain(exchange, &found, refused?);

@@ -18,7 +18,10 @@ use gateway::Settings;
 use model::Kind;
 use serde_json::{Value, json};
 
-use crate::support::{Origin, TestGateway, header, ok, settings, start, tls::Ca, unused_address, wait_until};
+use crate::{
+    explain::explain,
+    support::{Origin, TestGateway, header, ok, settings, start, tls::Ca, unused_address, wait_until},
+};
 
 fn encode(bytes: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
@@ -251,4 +254,28 @@ async fn without_any_keys_the_answer_is_503() {
     let token = sign(&provider.keys.lock().unwrap()["k1"], "k1", &claims);
     assert_eq!(send(&gateway, &token).await, 503);
     assert_eq!(target.count(), 0);
+}
+
+#[tokio::test]
+async fn an_explanation_names_the_real_problem_of_a_token() {
+    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let gateway = gateway(settings(), &target, &provider.issuer(), &[]);
+    assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
+    let far = 99_999_999_999_u64;
+    for (id, more, want) in [
+        ("k1", json!({}), "`groups` has failed: `claims.realm_access"),
+        ("k1", json!({"realm_access": {"roles": ["Ops"]}}), "no group has the name or alias `Ops`"),
+        ("k1", json!({"token_use": "refresh"}), "it is a refresh token"),
+        ("k1", json!({"exp": "soon"}), "`exp` or `nbf` of the token is not a number"),
+        ("k9", json!({"iat": far}), "the issuer has no key `k9`"),
+    ] {
+        let mut claims = json!({"iss": provider.issuer(), "aud": "shop-api", "exp": far});
+        claims.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        let token = sign(&provider.keys.lock().unwrap()["k1"], id, &claims);
+        // The explanation then does not wait for the provider.
+        send(&gateway, &token).await;
+        let explained = explain(&gateway, &[("authorization", &format!("Bearer {token}"))]).await;
+        let why = explained.policies[0].why.as_deref().unwrap_or_default();
+        assert!(why.starts_with(want), "{why}");
+    }
 }

@@ -39,7 +39,7 @@ pub(super) enum ConsumerClaim {
 }
 
 /// What expressions see.
-struct ClaimFacts<'c>(&'c Value);
+pub(super) struct ClaimFacts<'c>(pub(super) &'c Value);
 
 impl Facts for ClaimFacts<'_> {
     fn value(&self, _: &expression::Name) -> Option<Value> {
@@ -75,7 +75,7 @@ impl Identity {
 
     /// Returns the groups in the claims. There are none if the claim is missing: many providers leave
     /// it out for users without groups.
-    fn claimed_groups(&self, claims: &Value) -> Box<[Box<str>]> {
+    pub(super) fn claimed_groups(&self, claims: &Value) -> Box<[Box<str>]> {
         let Some(program) = &self.groups else { return Box::default() };
         let value = match program.run(&ClaimFacts(claims), COST_ON_WORKER) {
             Ok(value) => value,

@@ -1,12 +1,38 @@
-//! Says in words why a known caller is refused.
+//! Says in words why a known caller is refused, or is in no group.
 
-use super::{ClaimedIdentity, Identity, claims::ConsumerClaim};
+use expression::{COST_ON_WORKER, Value};
+
+use super::{
+    ClaimedIdentity, Identity,
+    claims::{ClaimFacts, ConsumerClaim},
+};
 use crate::{
     message::reason::Reason,
-    policy::{exchange::Exchange, sentence::quoted},
+    policy::{
+        exchange::Exchange,
+        sentence::{list, quoted},
+    },
 };
 
 impl Identity {
+    /// Says why these claims put the caller in no group, or returns `None` if they name a group of the
+    /// config.
+    pub(in crate::policy) fn explain_groups(
+        &self,
+        exchange: &Exchange<'_>,
+        claims: &Value,
+    ) -> Option<String> {
+        if let Err(failure) = self.groups.as_ref()?.run(&ClaimFacts(claims), COST_ON_WORKER) {
+            return Some(format!("`groups` has failed: {failure}"));
+        }
+        let named = self.claimed_groups(claims);
+        let are_unknown =
+            !named.is_empty() && named.iter().all(|text| exchange.directory.group(text).is_none());
+        are_unknown.then(|| {
+            format!("no group has the name or alias {}", list(named.iter().map(|text| quoted(text)), "or"))
+        })
+    }
+
     /// Says why a request with these claims was refused.
     pub(in crate::policy) fn explain(
         &self,

@@ -4,11 +4,11 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
 
 use super::{
-    Jwt,
+    Jwt, Keys,
     check::may_verify,
     has_valid_key,
     key_set::Algorithm,
-    token::{Claims, TOKEN_BYTES_MAX, is_access_token},
+    token::{Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event},
 };
 use crate::{
     message::reason::Reason,
@@ -37,6 +37,13 @@ impl Jwt {
         };
         let expected = &self.rules.expected;
         Some(match reason {
+            Reason::TokenMalformed if ["exp", "nbf"].iter().any(|name| claims.time(name).is_err()) => {
+                "`exp` or `nbf` of the token is not a number of seconds".to_owned()
+            }
+            Reason::TokenMalformed => "the head or the signature of the token is damaged".to_owned(),
+            Reason::TokenUnsupported if is_refresh_or_event(&claims.0) => {
+                "it is a refresh token or a logout token, and no access token".to_owned()
+            }
             Reason::TokenUnsupported => self.explain_head(&head),
             Reason::TokenIssuer => {
                 let accepted = quoted(&expected.issuer);
@@ -48,6 +55,11 @@ impl Jwt {
             }
             Reason::TokenExpired | Reason::TokenTooEarly => explain_times(&claims, exchange.now_s()),
             Reason::TokenKeyUnknown | Reason::TokenSignature => explain_signature(&head, reason),
+            Reason::KeysUnavailable if matches!(&self.rules.keys, Keys::Provider(one) if one.is_up_to_date()) =>
+            {
+                let unknown = explain_signature(&head, Reason::TokenKeyUnknown);
+                format!("{unknown}. If the key is new, the token passes within 30 s")
+            }
             Reason::KeysUnavailable => {
                 let issuer = quoted(&expected.issuer);
                 format!("the keys of {issuer} can't be fetched; the log of the node has the cause")
@@ -71,6 +83,12 @@ impl Jwt {
                 }
             },
         })
+    }
+
+    /// Says why the token of an accepted request puts the caller in no group.
+    pub(super) fn explain_groups(&self, exchange: &Exchange<'_>) -> Option<String> {
+        let (_, claims) = decode(&place::find(&self.rules.places, exchange).ok()?)?;
+        self.identity.explain_groups(exchange, &claims.0)
     }
 
     /// Says why the head of a token is not accepted.
