@@ -103,11 +103,14 @@ fn resource_route(config: &Config, policy: &Policy) -> Option<Value> {
             config.policies.get(&name)?.spec.token_issuer(&name)?
         }
     };
-    let metadata = json!({
+    let mut metadata = json!({
         "resource": resource,
         "authorization_servers": [issuer],
         "bearer_methods_supported": ["header"],
     });
+    if let Some(scopes) = policy.body.get("resource_scopes") {
+        metadata["scopes_supported"] = scopes.clone();
+    }
     Some(document(&host.into(), &[&path], &metadata))
 }
 

@@ -70,7 +70,7 @@ struct Rules {
     reads: Vec<HeaderName>,
     /// True if a policy of this cluster issues the tokens.
     is_own_issuer: bool,
-    /// The parameter for challenges that leads clients to the metadata of the API.
+    /// The parameters for challenges that lead clients to the metadata of the API.
     metadata: Option<String>,
 }
 

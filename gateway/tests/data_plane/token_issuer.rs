@@ -62,7 +62,10 @@ async fn gateway(target: &Origin) -> TestGateway {
         (
             Kind::Policy,
             "machines",
-            json!({"type": "jwt", "issuer": {"policy": "tokens"}, "audience": ["shop"], "resource": "https://api.example/mcp"}),
+            json!({
+                "type": "jwt", "issuer": {"policy": "tokens"}, "audience": ["shop"],
+                "resource": "https://api.example/mcp", "resource_scopes": ["read"],
+            }),
         ),
         (Kind::RotatingKey, "r1", signing_key(1)),
         (Kind::Route, "r", json!({"upstream": "u", "policies": ["machines"]})),
@@ -198,12 +201,12 @@ async fn clients_find_the_issuer_by_its_documents_on_its_host_only() {
 
     // The metadata of an API leads to the issuer of its tokens.
     let refused = get("api.example", "/mcp").await;
-    let challenge =
-        "Bearer resource_metadata=\"https://api.example/.well-known/oauth-protected-resource/mcp\"";
+    let challenge = "Bearer resource_metadata=\"https://api.example/.well-known/oauth-protected-resource/mcp\", scope=\"read\"";
     assert_eq!(header(&refused.head, "www-authenticate"), Some(challenge));
     let metadata = get("api.example", "/.well-known/oauth-protected-resource/mcp").await;
     let metadata: Value = serde_json::from_str(&metadata.body).unwrap();
     assert_eq!(metadata["authorization_servers"][0], "https://api.example/.auth/tokens");
+    assert_eq!(metadata["scopes_supported"], json!(["read"]));
     // Mistyped requests with credentials must not reach a target.
     assert_eq!(get("api.example", "/.auth/tokens/token/").await.status, 404);
     // On other hosts, the paths belong to the routes of the config.

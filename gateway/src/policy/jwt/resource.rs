@@ -30,11 +30,13 @@ impl MetadataPlace {
     }
 }
 
-/// Returns the parameter for challenges that leads clients to the metadata (section 5.1).
-pub(super) fn challenge_parameter(resource: &str) -> Option<String> {
+/// Returns the parameters for challenges that lead clients to the metadata (section 5.1), and that name
+/// the scopes to ask for (RFC 6750, section 3).
+pub(super) fn challenge_parameters(resource: &str, scopes: &[String]) -> Option<String> {
     let uri: Uri = resource.parse().ok()?;
     let MetadataPlace { path, .. } = MetadataPlace::of(resource).ok()?;
-    Some(format!("resource_metadata=\"{}://{}{path}\"", uri.scheme_str()?, uri.authority()?))
+    let scope = if scopes.is_empty() { String::new() } else { format!(", scope=\"{}\"", scopes.join(" ")) };
+    Some(format!("resource_metadata=\"{}://{}{path}\"{scope}", uri.scheme_str()?, uri.authority()?))
 }
 
 /// Adds a parameter to a challenge.
@@ -56,7 +58,7 @@ mod tests {
         assert_eq!(place("https://Api.example/mcp"), Ok(format!("api.example{path}/mcp")));
         assert_eq!(place("https://api.example/"), Ok(format!("api.example{path}")));
         assert!(place("https://api.example/?a").is_err() && place("api.example").is_err());
-        let parameter = challenge_parameter("https://api.example:8443/mcp").unwrap();
+        let parameter = challenge_parameters("https://api.example:8443/mcp", &[]).unwrap();
         assert_eq!(parameter, format!("resource_metadata=\"https://api.example:8443{path}/mcp\""));
         let extended = |text| extend(&HeaderValue::from_static(text), "a=\"b\"").unwrap();
         assert_eq!(extended("Bearer"), "Bearer a=\"b\"");

@@ -11,7 +11,7 @@ use super::{
     Keys, Rules,
     key_set::KeySet,
     resource::{self, MetadataPlace},
-    token::Expected,
+    token::{Expected, is_scope},
 };
 use crate::{
     base::violations::Violations,
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The most accepted audiences.
+/// The most accepted audiences, and the most scopes.
 const ENTRIES_MAX: usize = 64;
 
 /// Accepts only callers with a valid JSON Web Token of an identity provider.
@@ -47,6 +47,11 @@ pub(super) struct Spec {
     /// The URL of the API, as `https://api.example/mcp`. Clients that ask for the metadata of the API then
     /// find the issuer.
     resource: Option<String>,
+    /// The scopes that clients should ask for. The metadata of `resource` and responses with 401 name
+    /// them. To require scopes, use an `authorize` policy.
+    #[serde(default)]
+    #[schemars(length(max = ENTRIES_MAX))]
+    resource_scopes: Vec<String>,
 }
 
 /// Who issues the tokens.
@@ -104,6 +109,14 @@ impl Spec {
         if let Some(Err(problem)) = self.resource.as_deref().map(MetadataPlace::of) {
             violations.add(format!("{path}.resource"), problem.to_owned());
         }
+        let scopes = &self.resource_scopes;
+        if !scopes.is_empty() && self.resource.is_none() {
+            violations.add(format!("{path}.resource_scopes"), "needs the field resource".to_owned());
+        }
+        if scopes.len() > ENTRIES_MAX || !scopes.iter().all(|scope| is_scope(scope)) {
+            let message = format!("may have {ENTRIES_MAX} scopes without spaces, quotes and backslashes");
+            violations.add(format!("{path}.resource_scopes"), message);
+        }
         if self.audience.is_empty() || self.audience.len() > ENTRIES_MAX {
             violations.add(format!("{path}.audience"), format!("needs 1 to {ENTRIES_MAX} values"));
         }
@@ -136,7 +149,7 @@ impl Spec {
             reads: places.iter().filter_map(Place::header).collect(),
             places,
             is_own_issuer,
-            metadata: self.resource.as_deref().and_then(resource::challenge_parameter),
+            metadata: self.resource.as_deref().and_then(|url| resource::challenge_parameters(url, scopes)),
         })
     }
 }

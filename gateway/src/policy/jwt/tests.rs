@@ -306,6 +306,8 @@ fn violations_name_their_fields() {
         (json!({"audience": []}), "policies.p.audience"),
         (json!({"keys": {"url": "ftp://a"}}), "policies.p.keys.url"),
         (json!({"keys": {"set": {"keys": []}}}), "policies.p.keys.set"),
+        (json!({"resource_scopes": ["a"]}), "policies.p.resource_scopes"),
+        (json!({"resource": "https://a", "resource_scopes": ["a b"]}), "policies.p.resource_scopes"),
         (json!({"in": []}), "policies.p.in"),
         (json!({"in": {"header": "cookie"}}), "policies.p.in.header"),
         (json!({"in": ["bearer", {"cookie": "a=b"}]}), "policies.p.in[1].cookie"),

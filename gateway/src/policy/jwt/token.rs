@@ -200,3 +200,8 @@ pub(super) fn is_access_token(media_type: &str) -> bool {
     let lower = media_type.to_ascii_lowercase();
     matches!(lower.strip_prefix("application/").unwrap_or(&lower), "jwt" | "at+jwt")
 }
+
+/// True if a text can be the name of a scope (RFC 6749, section 3.3).
+pub(in crate::policy) fn is_scope(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'))
+}

@@ -6,7 +6,7 @@ use model::{Config, Name, Violation, rotating_key::TOKEN_LIFETIME_S_MAX};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::base::violations::Violations;
+use crate::{base::violations::Violations, policy::jwt::token::is_scope};
 
 /// The fields that groups may override.
 pub(crate) const OVERRIDABLE: &[&str] = &["scopes", "lifetime"];
@@ -111,11 +111,6 @@ impl Spec {
         if self.scopes.len() > ENTRIES_MAX {
             violations.add(format!("{path}.scopes"), format!("may have at most {ENTRIES_MAX} values"));
         }
-        // RFC 6749, section 3.3.
-        let is_scope = |scope: &str| {
-            !scope.is_empty()
-                && scope.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'))
-        };
         for (index, _) in self.scopes.iter().enumerate().filter(|(_, scope)| !is_scope(scope)) {
             let message = "must have only visible ASCII characters, without quotes and backslashes";
             violations.add(format!("{path}.scopes[{index}]"), message.to_owned());
