@@ -137,6 +137,8 @@ pub(crate) struct Entry {
     route: Option<Name>,
     /// The policy that rejected the request.
     policy: Option<Name>,
+    /// The policy that found the caller.
+    auth: Option<Name>,
     consumer: Option<Name>,
     upstream: Option<Name>,
     attempts: u32,
@@ -202,6 +204,7 @@ impl Entry {
             head: None,
             route: None,
             policy: None,
+            auth: None,
             consumer: None,
             upstream: None,
             attempts: 0,
@@ -272,6 +275,13 @@ impl Note {
     pub(crate) fn rejected_by(&mut self, policy: &Name) {
         if let Some(entry) = &mut self.0 {
             entry.policy = Some(policy.clone());
+        }
+    }
+
+    /// Records the policy that has found the caller.
+    pub(crate) fn authenticated_by(&mut self, policy: &Name) {
+        if let Some(entry) = &mut self.0 {
+            entry.auth = Some(policy.clone());
         }
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct Caller<'a> {
     pub(crate) key: Option<Name>,
     /// What the token in the request says, if it has one.
     pub(crate) token: Option<Arc<AccessToken>>,
+    /// The first policy that has accepted a credential of the request.
+    pub(crate) found_by: Option<Name>,
     /// True if a policy has checked the credential in `Authorization`. Otherwise it is for the target.
     pub(crate) has_checked_authorization: bool,
 }
@@ -128,6 +130,7 @@ impl<'a> Caller<'a> {
             groups: Cow::Owned(self.groups.to_vec()),
             key: self.key.clone(),
             token: self.token.clone(),
+            found_by: self.found_by.clone(),
             has_checked_authorization: self.has_checked_authorization,
         }
     }

@@ -194,7 +194,7 @@ impl Policy for ClientCertificatePolicy {
         let (name, consumer) = found.ok_or_else(|| refuse(Code::Denied, Reason::ConsumerUnknown))?;
         let mut caller = exchange.caller.clone().unwrap_or_default();
         caller.identify(name, consumer).map_err(|reason| refuse(Code::Denied, reason))?;
-        exchange.set_caller(caller);
+        exchange.set_caller(caller, self.name());
         Ok(Verdict::Pass)
     }
 

@@ -85,8 +85,9 @@ pub(crate) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    /// Records who sends the request, and tells the target the name of the consumer.
-    pub(crate) fn set_caller(&mut self, caller: Caller<'a>) {
+    /// Records who sends the request according to this policy, and tells the target the name of the consumer.
+    pub(crate) fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
+        caller.found_by.get_or_insert_with(|| policy.clone());
         let consumer = caller.consumer.as_ref().and_then(|name| HeaderValue::from_str(name.as_str()).ok());
         if let Some(value) = consumer {
             self.headers.insert(HeaderName::from_static(CONSUMER_HEADER), value);

@@ -130,7 +130,7 @@ impl Identity {
         if self.hides_credential {
             place::remove(places, exchange);
         }
-        exchange.set_caller(caller);
+        exchange.set_caller(caller, &self.name);
         self.figures.admit();
     }
 

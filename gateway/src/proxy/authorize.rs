@@ -91,6 +91,9 @@ impl Flow<'_> {
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
             self.ending.note.rejected_by(policy);
         }
+        if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref()) {
+            self.ending.note.authenticated_by(policy);
+        }
         self.ending.note.attack(exchange.hooks.attack());
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));

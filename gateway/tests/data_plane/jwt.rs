@@ -14,7 +14,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::Settings;
+use gateway::{AccessLog, Destination, Settings};
 use model::Kind;
 use serde_json::{Value, json};
 
@@ -278,4 +278,15 @@ async fn an_explanation_names_the_real_problem_of_a_token() {
         let why = explained.policies[0].why.as_deref().unwrap_or_default();
         assert!(why.starts_with(want), "{why}");
     }
+}
+
+#[tokio::test]
+async fn the_access_log_names_the_policy_that_found_the_caller() {
+    let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("access.log");
+    let access_log = Some(AccessLog { to: Destination::File(path.clone()), json: false });
+    let gateway = gateway(Settings { access_log, ..settings() }, &target, &provider.issuer(), &[]);
+    assert_eq!(send(&gateway, &provider.token("k1", "ann")).await, 200);
+    wait_until(|| std::fs::read_to_string(&path).is_ok_and(|log| log.contains(" auth=staff "))).await;
 }

@@ -44,6 +44,9 @@ pub(super) struct Line<'e> {
     pub(super) route: Option<&'e str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) consumer: Option<&'e str>,
+    /// The policy that found the caller.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) auth: Option<&'e str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) upstream: Option<&'e str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,6 +99,7 @@ impl<'e> Line<'e> {
             bytes_out,
             duration_ms: millis(duration),
             route: entry.route.as_ref().map(|name| name.as_str()),
+            auth: entry.auth.as_ref().map(|name| name.as_str()),
             consumer: entry.consumer.as_ref().map(|name| name.as_str()),
             upstream: entry.upstream.as_ref().map(|name| name.as_str()),
             target: entry.target.as_deref(),
@@ -148,6 +152,7 @@ impl<'e> Line<'e> {
             ("policy", self.policy),
             ("route", self.route),
             ("consumer", self.consumer),
+            ("auth", self.auth),
             ("upstream", self.upstream),
             ("target", self.target),
             ("cache", self.cache),

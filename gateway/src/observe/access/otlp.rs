@@ -86,6 +86,7 @@ fn span_of_request(trace: &Trace, line: &Line<'_>, outcome: &Outcome, now: &Now)
         text("error.type", error(line).as_deref()),
         text("phalanx.route", line.route),
         text("phalanx.consumer", line.consumer),
+        text("phalanx.auth", line.auth),
         text("phalanx.policy", line.policy),
         text("phalanx.cache", line.cache),
         text("phalanx.request_id", Some(line.request_id)),

@@ -28,7 +28,7 @@ impl From<Option<&AccessLog>> for LogRule {
 }
 
 /// The fields of a line that a condition can use, in the order of the scope.
-const FIELDS: [&str; 17] = [
+const FIELDS: [&str; 18] = [
     "client",
     "method",
     "host",
@@ -41,6 +41,7 @@ const FIELDS: [&str; 17] = [
     "duration_ms",
     "route",
     "consumer",
+    "auth",
     "upstream",
     "target",
     "target_ms",
@@ -93,6 +94,7 @@ impl Facts for Line<'_> {
             "duration_ms" => Some(self.duration_ms.into()),
             "route" => text(self.route),
             "consumer" => text(self.consumer),
+            "auth" => text(self.auth),
             "upstream" => text(self.upstream),
             "target" => text(self.target),
             "target_ms" => Some(self.target_ms.unwrap_or_default().into()),
