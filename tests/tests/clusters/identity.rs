@@ -1,5 +1,7 @@
 //! Secrets, and the tokens that a cluster issues.
 
+use std::process::Command;
+
 use phalanx_tests::{Cluster, Origin, http};
 use serde_json::{Value, json};
 
@@ -47,11 +49,28 @@ fn secrets_appear_nowhere() {
         "/v1/upstreams",
         "/v1/config",
         "/v1/cluster",
+        "/v1/history",
+        &format!("/v1/history/{}", stored["revision"].as_u64().unwrap() + 1),
+        &format!("/v1/diff?from={}", stored["revision"].as_u64().unwrap() - 1),
+        "/v1/audit",
+        "/v1/audit/refused",
         "/metrics",
     ] {
         let answer = admin.ask("GET", path, &Value::Null).unwrap();
         assert_eq!(answer.status, 200, "{path}");
         shown.push(String::from_utf8(answer.body).unwrap());
+    }
+    let (node, folder) = (&cluster.nodes[0], tempfile::tempdir().unwrap());
+    let backup = folder.path().join("backup");
+    let mut write = Command::new(node.program.with_file_name("gwctl"));
+    write.arg("--socket").arg(node.data.join("admin.sock")).args(["cluster", "backup"]).arg(&backup);
+    let mut check = Command::new(&node.program);
+    check.args(["restore", "--check"]).arg(&backup);
+    for mut command in [write, check] {
+        let output = command.output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(output.status.success() && text.contains("(idp)"), "{text}");
+        shown.push(text);
     }
     for text in shown {
         assert!(!text.contains(PLANTED), "{text}");
