@@ -12,24 +12,20 @@ const TAGS_MAX: usize = 256;
 /// The longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 1024;
 
-/// Returns the tags in these headers. `Cache-Groups` is a list of strings (RFC 9651). Others are lists
-/// with spaces or commas.
+/// Returns the tags in these headers. `Cache-Groups` is a list of strings (RFC 9651). The other headers
+/// are lists with spaces or commas.
 ///
 /// # Errors
-/// If there are too many, too long or unreadable ones. A purge could miss the response.
+/// There are too many tags, or a tag is too long or malformed. A purge could miss the response.
 pub fn read(headers: &HeaderMap, names: &[HeaderName]) -> Result<Vec<String>, Unstorable> {
     let mut tags = Vec::new();
     for name in names {
         for line in headers.get_all(name) {
             if *name == CACHE_GROUPS {
                 let list = Parser::new(line.as_bytes()).parse::<List>().map_err(|_| Unstorable::Tags)?;
-                tags.extend(list.iter().filter_map(|entry| match entry {
-                    ListEntry::Item(item) => match &item.bare_item {
-                        BareItem::String(tag) => Some(tag.as_str().to_owned()),
-                        _ => None,
-                    },
-                    ListEntry::InnerList(_) => None,
-                }));
+                for member in &list {
+                    tags.push(group_name(member).ok_or(Unstorable::Tags)?.to_owned());
+                }
             } else {
                 let text = line.to_str().map_err(|_| Unstorable::Tags)?;
                 let list = text.split(|character: char| character.is_ascii_whitespace() || character == ',');
@@ -44,6 +40,29 @@ pub fn read(headers: &HeaderMap, names: &[HeaderName]) -> Result<Vec<String>, Un
     if is_long { Err(Unstorable::Tags) } else { Ok(tags) }
 }
 
+/// Returns the name in a member of `Cache-Groups`. The RFC demands quotes, but targets forget them.
+fn group_name(member: &ListEntry) -> Option<&str> {
+    let ListEntry::Item(item) = member else { return None };
+    match &item.bare_item {
+        BareItem::String(name) => Some(name.as_str()),
+        BareItem::Token(name) => Some(name.as_str()),
+        _ => None,
+    }
+}
+
+/// Adds the tags of a stored response to the tags of the 304 that confirms it. A 304 may omit them.
+///
+/// # Errors
+/// There are too many tags together.
+pub fn add_stored(tags: &mut Vec<String>, stored: &[String]) -> Result<(), Unstorable> {
+    for tag in stored {
+        if !tags.contains(tag) {
+            tags.push(tag.clone());
+        }
+    }
+    if tags.len() > TAGS_MAX { Err(Unstorable::Tags) } else { Ok(()) }
+}
+
 /// Removes the tags that clients don't see.
 pub fn remove(headers: &mut HeaderMap, names: &[HeaderName]) {
     for name in names.iter().filter(|name| **name != CACHE_GROUPS) {
@@ -56,6 +75,15 @@ mod tests {
     use http::HeaderValue;
 
     use super::*;
+
+    #[test]
+    fn no_group_is_overlooked() {
+        let read = |value| {
+            read(&HeaderMap::from_iter([(CACHE_GROUPS, HeaderValue::from_static(value))]), &[CACHE_GROUPS])
+        };
+        assert_eq!(read("product-42, \"shop\"").unwrap(), ["product-42", "shop"]);
+        assert_eq!((read("\"a\", 42"), read("(\"a\")")), (Err(Unstorable::Tags), Err(Unstorable::Tags)));
+    }
 
     #[test]
     fn all_common_lists_are_read() {

@@ -78,6 +78,9 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
         marks.push(Mark::tag(tag));
     }
     for url in urls {
+        if let Some(folder) = url.strip_suffix('*').filter(|folder| folder.ends_with('/')) {
+            return Err(format!("a URL has no wildcards: purge the prefix {folder} in place of {url}"));
+        }
         marks.extend(PageAddress::parse(url)?.page());
     }
     for prefix in prefixes {
@@ -120,6 +123,8 @@ mod tests {
         assert!(read(&tags(&[])).unwrap_err().contains("at least one"));
         assert!(read(&tags(&["a"; 1_001])).unwrap_err().contains("1001 names are too many"));
         assert!(read(&tags(&["a b"])).unwrap_err().contains("no space"));
+        let request = PurgeRequest { urls: vec!["a.example/b/*".into()], ..tags(&[]) };
+        assert!(read(&request).unwrap_err().contains("purge the prefix a.example/b/ "));
         let request = PurgeRequest { prefixes: vec!["a.example/b".into()], soft: true, ..tags(&["a"]) };
         assert!(read(&request).unwrap_err().contains("must end with a slash"));
         let request = PurgeRequest { prefixes: vec!["a.example/b/".into()], ..request };

@@ -37,7 +37,7 @@ impl PageAddress {
         let path = rest.split(['?', '#']).next().unwrap_or_default();
         let host = host::canonical(authority)
             .ok_or_else(|| format!("{url} has no valid host: write it as https://api.example/products"))?;
-        let path = if path.is_empty() { "/" } else { path };
+        let path = &encode(if path.is_empty() { "/" } else { path });
         let normal = path::normalise(path).map(|path| path.into_owned());
         let mut paths: Vec<String> = normal.iter().cloned().collect();
         paths.extend(
@@ -90,6 +90,16 @@ impl PageAddress {
     }
 }
 
+/// Percent-encodes the characters that browsers show in a path, but encode in requests (WHATWG URL standard,
+/// section 1.3).
+fn encode(path: &str) -> String {
+    let encode = |byte: u8| match byte {
+        b' ' | b'"' | b'<' | b'>' | b'`' | 0x80.. => format!("%{byte:02X}"),
+        _ => char::from(byte).to_string(),
+    };
+    path.bytes().map(encode).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,6 +113,7 @@ mod tests {
             ("api.example?x", "api.example", &["/"]),
             ("[::1]:80/%7euser/", "[::1]", &["/~user/"]),
             ("api.example/login?next=https://x", "api.example", &["/login"]),
+            ("api.example/caf\u{e9}/a b", "api.example", &["/caf%C3%A9/a%20b"]),
             ("git.example/api/group%2fproject", "git.example", &["/api/group%2Fproject"]),
         ] {
             let paths = paths.iter().map(|path| (*path).to_owned()).collect();
