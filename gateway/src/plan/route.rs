@@ -162,7 +162,7 @@ impl CompiledRoute {
         }
     }
 
-    /// True if the route puts something about the caller into requests for the target.
+    /// True if the route puts something about the caller into requests for the target, or into redirects.
     pub(crate) fn has_personal_requests(&self) -> bool {
         self.request.is_personal() || self.rare.as_ref().is_some_and(|rare| rare.has_personal_requests())
     }

@@ -12,8 +12,8 @@ use super::{caller::Caller, hooks::ResponseHook};
 pub(crate) struct Effect {
     /// Another number if the config changes what clients get.
     pub(crate) version: u64,
-    /// True if the gateway computes a part of the request from the caller or from other request
-    /// headers, so that the response can depend on them.
+    /// True if the gateway computes a part of a message from the caller or from request headers, so
+    /// that the response can depend on them.
     pub(crate) is_personal: bool,
 }
 

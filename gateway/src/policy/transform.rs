@@ -157,7 +157,7 @@ impl Policy for Transform {
     }
 
     fn effect(&self) -> Effect {
-        let is_personal = self.request.as_ref().is_some_and(|request| request.is_personal);
+        let is_personal = self.request.iter().chain(&self.response).any(|mapping| mapping.is_personal);
         // The versions of all formats come from the same config.
         Effect { version: self.version(None).number(), is_personal }
     }

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     client::connection::Connection,
-    plan::{CompiledRoute, Matched},
+    plan::{Action, CompiledRoute, Matched},
     policy::rest::{BackgroundRequest, Effect, Rest},
 };
 
@@ -33,6 +33,8 @@ impl Rest for RouteRest<'_> {
     fn effect(&self, after: &Name) -> Effect {
         let Matched { route, index } = self.matched;
         let later = route.policies.iter().skip_while(|name| *name != after).skip(1);
+        let steps = if let Action::Compose(composition) = &route.action { &*composition.steps } else { &[] };
+        let later = later.chain(steps.iter().flat_map(|step| &step.policies));
         let later = later.filter_map(|name| self.plan.policies.get(name)).map(|policy| policy.effect());
         let of_route = Effect {
             // The match decides which prefix of the path is replaced.

@@ -122,10 +122,11 @@ impl RareParts {
         has_parts.then(|| Box::new(parts()))
     }
 
-    /// True if these parts put something about the caller into requests for the target.
+    /// True if these parts put something about the caller into requests for the target, or into redirects.
     pub(super) fn has_personal_requests(&self) -> bool {
         let targets = self.splits.iter().map(|split| &split.target).chain([&self.target]);
-        let mut names = targets.filter_map(NewTarget::text).flat_map(PathText::names);
+        let texts = targets.filter_map(NewTarget::text).chain(&self.redirect_path);
+        let mut names = texts.flat_map(PathText::names);
         names.any(changes::is_personal) || self.splits.iter().any(|split| split.request.is_personal())
     }
 }
