@@ -21,7 +21,8 @@ use crate::{
 };
 
 pub use cache::{
-    CacheReport, CacheUsage, NotStored, PurgeRequest, PurgeResult, StoredPage, StoredPages, StoredVariant,
+    CacheReport, CacheUsage, NotStored, PurgeRequest, PurgeResult, STORED_PAGES_MAX, StoredPage, StoredPages,
+    StoredVariant,
 };
 pub use doctor::{FoundProblem, ProblemKind, ProblemReport};
 pub use history::{

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use gateway::{ChallengeAnswer, Gateway, PageAddress, TokenRefresh};
+use gateway::{ChallengeAnswer, Gateway, TokenRefresh};
 use model::{Name, NodeId, Purge};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -111,10 +111,7 @@ async fn answer(node: &Node, question: Question) -> Answer {
         }
         Question::CacheUsage => serde_json::to_vec(&with_gateway(node, Gateway::cache_usage)?),
         Question::CachedPages { url } => {
-            let address = PageAddress::parse(&url)?;
-            let cache = with_gateway(node, |gateway| gateway.cache().clone())?;
-            // This goes through the whole cache.
-            let looking = tokio::task::spawn_blocking(move || cache.explain(&address));
+            let looking = with_gateway(node, |gateway| gateway.explain_cache(url))??;
             serde_json::to_vec(&looking.await.map_err(|error| error.to_string())?)
         }
         Question::Purge { purges } => {

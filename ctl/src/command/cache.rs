@@ -4,7 +4,10 @@ use clap::{Args, Subcommand};
 use http::Method;
 use model::{
     Name,
-    api::{CacheReport, CacheUsage, PurgeRequest, PurgeResult, StoredPage, StoredPages, StoredVariant},
+    api::{
+        CacheReport, CacheUsage, PurgeRequest, PurgeResult, STORED_PAGES_MAX, StoredPage, StoredPages,
+        StoredVariant,
+    },
 };
 
 use crate::{
@@ -34,7 +37,7 @@ Examples:
         #[command(flatten)]
         wait: Wait,
     },
-    /// Show what each node has stored for a URL, or why nothing is.
+    /// Show what each node has stored for a URL, or why nothing is stored.
     Explain {
         /// The URL, as `https://api.example/products/42`. All its queries are shown.
         url: String,
@@ -89,8 +92,18 @@ impl Command {
 
 /// Lists the stored responses as a table, and says why others are missing.
 fn describe(found: &StoredPages) -> String {
-    let mut table =
-        Table::new(&["NODE", "URL", "ROUTE", "STATUS", "AGE", "FRESH", "BYTES", "VARIES BY", "TAGS"]);
+    let mut table = Table::new(&[
+        "NODE",
+        "URL",
+        "ROUTE",
+        "STATUS",
+        "AGE",
+        "FRESH",
+        "PUBLIC",
+        "BYTES",
+        "VARIES BY",
+        "TAGS",
+    ]);
     let (mut rows, mut missing, mut empty) = (0, String::new(), Vec::new());
     for (node, pages) in &found.nodes {
         for page in pages {
@@ -105,11 +118,13 @@ fn describe(found: &StoredPages) -> String {
         }
         if pages.is_empty() {
             empty.push(node.to_string());
+        } else if pages.len() >= STORED_PAGES_MAX {
+            missing.push_str(&format!("node {node}: only the {STORED_PAGES_MAX} shortest URLs are shown\n"));
         }
     }
     if !empty.is_empty() {
         missing.push_str(&format!(
-            "nothing is stored on node {}: nobody has asked for it lately, or the route has no cache\n",
+            "nothing is stored on node {}: no request has reached the cache lately, or the page was removed\n",
             empty.join(", ")
         ));
     }
@@ -119,7 +134,7 @@ fn describe(found: &StoredPages) -> String {
     if rows > 0 { table.text() + &missing } else { missing }
 }
 
-fn row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 9] {
+fn row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 10] {
     let fresh = match variant.fresh_for_s {
         _ if variant.is_purged => "purged".to_owned(),
         left_s @ 1.. => format!("{} ({})", format_span(left_s.unsigned_abs()), variant.decided_by),
@@ -132,6 +147,7 @@ fn row(node: &str, page: &StoredPage, variant: &StoredVariant) -> [String; 9] {
         variant.status.to_string(),
         format_span(variant.age_s.into()),
         fresh,
+        if variant.is_public { "yes" } else { "no" }.to_owned(),
         variant.bytes.to_string(),
         variant.vary.join(", "),
         variant.tags.join(", "),

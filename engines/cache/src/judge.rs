@@ -87,10 +87,16 @@ reasons! {
     NoStore => "no-store", "the target sends `Cache-Control: no-store`";
     /// The response is for one caller.
     Private => "private", "the target sends `Cache-Control: private`";
-    /// The gateway has put something about the caller into the response.
-    Personal => "personal", "the route or a policy puts something about the caller into the response";
+    /// The gateway has computed a part of the request or response from the caller.
+    Personal => "personal", "an expression of the route or of a policy reads `caller` or `request.headers`";
+    /// The cache does not handle requests of this kind.
+    Request => "request", "the request has a body, Upgrade, If-Match, If-Unmodified-Since or a header that replaces its method";
+    /// Copies are stored for each caller, and the caller is not known.
+    UnknownCaller => "unknown-caller", "no policy has found the consumer, group or subject that `by` names";
+    /// The response is a stream of events.
+    EventStream => "event-stream", "the response is a stream of server-sent events";
     /// The response sets cookies.
-    Cookies => "set-cookie", "the response sets a cookie, and the policy has not `set_cookie: strip` or `store`";
+    Cookies => "set-cookie", "the response sets a cookie, and the policy has `set_cookie: pass`";
     /// The request said who sends it.
     Identified => "identified", "the request has a credential or cookie, and the target does not send `public`";
     /// The response depends on something that can't be compared.
@@ -102,13 +108,15 @@ reasons! {
     /// The body is larger than the policy allows.
     TooLarge => "too-large", "the body is larger than `max_size`";
     /// The response has more tags than a purge can find.
-    Tags => "tags", "the response has more than 256 tags, or one that is longer than 1 KiB";
+    Tags => "tags", "the response has more than 256 tags, or a tag that is malformed or longer than 1 KiB";
     /// The end of the body can't be recognized.
     Unframed => "unframed", "the body ends with its connection, so it could be incomplete";
     /// The body was incomplete.
     Incomplete => "incomplete", "the target has not sent the whole body";
     /// The cache has no memory left.
     NoMemory => "no-memory", "the memory for caching (`cache_memory`) is in use";
+    /// The node has no cache.
+    Off => "off", "the setting `cache_memory` of this node is 0";
 }
 
 impl Rules {
@@ -141,6 +149,9 @@ impl Rules {
         }
         if self.cookies == Cookies::Pass && headers.contains_key(header::SET_COOKIE) {
             return Err(Unstorable::Cookies);
+        }
+        if is_event_stream(headers) {
+            return Err(Unstorable::EventStream);
         }
         variant::names(headers).ok_or(Unstorable::Varies)?;
         let (lifetime_s, source) =
@@ -225,6 +236,14 @@ fn may_have_status(status: StatusCode) -> bool {
             status.as_u16(),
             206 | 304 | 400 | 401 | 402 | 406..=409 | 411..=413 | 415..=417 | 421..=431 | 511
         )
+}
+
+/// True for server-sent events. Such a body has no end, so a cache would read it long after its client
+/// has left, and would replay old events to later clients.
+fn is_event_stream(headers: &HeaderMap) -> bool {
+    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let kind = value.and_then(|value| value.split(';').next());
+    kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("text/event-stream"))
 }
 
 /// True if the meaning of this status is known.

@@ -4,6 +4,7 @@
 //! about its response.
 
 mod address;
+mod bypass;
 mod content;
 mod encoded;
 mod entry;
@@ -19,6 +20,7 @@ mod repeat;
 mod request;
 mod spec;
 mod store;
+mod wait;
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,7 +38,7 @@ pub(crate) use self::{outcome::CacheOutcome, spec::Spec};
 use super::{Context, Policy, figures::Figures};
 use crate::{
     base::violations::Violations,
-    message::refusal::Refusal,
+    message::{changed_body::ChangeVersion, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
 
@@ -65,6 +67,8 @@ struct Settings {
 #[derive(Debug)]
 struct Cache {
     name: Name,
+    /// A digest of the settings.
+    version: u64,
     settings: Settings,
     figures: Arc<Figures>,
 }
@@ -81,7 +85,8 @@ pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -
         return Err(violations.into_vec());
     }
     let figures = context.figures.cloned().unwrap_or_default();
-    Ok(Arc::new(CachePolicy(Arc::new(Cache { name: name.clone(), settings, figures }))))
+    let version = ChangeVersion::new(&serde_json::to_vec(&policy.body).unwrap_or_default()).number();
+    Ok(Arc::new(CachePolicy(Arc::new(Cache { name: name.clone(), version, settings, figures }))))
 }
 
 impl Policy for CachePolicy {

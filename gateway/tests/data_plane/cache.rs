@@ -2,10 +2,12 @@
 //! asked.
 
 mod callers;
+mod explain;
 mod fetches;
 mod matrix;
 mod messages;
 mod reported;
+mod validation;
 
 use std::time::Duration;
 

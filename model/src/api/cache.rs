@@ -64,10 +64,14 @@ pub struct CacheUsage {
     pub requests: BTreeMap<String, u64>,
 }
 
+/// The most pages that a node reports for a URL. Any client can add pages with other queries.
+pub const STORED_PAGES_MAX: usize = 100;
+
 /// `GET /v1/cache/pages?url=URL`: what all nodes have stored for a URL.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct StoredPages {
-    /// What each node has stored: a page for each query, and for each caller with an own copy.
+    /// What each node has stored: a page for each query, and for each caller with its own copy. If there
+    /// are too many, the pages with the shortest URLs.
     pub nodes: BTreeMap<NodeId, Vec<StoredPage>>,
     /// Nodes that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -77,7 +81,7 @@ pub struct StoredPages {
 /// What a node knows of a page.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredPage {
-    /// The route.
+    /// The route. Empty if no route takes the URL.
     pub route: String,
     /// The URL with its query.
     pub url: String,
@@ -91,7 +95,7 @@ pub struct StoredPage {
 /// Why a response was not stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NotStored {
-    /// The word in `Cache-Status`.
+    /// The word in `Cache-Status`, or `no-route` or `no-policy`.
     pub reason: String,
     /// A sentence for people.
     pub why: String,

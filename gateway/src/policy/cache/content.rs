@@ -15,7 +15,7 @@ use http::HeaderMap;
 use http_body_util::BodyExt;
 
 pub(super) use self::reader::Reader;
-use super::encoded::EncodedForms;
+use super::{encoded::EncodedForms, entry::copy_headers};
 use crate::{base::memory::Reservation, message::body::ResponseBody};
 
 /// The longest part of a stored body, in bytes.
@@ -185,7 +185,8 @@ impl Content {
             let mut data = match frame.into_data() {
                 Ok(data) => data,
                 Err(frame) => {
-                    self.lock().trailers = frame.into_trailers().ok();
+                    self.lock().trailers =
+                        frame.trailers_ref().map(|trailers| copy_headers(trailers, |_| true));
                     continue;
                 }
             };
@@ -284,6 +285,10 @@ impl Drop for EndOnDrop<'_> {
         let mut arriving = self.0.lock();
         arriving.end.get_or_insert(End::Broken);
         arriving.wake_readers();
+        if self.0.complete.get().is_some() {
+            // The list has a place for each client that has joined the fetch.
+            arriving.readers = Vec::new();
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use bytes::Bytes;
 use cache::{
     Freshness, Unstorable, condition,
     range::{self, Part},
@@ -21,10 +22,12 @@ use crate::message::body::ResponseBody;
 
 /// The most variants of a page.
 const VARIANTS_MAX: usize = 16;
+/// Roughly the memory of a page besides its key and entries, in bytes.
+const PAGE_BYTES: usize = 256;
 /// Roughly the memory of an entry besides its texts and body, in bytes.
-const ENTRY_BYTES: usize = 512;
-/// Roughly the memory of a header besides its value, in bytes.
-const HEADER_BYTES: usize = 100;
+const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<Content>() + 384;
+/// Roughly the memory of a place in a map of headers, in bytes.
+const HEADER_BYTES: usize = 112;
 
 /// A stored response. Its body may still arrive.
 #[derive(Debug)]
@@ -53,9 +56,14 @@ pub(super) struct Entry {
 pub(super) enum Page {
     /// The newest variant is first.
     Variants(Vec<Arc<Entry>>),
-    /// The last response could not be stored, and nobody waits for the next one until this time, in
-    /// milliseconds since the Unix epoch.
-    Unstorable { reason: Unstorable, until_ms: u64 },
+    /// The last response could not be stored.
+    Unstorable {
+        reason: Unstorable,
+        /// Until when the reason counts, in milliseconds since the Unix epoch.
+        until_ms: u64,
+        /// True if the reason holds for all requests, so that none waits for the response to another.
+        is_for_all: bool,
+    },
 }
 
 impl Entry {
@@ -77,9 +85,15 @@ impl Entry {
         found
     }
 
+    /// True if the response may replace an error of the target now.
+    pub(super) fn covers_error(&self, purges: &Purges, now_ms: u64) -> bool {
+        self.freshness.covers_error(now_ms) && self.purged(purges) != Purged::Hard
+    }
+
     /// Returns roughly the memory that the response needs, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let headers = self.headers.iter().map(|(_, value)| HEADER_BYTES + value.len()).sum::<usize>();
+        let lines = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let headers = self.headers.capacity().max(self.headers.len()) * HEADER_BYTES + lines.sum::<usize>();
         let body = usize::try_from(self.content.bytes()).unwrap_or(usize::MAX);
         let marks = self.marks.len() * size_of::<Mark>();
         let tags = self.tags.iter().map(|tag| size_of::<String>() + tag.len()).sum::<usize>();
@@ -152,19 +166,27 @@ fn insert(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// Returns the headers of a response for the store. `Cache-Status` tells what another cache has
-/// done for one request.
-pub(super) fn stored_headers(headers: &HeaderMap) -> HeaderMap {
-    let mut stored = HeaderMap::with_capacity(headers.len() + 1);
-    let kept = headers.iter().filter(|(name, _)| {
-        !matches!(**name, header::AGE | header::TRAILER | header::PROXY_AUTHENTICATE)
-            && **name != CACHE_STATUS
-            && !name.as_str().starts_with("proxy-auth")
-    });
+/// True for the headers that are stored. `Cache-Status` tells what another cache has done for one request.
+pub(super) fn is_stored_header(name: &HeaderName) -> bool {
+    !matches!(*name, header::AGE | header::TRAILER)
+        && *name != CACHE_STATUS
+        && !name.as_str().starts_with("proxy-auth")
+}
+
+/// Copies some headers into memory of their own. The values of a received message are slices of the
+/// connection's read buffer, so a clone would keep the whole buffer alive.
+pub(super) fn copy_headers(headers: &HeaderMap, is_kept: impl Fn(&HeaderName) -> bool) -> HeaderMap {
+    let kept: Vec<_> = headers.iter().filter(|(name, _)| is_kept(name)).collect();
+    let values: Vec<&[u8]> = kept.iter().map(|(_, value)| value.as_bytes()).collect();
+    let mut values = Bytes::from(values.concat());
+    let mut copy = HeaderMap::with_capacity(kept.len());
     for (name, value) in kept {
-        stored.append(name.clone(), value.clone());
+        if let Ok(mut own) = HeaderValue::from_maybe_shared(values.split_to(value.len())) {
+            own.set_sensitive(value.is_sensitive());
+            copy.append(name.clone(), own);
+        }
     }
-    stored
+    copy
 }
 
 impl Page {
@@ -197,6 +219,21 @@ impl Page {
 
     /// Returns roughly the memory that the page needs, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        ENTRY_BYTES + self.variants().iter().map(|entry| entry.bytes()).sum::<usize>()
+        PAGE_BYTES + self.variants().iter().map(|entry| entry.bytes()).sum::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copied_headers_do_not_keep_the_read_buffer_alive() {
+        let buffer = Bytes::from(b"one two three".repeat(1000));
+        let value = |range| HeaderValue::from_maybe_shared(buffer.slice(range)).unwrap();
+        let lines = [(header::VARY, value(0..3)), (header::AGE, value(4..7)), (header::VARY, value(8..13))];
+        let copy = copy_headers(&HeaderMap::from_iter(lines), is_stored_header);
+        assert_eq!(copy.iter().map(|(_, value)| value).collect::<Vec<_>>(), ["one", "three"]);
+        assert!(buffer.is_unique());
     }
 }

@@ -1,6 +1,7 @@
 //! Lists the stored responses of a URL, or says why there are none, for people who run the gateway.
 
-use model::api::{NotStored, StoredPage, StoredVariant};
+use cache::Unstorable;
+use model::api::{NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant};
 
 use super::{
     NodeCache, PageAddress,
@@ -17,31 +18,37 @@ impl NodeCache {
     /// Returns what is stored for a URL, with all its queries. This goes through the whole cache, so a
     /// worker must not call it.
     pub fn explain(&self, address: &PageAddress) -> Vec<StoredPage> {
-        let PageAddress { host, paths } = address;
         let now_ms = timer::unix_us() / 1000;
-        let pages = self.store.pages().filter_map(|(key, page)| {
-            let url =
-                KeyUrl::read(&key).filter(|url| paths.contains(&path::equivalent(url.path).into_owned()))?;
-            if !url.host.is_empty() && host::canonical(url.host)? != *host {
-                return None;
-            }
-            let not_stored = match &*page {
-                Page::Unstorable { reason, until_ms } if now_ms < *until_ms => {
-                    Some(NotStored { reason: reason.as_str().to_owned(), why: reason.describe().to_owned() })
-                }
-                Page::Unstorable { .. } => return None,
-                Page::Variants(_) => None,
-            };
+        let is_wanted = |url: KeyUrl<'_>| {
+            address.paths.iter().any(|path| *path == path::equivalent(url.path))
+                && (url.host.is_empty() || host::canonical(url.host).is_some_and(|host| host == address.host))
+        };
+        let pages = self.store.pages().filter(|(key, page)| {
+            let has_expired = matches!(**page, Page::Unstorable { until_ms, .. } if until_ms <= now_ms);
+            !has_expired && KeyUrl::read(key).is_some_and(is_wanted)
+        });
+        let mut pages: Vec<_> = pages.collect();
+        pages.sort_unstable_by(|(one, _), (other, _)| (one.len(), one).cmp(&(other.len(), other)));
+        let pages = pages.iter().take(STORED_PAGES_MAX).filter_map(|(key, page)| {
+            let url = KeyUrl::read(key)?;
             let scheme = if url.is_https { "https" } else { "http" };
             let query = url.query.map(|query| format!("?{query}")).unwrap_or_default();
             Some(StoredPage {
                 route: url.route.to_owned(),
                 url: format!("{scheme}://{}{}{query}", url.host, url.path),
                 variants: page.variants().iter().map(|entry| self.describe(entry, now_ms)).collect(),
-                not_stored,
+                not_stored: match **page {
+                    Page::Unstorable { reason, .. } => Some(not_stored(reason)),
+                    Page::Variants(_) => None,
+                },
             })
         });
         pages.collect()
+    }
+
+    /// Returns why this node stores nothing at all, if that is so.
+    pub(crate) fn obstacle(&self) -> Option<NotStored> {
+        (!self.is_on()).then(|| not_stored(Unstorable::Off))
     }
 
     fn describe(&self, entry: &Entry, now_ms: u64) -> StoredVariant {
@@ -58,4 +65,8 @@ impl NodeCache {
             is_purged: entry.purged(&self.purges) != Purged::No,
         }
     }
+}
+
+fn not_stored(reason: Unstorable) -> NotStored {
+    NotStored { reason: reason.as_str().to_owned(), why: reason.describe().to_owned() }
 }

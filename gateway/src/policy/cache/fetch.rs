@@ -25,6 +25,8 @@ pub(super) enum Progress {
     Waiting,
     /// The response will be stored. Its body can already be read.
     Found(Arc<Entry>),
+    /// The target has failed, and this stale response may replace the error.
+    Failed(Arc<Entry>),
     /// The response is only for the request that caused it.
     NotShared,
 }

@@ -14,14 +14,13 @@ use cache::{
 use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
-use smallvec::SmallVec;
 
 use super::{
-    Cache, CacheOutcome, NodeCache, PageAddress,
+    Cache, CacheOutcome, NodeCache,
     content::Content,
     entry::{self, Entry},
     fetch::{Fetch, Progress},
-    purges::{Mark, PurgeKind, Purged},
+    purges::Mark,
     repeat::{Repeat, Repeated},
     request::Request,
 };
@@ -90,8 +89,13 @@ impl ResponseHook for StoreResponse {
             self.is_validation = false;
             (*response, is_from_target) = (repeated.response, repeated.is_from_target);
         }
-        if let Some(answer) = self.answer_for_error(response.status(), now_ms) {
-            self.tell(Progress::NotShared);
+        if let Some(stale) = self.stale_for_error(response.status(), now_ms)
+            && let Some(mut answer) = stale.respond(&self.method, &self.headers, now_ms)
+        {
+            self.tell(Progress::Failed(stale.clone()));
+            if self.is_in_background {
+                *answer.body_mut() = ResponseBody::empty();
+            }
             let (status, target) = (answer.status(), response.status());
             *response = answer;
             facts.has_recovered.set(true);
@@ -139,13 +143,10 @@ impl StoreResponse {
         }
     }
 
-    /// Returns the stale response if the client may get it in place of this error.
-    fn answer_for_error(&self, status: StatusCode, now_ms: u64) -> Option<Response<ResponseBody>> {
+    /// Returns the stale response if it may replace this error.
+    fn stale_for_error(&self, status: StatusCode, now_ms: u64) -> Option<&Arc<Entry>> {
         let stale = self.stale.as_ref().filter(|_| matches!(status.as_u16(), 500 | 502..=504))?;
-        let is_allowed = !self.is_in_background
-            && stale.freshness.covers_error(now_ms)
-            && stale.purged(&self.cache.purges) != Purged::Hard;
-        is_allowed.then(|| stale.respond(&self.method, &self.headers, now_ms))?
+        stale.covers_error(&self.cache.purges, now_ms).then_some(stale)
     }
 
     /// Uses the stored response, which the target has confirmed.
@@ -161,14 +162,11 @@ impl StoreResponse {
         let accepted = match response.extensions().get::<NotShared>() {
             _ if !is_confirmed => Err(Unstorable::Incomplete),
             Some(_) => Err(Unstorable::Personal),
-            None => self.accept(stale.status, &merged, now_ms),
+            None => self.accept(stale.status, &merged, Some(&stale), now_ms),
         };
         let stored = accepted.as_ref().map(drop).map_err(|reason| *reason);
         let entry = match accepted {
-            Ok(mut accepted) => {
-                if !self.policy.settings.tags.iter().any(|name| response.headers().contains_key(name)) {
-                    (accepted.marks, accepted.tags) = (stale.marks.clone(), stale.tags.clone());
-                }
+            Ok(accepted) => {
                 let entry = self.entry(stale.status, &merged, stale.content.clone(), accepted);
                 self.cache.insert(&self.request.key, entry.clone());
                 self.tell(Progress::Found(entry.clone()));
@@ -181,6 +179,11 @@ impl StoreResponse {
             }
         };
         let Some(mut answer) = entry.respond(&self.method, &self.headers, now_ms) else { return };
+        if is_confirmed && stored.is_err() {
+            // Only this client gets the new headers, such as a cookie or `private`.
+            *answer.headers_mut() = update::merged(answer.headers(), response.headers());
+            tags::remove(answer.headers_mut(), &self.policy.settings.tags);
+        }
         self.request.offer_encoded(&self.cache, &entry, self.policy.settings.bytes_max, &mut answer);
         *response = answer;
         self.finish(response, facts, CacheOutcome::Revalidated, Some(StatusCode::NOT_MODIFIED), Some(stored));
@@ -195,7 +198,8 @@ impl StoreResponse {
     ) {
         let accepted = self.judge(response, now_ms);
         let settings = &self.policy.settings;
-        if settings.rules.cookies == Cookies::Strip {
+        // A response that only one client gets keeps its cookies, or nobody could log in.
+        if accepted.is_ok() && settings.rules.cookies == Cookies::Strip {
             response.headers_mut().remove(header::SET_COOKIE);
         }
         tags::remove(response.headers_mut(), &settings.tags);
@@ -204,16 +208,14 @@ impl StoreResponse {
         match accepted {
             Ok(accepted) => self.store(response, accepted, now_ms),
             Err(reason) => {
-                if !response.status().is_server_error()
+                if replaces_page(response.status(), reason)
                     && let Some(stale) = &self.stale
                 {
-                    // The target does not send it any more.
                     self.cache.remove(&self.request.key, stale);
                 }
                 // Another request can have no credential.
-                if self.fetch.is_some() && reason != Unstorable::Identified {
-                    self.cache.remember(&self.request.key, reason, now_ms);
-                }
+                let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
+                self.cache.remember(&self.request.key, reason, is_for_all, now_ms);
                 self.tell(Progress::NotShared);
                 if self.is_in_background {
                     *response.body_mut() = ResponseBody::empty();
@@ -227,7 +229,7 @@ impl StoreResponse {
         if response.extensions().get::<NotShared>().is_some() {
             return Err(Unstorable::Personal);
         }
-        let accepted = self.accept(response.status(), response.headers(), now_ms)?;
+        let accepted = self.accept(response.status(), response.headers(), None, now_ms)?;
         let body = response.body_mut();
         if body.size_hint().lower() > self.policy.settings.bytes_max {
             return Err(Unstorable::TooLarge);
@@ -235,14 +237,27 @@ impl StoreResponse {
         if body.ends_with_connection() { Err(Unstorable::Unframed) } else { Ok(accepted) }
     }
 
-    /// Decides whether a response with this head may be stored.
-    fn accept(&self, status: StatusCode, headers: &HeaderMap, now_ms: u64) -> Result<Accepted, Unstorable> {
+    /// Decides whether a response with this head may be stored. `confirmed` is the stored response if the
+    /// head is the result of a 304.
+    fn accept(
+        &self,
+        status: StatusCode,
+        headers: &HeaderMap,
+        confirmed: Option<&Entry>,
+        now_ms: u64,
+    ) -> Result<Accepted, Unstorable> {
         let settings = &self.policy.settings;
         let times = Times { requested_ms: self.requested_ms, received_ms: now_ms };
         let storable = settings.rules.judge(status, headers, times, self.request.needs_consent)?;
         let vary = variant::names(headers).filter(|vary| !vary.iter().any(forwarded::is_added));
-        let vary = vary.ok_or(Unstorable::Varies)?;
-        let tags = tags::read(headers, &settings.tags)?;
+        let mut vary = vary.ok_or(Unstorable::Varies)?;
+        let mut tags = tags::read(headers, &settings.tags)?;
+        if let Some(confirmed) = confirmed {
+            // The body is the same, so it depends on the same headers, whatever the 304 omits.
+            vary.retain(|name| !confirmed.vary.contains(name));
+            vary.splice(..0, confirmed.vary.iter().cloned());
+            tags::add_stored(&mut tags, &confirmed.tags)?;
+        }
         let marks = Mark::of_response(self.route.as_str(), &self.url.0, &self.url.1, &tags);
         Ok(Accepted { storable, vary, marks: marks.into(), tags: tags.into() })
     }
@@ -259,7 +274,12 @@ impl StoreResponse {
         let mut selected_by = Vec::new();
         variant::write_values(&vary, &self.headers, &mut selected_by);
         let language = language::of_response(&self.headers, headers);
-        let mut headers = entry::stored_headers(headers);
+        let settings = &self.policy.settings;
+        let is_stripped =
+            |name: &HeaderName| settings.rules.cookies == Cookies::Strip && name == header::SET_COOKIE;
+        let mut headers =
+            entry::copy_headers(headers, |name| entry::is_stored_header(name) && !is_stripped(name));
+        tags::remove(&mut headers, &settings.tags);
         if !headers.contains_key(header::DATE) {
             // A cache adds the date of the response (RFC 9110, section 6.6.1).
             headers.extend(format_date(freshness.received_ms / 1000).map(|date| (header::DATE, date)));
@@ -307,8 +327,7 @@ impl StoreResponse {
         tokio::task::spawn_local(async move {
             match content.fill(body, bytes_max, memory).await {
                 Ok(()) => cache.insert(&key, entry),
-                Err(reason) if fetch.is_some() => cache.remember(&key, reason, now_ms),
-                Err(_) => {}
+                Err(reason) => cache.remember(&key, reason, fetch.is_some(), now_ms),
             }
             // From here, other requests find the response in the store.
             drop(fetch);
@@ -316,41 +335,8 @@ impl StoreResponse {
     }
 }
 
-/// Removes the stored responses for a URL after a successful change, and those for the URLs that the
-/// response names (RFC 9111, section 4.4).
-#[derive(Debug)]
-pub(super) struct Invalidate {
-    pub(super) cache: Arc<NodeCache>,
-    pub(super) host: Box<str>,
-    pub(super) path: Box<str>,
-}
-
-impl ResponseHook for Invalidate {
-    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        let status = response.status();
-        if !(status.is_success() || status.is_redirection()) || facts.problem.is_some() {
-            return;
-        }
-        let named = [header::LOCATION, header::CONTENT_LOCATION].into_iter().filter_map(|name| {
-            let reference = response.headers().get(name)?.to_str().ok()?;
-            PageAddress::referred(reference, &self.host, &self.path)
-        });
-        let mut marks: SmallVec<[Mark; 3]> = SmallVec::from_iter([Mark::url(&self.host, &self.path)]);
-        named.for_each(|page| marks.extend(page.page()));
-        for mark in marks {
-            self.cache.purges.add(mark, PurgeKind::Hard);
-            // If too many wait, the other nodes keep the page until it expires.
-            let _ = self.cache.changed_pages.try_send(mark);
-        }
-    }
-}
-
-/// Tells the client that the cache does not handle its request.
-#[derive(Debug)]
-pub(super) struct ReportBypass(pub(super) CacheStatus);
-
-impl ResponseHook for ReportBypass {
-    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
-        response.headers_mut().append(CACHE_STATUS, self.0.to_value());
-    }
+/// True if a response that is not stored shows that the target does not send the stored page any more.
+/// Errors of the target do not, nor errors that one request can cause, such as 400 and 429.
+fn replaces_page(status: StatusCode, reason: Unstorable) -> bool {
+    !status.is_server_error() && (reason != Unstorable::Status || status == StatusCode::UNAUTHORIZED)
 }

@@ -1,37 +1,34 @@
 //! Decides about a request: answers it with a stored response, waits for the response to another
 //! request, or lets it pass to the target.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use cache::{
     Directives, Usable,
     status::{CACHE_STATUS, CacheStatus, Forwarded},
-    update, variant,
+    update,
 };
-use http::{HeaderMap, Method, Response, header};
+use http::{Method, Response, header};
 use http_body::Body;
 
 use super::{
-    Cache, CacheOutcome, NodeCache,
+    Cache, CacheOutcome,
     entry::{Entry, Page},
-    fetch::{Fetch, Place, Progress},
-    hook::{Invalidate, ReportBypass, StoreResponse},
+    fetch::{Fetch, Place},
+    hook::StoreResponse,
     purges::Purged,
     repeat::Repeat,
     request::Request,
 };
 use crate::{
     base::timer,
-    message::{body::ResponseBody, grpc::Call, refusal::Refusal},
+    message::{body::ResponseBody, refusal::Refusal},
     policy::{
         caller::Caller,
         exchange::{Exchange, Verdict},
         rest::BackgroundRequest,
     },
 };
-
-/// How often a request waits. A fetch can end without a response for others.
-const WAITS_MAX: usize = 8;
 
 /// The stored response for a request.
 enum StoredResponse {
@@ -46,40 +43,26 @@ impl Cache {
     /// Decides about a request.
     pub(super) fn request(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if !matches!(*exchange.method, Method::GET | Method::HEAD) {
-            // Only these methods change nothing (RFC 9110, section 9.2.1). Nothing is stored for gRPC.
-            let is_grpc = Call::from_request(exchange.method, exchange.headers).is_some();
-            if !matches!(*exchange.method, Method::OPTIONS | Method::TRACE) && !is_grpc {
-                exchange.hooks.on_response(Invalidate {
-                    cache: exchange.cache.clone(),
-                    host: exchange.host.into(),
-                    path: exchange.path.into(),
-                });
-            }
-            return Ok(self.bypass(exchange, Forwarded::Method));
+            return Ok(self.bypass_method(exchange));
         }
         match self.read(exchange) {
-            Some(request) => self.decide(exchange, request),
-            None => Ok(self.bypass(exchange, Forwarded::Bypass)),
+            Ok(request) => self.decide(exchange, request),
+            Err(reason) => Ok(self.bypass_read(exchange, reason)),
         }
     }
 
-    /// Lets a request pass that the cache does not handle.
-    fn bypass(&self, exchange: &mut Exchange<'_>, why: Forwarded) -> Verdict {
-        self.count(exchange, CacheOutcome::Bypass, 0);
-        if self.settings.has_status_header {
-            let status = CacheStatus::Forwarded { why, status: None, stored: None };
-            exchange.hooks.on_response(ReportBypass(status));
-        }
-        Verdict::Pass
-    }
-
-    fn count(&self, exchange: &mut Exchange<'_>, outcome: CacheOutcome, sent_bytes: u64) {
+    /// Records what the cache has done for a request.
+    pub(super) fn count(&self, exchange: &mut Exchange<'_>, outcome: CacheOutcome, sent_bytes: u64) {
         self.figures.count_cache(outcome, sent_bytes);
         exchange.hooks.set_cache_outcome(outcome);
     }
 
     /// Decides about a request that the cache handles.
-    fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>, request: Request) -> Result<Verdict, Refusal> {
+    pub(super) fn decide(
+        self: &Arc<Self>,
+        exchange: &mut Exchange<'_>,
+        request: Request,
+    ) -> Result<Verdict, Refusal> {
         let now_ms = timer::unix_us() / 1000;
         let mut fetch = None;
         let (page, stale, why) = loop {
@@ -103,7 +86,7 @@ impl Cache {
             if fetch.is_some() || !self.may_share(&request, page.as_deref(), now_ms) {
                 break (page, stale, why);
             }
-            let key = fetch_key(&request, page.as_deref(), exchange.headers);
+            let key = request.fetch_key(page.as_deref(), exchange.headers);
             let fetches = &exchange.cache.fetches;
             let place = match can_be_shared(exchange, stale.as_deref()) {
                 true => Some(fetches.place(&key)),
@@ -112,7 +95,7 @@ impl Cache {
             match place {
                 // The response may have arrived since the look into the store.
                 Some(Place::First(first)) => fetch = Some(first),
-                Some(Place::Later(other)) if request.waits < WAITS_MAX && now_ms < request.waits_until_ms => {
+                Some(Place::Later(other)) if request.may_wait(now_ms) => {
                     return Ok(self.wait(exchange.cache, request, other, now_ms));
                 }
                 _ => break (page, stale, why),
@@ -141,11 +124,14 @@ impl Cache {
             });
         };
         let usable = match entry.purged(&exchange.cache.purges) {
-            Purged::Hard => {
-                exchange.cache.remove(&request.key, entry);
-                return StoredResponse::Nothing(Forwarded::UriMiss);
-            }
-            Purged::Soft => Usable::WhileRevalidating(0),
+            // The entry stays until the next response replaces it. It shows that the page is public, so
+            // clients with cookies wait for one fetch too.
+            Purged::Hard => return StoredResponse::Nothing(Forwarded::UriMiss),
+            // A purge ends the freshness, but never lets a response be used for longer.
+            Purged::Soft => match entry.freshness.at(now_ms) {
+                Usable::Fresh(_) => Usable::WhileRevalidating(0),
+                stale => stale,
+            },
             Purged::No => entry.freshness.at(now_ms),
         };
         if self.settings.confirmed_within.is_some_and(|time| !exchange.lease.holds_for(time)) {
@@ -167,7 +153,8 @@ impl Cache {
     /// True if the response can be for others too, as far as that is known before it arrives.
     fn may_share(&self, request: &Request, page: Option<&Page>, now_ms: u64) -> bool {
         let newest = page.and_then(|page| page.variants().first());
-        let is_private = matches!(page, Some(Page::Unstorable { until_ms, .. }) if now_ms < *until_ms);
+        let is_private =
+            matches!(page, Some(Page::Unstorable { until_ms, is_for_all: true, .. }) if now_ms < *until_ms);
         // A response that must be validated before each use answers only one request.
         let is_used_once = newest.is_some_and(|newest| {
             newest.freshness.lifetime_s == 0 && newest.freshness.while_revalidate_s == 0
@@ -197,7 +184,8 @@ impl Cache {
         Some(self.respond(exchange, response, outcome, CacheStatus::Hit { ttl_s }))
     }
 
-    fn respond(
+    /// Answers a request with a response from the cache.
+    pub(super) fn respond(
         &self,
         exchange: &mut Exchange<'_>,
         mut response: Response<ResponseBody>,
@@ -210,51 +198,6 @@ impl Cache {
         }
         exchange.hooks.share_response();
         Verdict::respond(response)
-    }
-
-    /// Waits for the response to another request, and then decides again.
-    fn wait(
-        self: &Arc<Self>,
-        cache: &Arc<NodeCache>,
-        mut request: Request,
-        other: tokio::sync::watch::Receiver<Progress>,
-        now_ms: u64,
-    ) -> Verdict {
-        let policy = self.clone();
-        let waiting = cache.fetches.clone().wait(other);
-        let left = Duration::from_millis(request.waits_until_ms.saturating_sub(now_ms));
-        request.waits += 1;
-        Verdict::wait(async move {
-            let progress = tokio::time::timeout(left, waiting).await;
-            move |exchange: &mut Exchange<'_>| {
-                let now_ms = timer::unix_us() / 1000;
-                match progress {
-                    // The next fetch is for this variant only.
-                    Ok(Some(Progress::Found(entry))) if !entry.fits(exchange.headers) => {
-                        request.other = Some(entry);
-                    }
-                    Ok(Some(Progress::Found(entry))) => {
-                        let is_allowed = (entry.is_public || !request.needs_consent)
-                            && entry.purged(&exchange.cache.purges) == Purged::No
-                            && entry.freshness.at(now_ms) != Usable::AfterValidation;
-                        let response = is_allowed
-                            .then(|| entry.respond(exchange.method, exchange.headers, now_ms))
-                            .flatten();
-                        if let Some(mut response) = response {
-                            let bytes_max = policy.settings.bytes_max;
-                            request.offer_encoded(exchange.cache, &entry, bytes_max, &mut response);
-                            let (outcome, status) = (CacheOutcome::Joined, CacheStatus::Collapsed);
-                            return Ok(policy.respond(exchange, response, outcome, status));
-                        }
-                        request.waits = WAITS_MAX;
-                    }
-                    // The fetch has ended with its client, or its response is already stored.
-                    Ok(None) => {}
-                    Ok(Some(_)) | Err(_) => request.waits = WAITS_MAX,
-                }
-                policy.decide(exchange, request)
-            }
-        })
     }
 
     /// Has a stale response validated in the background, unless that happens already. Returns `false`
@@ -362,13 +305,4 @@ fn has_validator(entry: &Entry) -> bool {
 fn can_be_shared(exchange: &Exchange<'_>, stale: Option<&Entry>) -> bool {
     *exchange.method == Method::GET
         && (stale.is_some_and(has_validator) || !exchange.headers.contains_key(header::RANGE))
-}
-
-/// Returns the key of a fetch. Requests for another variant of the same page don't wait for it.
-fn fetch_key(request: &Request, page: Option<&Page>, headers: &HeaderMap) -> Vec<u8> {
-    let mut key = request.key.to_vec();
-    if let Some(newest) = page.and_then(|page| page.variants().first()).or(request.other.as_ref()) {
-        variant::write_values(&newest.vary, headers, &mut key);
-    }
-    key
 }

@@ -23,7 +23,7 @@ use crate::base::{limits::Limits, memory::Memory, timer};
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// All entries are compared with the purges after this many new ones, so that none is forgotten before.
 const PURGES_UNCHECKED_MAX: u64 = 32_768;
-/// After a response that can't be stored, nobody waits for the next one for this long, in milliseconds.
+/// How long the reason is kept why a response can't be stored, in milliseconds.
 const UNSTORABLE_MS: u64 = 120_000;
 
 /// The cache of a node.
@@ -103,8 +103,11 @@ impl NodeCache {
         self.is_on
     }
 
-    /// Stores a response.
+    /// Stores a response, unless it was purged on its way.
     pub(super) fn insert(self: &Arc<Self>, key: &[u8], entry: Arc<Entry>) {
+        if entry.purged(&self.purges) == Purged::Hard {
+            return;
+        }
         self.store.update(key, |page| {
             Some(match page {
                 Some(page) => page.with(entry),
@@ -124,12 +127,25 @@ impl NodeCache {
         self.store.update(key, |page| page?.without(entry));
     }
 
-    /// Remembers that a response can't be stored, unless others are stored for its URL.
-    pub(super) fn remember(&self, key: &[u8], reason: Unstorable, now_ms: u64) {
-        self.store.update(key, |page| match page {
-            Some(Page::Variants(variants)) => Some(Page::Variants(variants.clone())),
-            _ => Some(Page::Unstorable { reason, until_ms: now_ms + UNSTORABLE_MS }),
-        });
+    /// Remembers why a response can't be stored, unless other responses for its URL are still in use.
+    /// `is_for_all` is true if the reason does not depend on the request.
+    pub(super) fn remember(&self, key: &[u8], reason: Unstorable, is_for_all: bool, now_ms: u64) {
+        let is_kept = |page: &Page| match *page {
+            Page::Variants(ref variants) => {
+                variants.iter().any(|entry| entry.purged(&self.purges) != Purged::Hard)
+            }
+            Page::Unstorable { reason: known, until_ms, is_for_all: was_for_all } => {
+                let is_same = (known, was_for_all) == (reason, is_for_all);
+                (was_for_all && !is_for_all && now_ms < until_ms)
+                    || (is_same && now_ms + UNSTORABLE_MS / 2 < until_ms)
+            }
+        };
+        // Most calls change nothing, and then they need no lock for writing.
+        if !self.is_on || self.store.get(key).is_some_and(|page| is_kept(&page)) {
+            return;
+        }
+        let new = Page::Unstorable { reason, until_ms: now_ms + UNSTORABLE_MS, is_for_all };
+        self.store.update(key, |page| Some(page.filter(|page| is_kept(page)).cloned().unwrap_or(new)));
     }
 
     fn start_maintenance(self: &Arc<Self>) -> Option<Sender<()>> {

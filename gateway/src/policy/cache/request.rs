@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cache::{condition, is_risky_request, variant};
+use cache::{Unstorable, condition, is_risky_request, variant};
 use http::{HeaderValue, header};
 
 use super::{
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     message::headers,
-    policy::{exchange::Exchange, login},
+    policy::{exchange::Exchange, login, rest::Effect},
 };
 
 /// A request that the cache handles.
@@ -24,24 +24,42 @@ pub(super) struct Request {
     /// Until when the request waits for others, in milliseconds since the Unix epoch.
     pub(super) waits_until_ms: u64,
     pub(super) waits: usize,
-    /// The response for which the request has waited, if it is another variant.
+    /// The response for which the request has waited, if it is another variant or was purged.
     pub(super) other: Option<Arc<Entry>>,
+    /// The number of the newest purge when the request arrived.
+    pub(super) known_purge: u64,
+    /// Set if the request has waited for a purged response: the number of the newest purge that the
+    /// response is known to have survived. Requests with the same number share the next fetch.
+    pub(super) purged_after: Option<u64>,
     /// True if a `compress` policy may compress the response.
     pub(super) is_compressed: bool,
 }
 
 impl Cache {
-    /// Prepares a request for the cache. Returns `None` if the cache does not handle it.
-    pub(super) fn read(&self, exchange: &mut Exchange<'_>) -> Option<Request> {
-        let effect = exchange.rest.effect(&self.name);
-        if !exchange.cache.is_on()
-            || exchange.body.is_some()
+    /// Returns how this policy and the rest of the route change messages. The settings of the policy count
+    /// too: after someone has removed `public`, the pages that it has allowed must not be used.
+    pub(super) fn effect(&self, exchange: &Exchange<'_>) -> Effect {
+        exchange.rest.effect(&self.name).and(Effect { version: self.version, is_personal: false })
+    }
+
+    /// Prepares a request for the cache.
+    ///
+    /// # Errors
+    /// The reason why the cache does not handle the request.
+    pub(super) fn read(&self, exchange: &mut Exchange<'_>) -> Result<Request, Unstorable> {
+        let effect = self.effect(exchange);
+        if !exchange.cache.is_on() {
+            return Err(Unstorable::Off);
+        }
+        if effect.is_personal {
+            return Err(Unstorable::Personal);
+        }
+        if exchange.body.is_some()
             || exchange.headers.contains_key(header::UPGRADE)
             || is_risky_request(exchange.headers)
             || condition::is_for_target(exchange.headers)
-            || effect.is_personal
         {
-            return None;
+            return Err(Unstorable::Request);
         }
         if exchange.rest.has_sessions() {
             // The policy `login` has read them, and the target does not get them.
@@ -62,12 +80,15 @@ impl Cache {
                 _ => drop(exchange.headers.remove(header::ACCEPT_ENCODING)),
             }
         }
-        Some(Request {
-            key: key::key(exchange, effect.version, &self.settings.owners)?,
+        Ok(Request {
+            key: key::key(exchange, effect.version, &self.settings.owners)
+                .ok_or(Unstorable::UnknownCaller)?,
             needs_consent: self.needs_consent(exchange),
             waits_until_ms: exchange.now_us / 1000 + exchange.cache.wait_ms,
             waits: 0,
             other: None,
+            known_purge: exchange.cache.purges.newest(),
+            purged_after: None,
             is_compressed: exchange.hooks.is_compressed()
                 && exchange.headers.contains_key(header::ACCEPT_ENCODING),
         })

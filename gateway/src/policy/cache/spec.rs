@@ -152,7 +152,7 @@ enum SetCookie {
     /// They are not stored.
     #[default]
     Pass,
-    /// They are stored without the cookies, and clients don't get the cookies.
+    /// They are stored without the cookies, and clients don't get the cookies of stored responses.
     Strip,
     /// They are stored with the cookies.
     Store,

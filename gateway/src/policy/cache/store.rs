@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     fn page() -> Option<Page> {
-        Some(Page::Unstorable { reason: Unstorable::NoStore, until_ms: 0 })
+        Some(Page::Unstorable { reason: Unstorable::NoStore, until_ms: 0, is_for_all: true })
     }
 
     #[test]
@@ -183,7 +183,7 @@ mod tests {
                                 Some(Page::Unstorable { until_ms, .. }) => until_ms + 1,
                                 _ => 1,
                             };
-                            Some(Page::Unstorable { reason: Unstorable::NoStore, until_ms })
+                            Some(Page::Unstorable { reason: Unstorable::NoStore, until_ms, is_for_all: true })
                         });
                     }
                 });

@@ -3,7 +3,7 @@
 use model::Kind;
 use serde_json::json;
 
-use super::{cached, cached_with, get};
+use super::{cached, cached_with, counting, get};
 use crate::support::{Origin, ReceivedRequest, header};
 
 /// What the target sees of a caller.
@@ -171,5 +171,39 @@ async fn a_target_that_gets_computed_values_is_always_asked() {
         assert_eq!(get(&mut client, "/", &format!("X-Name: {name}\r\n")).await.body, name);
         let got = get(&mut client, "/shown", &format!("X-Name: {name}\r\n")).await;
         assert_eq!(header(&got.head, "x-team"), Some(name), "{}", got.head);
+    }
+}
+
+#[tokio::test]
+async fn pages_that_a_wrong_policy_has_shared_end_with_it() {
+    let origin = counting("Cache-Control: max-age=3600\r\n").await;
+    let gateway = cached(&origin, json!({"public": true}));
+    let mut client = gateway.client().await;
+    for user in ["ann", "eve"] {
+        assert_eq!(get(&mut client, "/", &format!("Cookie: {user}\r\n")).await.body, "1");
+    }
+    gateway.put(&[(Kind::Policy, "pages", json!({"type": "cache"}))]).await;
+    assert_eq!(get(&mut client, "/", "Cookie: eve\r\n").await.body, "2");
+}
+
+#[tokio::test]
+async fn expressions_in_redirects_and_in_policies_of_steps_count_too() {
+    let origin = counting("Cache-Control: max-age=3600\r\nContent-Type: application/json\r\n").await;
+    let personal = json!({"type": "transform", "request": {"headers": {"set": {"x-a": "{caller.subject}"}}}});
+    let composed = json!({
+        "policies": ["pages"], "compose": {"steps": {"a": {"upstream": "u", "path": "/", "policies": ["t"]}}}
+    });
+    let moved = json!({
+        "match": [{"path": {"prefix": "/home"}}], "policies": ["pages"],
+        "redirect": {"status": 302, "path": {"full": "/users/{request.headers['x-name']}"}}
+    });
+    let objects =
+        [(Kind::Policy, "t", personal), (Kind::Route, "r", composed), (Kind::Route, "moved", moved)];
+    let gateway = cached_with(&origin, json!({"public": true, "ttl": {"200": "1h", "302": "1h"}}), &objects);
+    let mut client = gateway.client().await;
+    for (name, count) in [("ann", 1), ("eve", 2)] {
+        let got = get(&mut client, "/home", &format!("X-Name: {name}\r\n")).await;
+        assert!(header(&got.head, "location").unwrap().ends_with(name), "{}", got.head);
+        assert_eq!((get(&mut client, "/", "").await.status, origin.count()), (200, count));
     }
 }

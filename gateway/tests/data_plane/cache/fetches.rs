@@ -207,3 +207,74 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
     assert_eq!(client.response().await.body, "new");
     assert_eq!(get(&mut client, "/", "").await.body, "new");
 }
+
+/// Returns a response with a body of three bytes, after which the connection ends.
+fn closing(status: u16, headers: &str, body: &str) -> Vec<u8> {
+    format!("HTTP/1.1 {status} Status\r\n{headers}\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}")
+        .into()
+}
+
+/// Sends a request with these headers from each of ten new clients.
+async fn ten(gateway: &TestGateway, headers: &str) -> Vec<Client> {
+    let mut clients = Vec::new();
+    for _ in 0..10 {
+        let mut client = gateway.client().await;
+        client.write(format!("GET / HTTP/1.1\r\nHost: a\r\n{headers}\r\n")).await;
+        clients.push(client);
+    }
+    clients
+}
+
+/// Stores a response with these headers and the body `old`.
+async fn store(gateway: &TestGateway, target: &Target, headers: &str) {
+    let (mut clients, mut first) = many(gateway, target, 1).await;
+    first.write_all(&closing(200, headers, "old")).await.unwrap();
+    assert_eq!(clients[0].response().await.body, "old");
+    wait_until(|| !gateway.inner.cache().explain(&page("a/")).is_empty()).await;
+}
+
+const PUBLIC: &str = "Cache-Control: public, max-age=3600";
+
+#[tokio::test]
+async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
+    let (target, gateway) = Target::start(json!({})).await;
+    store(&gateway, &target, PUBLIC).await;
+    gateway.inner.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
+    let clients = ten(&gateway, "Cookie: a=b\r\n").await;
+    waiting(&gateway, 9).await;
+    target.request().await.write_all(&closing(200, PUBLIC, "new")).await.unwrap();
+    for mut client in clients {
+        assert_eq!(client.response().await.body, "new");
+    }
+}
+
+#[tokio::test]
+async fn clients_that_come_after_a_purge_share_a_new_fetch() {
+    let (target, gateway) = Target::start(json!({})).await;
+    let (early, mut first) = many(&gateway, &target, 2).await;
+    gateway.inner.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
+    let late = ten(&gateway, "").await;
+    waiting(&gateway, 11).await;
+    // The old body is still on its way while the new one is fetched.
+    first.write_all(&closing(200, PUBLIC, "ol")).await.unwrap();
+    target.request().await.write_all(&closing(200, PUBLIC, "new")).await.unwrap();
+    for mut client in late {
+        assert_eq!(client.response().await.body, "new");
+    }
+    first.write_all(b"d").await.unwrap();
+    for mut client in early {
+        assert_eq!(client.response().await.body, "old");
+    }
+}
+
+#[tokio::test]
+async fn a_failing_target_gets_one_request_for_a_stale_page() {
+    let (target, gateway) = Target::start(json!({"stale": {"if_error": "1h"}})).await;
+    store(&gateway, &target, "Cache-Control: max-age=9\r\nAge: 9").await;
+    let clients = ten(&gateway, "").await;
+    waiting(&gateway, 9).await;
+    target.request().await.write_all(&closing(503, "Retry-After: 1", "bad")).await.unwrap();
+    for mut client in clients {
+        assert_eq!(client.response().await.body, "old");
+    }
+}

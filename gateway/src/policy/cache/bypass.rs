@@ -1,0 +1,99 @@
+//! Requests that the cache does not answer: changes, and reads whose responses are never stored.
+
+use std::sync::Arc;
+
+use cache::{
+    Unstorable,
+    status::{CACHE_STATUS, CacheStatus, Forwarded},
+    tags,
+};
+use http::{Method, Response, header};
+use smallvec::SmallVec;
+
+use super::{
+    Cache, CacheOutcome, NodeCache, PageAddress, key,
+    purges::{Mark, PurgeKind},
+};
+use crate::{
+    message::{body::ResponseBody, grpc::Call},
+    policy::{
+        exchange::{Exchange, Verdict},
+        hooks::{ResponseFacts, ResponseHook},
+    },
+};
+
+impl Cache {
+    /// Lets a request pass whose method is neither GET nor HEAD.
+    pub(super) fn bypass_method(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Verdict {
+        // Only these methods change nothing (RFC 9110, section 9.2.1). Nothing is stored for gRPC.
+        let is_grpc = Call::from_request(exchange.method, exchange.headers).is_some();
+        if !matches!(*exchange.method, Method::OPTIONS | Method::TRACE) && !is_grpc {
+            exchange.hooks.on_response(Invalidate {
+                cache: exchange.cache.clone(),
+                host: exchange.host.into(),
+                path: exchange.path.into(),
+            });
+        }
+        self.bypass(exchange, CacheStatus::Forwarded { why: Forwarded::Method, status: None, stored: None })
+    }
+
+    /// Lets a GET or HEAD request pass, and keeps the reason for `gwctl cache explain`.
+    pub(super) fn bypass_read(self: &Arc<Self>, exchange: &mut Exchange<'_>, reason: Unstorable) -> Verdict {
+        if let Some(key) = key::key(exchange, self.effect(exchange).version, &[]) {
+            exchange.cache.remember(&key, reason, false, exchange.now_us / 1000);
+        }
+        let stored = Some(Err(reason));
+        self.bypass(exchange, CacheStatus::Forwarded { why: Forwarded::Bypass, status: None, stored })
+    }
+
+    fn bypass(self: &Arc<Self>, exchange: &mut Exchange<'_>, status: CacheStatus) -> Verdict {
+        self.count(exchange, CacheOutcome::Bypass, 0);
+        exchange.hooks.on_response(FinishBypass { policy: self.clone(), status });
+        Verdict::Pass
+    }
+}
+
+/// Removes the stored responses for a URL after a successful change, and those for the URLs that the
+/// response names (RFC 9111, section 4.4).
+#[derive(Debug)]
+struct Invalidate {
+    cache: Arc<NodeCache>,
+    host: Box<str>,
+    path: Box<str>,
+}
+
+impl ResponseHook for Invalidate {
+    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+        let status = response.status();
+        if !(status.is_success() || status.is_redirection()) || facts.problem.is_some() {
+            return;
+        }
+        let named = [header::LOCATION, header::CONTENT_LOCATION].into_iter().filter_map(|name| {
+            let reference = response.headers().get(name)?.to_str().ok()?;
+            PageAddress::referred(reference, &self.host, &self.path)
+        });
+        let mut marks: SmallVec<[Mark; 3]> = SmallVec::from_iter([Mark::url(&self.host, &self.path)]);
+        named.for_each(|page| marks.extend(page.page()));
+        for mark in marks {
+            self.cache.purges.add(mark, PurgeKind::Hard);
+            // If too many wait, the other nodes keep the page until it expires.
+            let _ = self.cache.changed_pages.try_send(mark);
+        }
+    }
+}
+
+/// Hides the tags of a response, and tells the client that the cache does not handle its request.
+#[derive(Debug)]
+struct FinishBypass {
+    policy: Arc<Cache>,
+    status: CacheStatus,
+}
+
+impl ResponseHook for FinishBypass {
+    fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
+        tags::remove(response.headers_mut(), &self.policy.settings.tags);
+        if self.policy.settings.has_status_header {
+            response.headers_mut().append(CACHE_STATUS, self.status.to_value());
+        }
+    }
+}

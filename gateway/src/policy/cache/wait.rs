@@ -1,0 +1,115 @@
+//! Requests that wait for the response to another request.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use cache::{Usable, status::CacheStatus, variant};
+use http::HeaderMap;
+use tokio::sync::watch;
+
+use super::{
+    Cache, CacheOutcome, NodeCache,
+    entry::{Entry, Page},
+    fetch::Progress,
+    purges::{Purged, Purges},
+    request::Request,
+};
+use crate::{
+    base::timer,
+    policy::exchange::{Exchange, Verdict},
+};
+
+/// How often a request waits. A fetch can end without a response for others.
+const WAITS_MAX: usize = 8;
+
+impl Request {
+    /// True if the request may wait once more.
+    pub(super) fn may_wait(&self, now_ms: u64) -> bool {
+        self.waits < WAITS_MAX && now_ms < self.waits_until_ms
+    }
+
+    /// Returns the key of a fetch. Requests for another variant of the same page don't wait for it.
+    pub(super) fn fetch_key(&self, page: Option<&Page>, headers: &HeaderMap) -> Vec<u8> {
+        let mut key = self.key.to_vec();
+        if let Some(newest) = page.and_then(|page| page.variants().first()).or(self.other.as_ref()) {
+            variant::write_values(&newest.vary, headers, &mut key);
+        }
+        // The body of the purged response may still arrive, under the key without this number.
+        key.extend(self.purged_after.into_iter().flat_map(u64::to_le_bytes));
+        key
+    }
+
+    /// True if a purge forbids this response for the request. A purge that came after the request does
+    /// not, or a page that is purged often would never be shared.
+    fn must_refetch(&self, entry: &Entry, purges: &Purges) -> bool {
+        entry.checked.load(Relaxed) < self.known_purge && entry.purged(purges) != Purged::No
+    }
+}
+
+impl Cache {
+    /// Waits for the response to another request, and then decides again.
+    pub(super) fn wait(
+        self: &Arc<Self>,
+        cache: &Arc<NodeCache>,
+        mut request: Request,
+        fetch: watch::Receiver<Progress>,
+        now_ms: u64,
+    ) -> Verdict {
+        let policy = self.clone();
+        let waiting = cache.fetches.clone().wait(fetch);
+        let left = Duration::from_millis(request.waits_until_ms.saturating_sub(now_ms));
+        request.waits += 1;
+        Verdict::wait(async move {
+            let progress = tokio::time::timeout(left, waiting).await.unwrap_or(Some(Progress::NotShared));
+            move |exchange: &mut Exchange<'_>| {
+                // Without progress, the fetch has ended with its client, or its response is already stored.
+                match progress.and_then(|progress| policy.join(exchange, &mut request, progress)) {
+                    Some(verdict) => Ok(verdict),
+                    None => policy.decide(exchange, request),
+                }
+            }
+        })
+    }
+
+    /// Answers a request with the result of the fetch for which it has waited. Returns `None` if the request
+    /// needs another fetch, and records whether it may wait for that one too.
+    fn join(
+        &self,
+        exchange: &mut Exchange<'_>,
+        request: &mut Request,
+        progress: Progress,
+    ) -> Option<Verdict> {
+        let (now_ms, purges) = (timer::unix_us() / 1000, &exchange.cache.purges);
+        let (entry, outcome, status) = match progress {
+            Progress::Found(entry) | Progress::Failed(entry) if !entry.fits(exchange.headers) => {
+                request.other = Some(entry);
+                return None;
+            }
+            Progress::Found(entry) if request.must_refetch(&entry, purges) => {
+                request.purged_after = Some(entry.checked.load(Relaxed));
+                request.other = Some(entry);
+                return None;
+            }
+            Progress::Found(entry) if entry.freshness.at(now_ms) != Usable::AfterValidation => {
+                (entry, CacheOutcome::Joined, CacheStatus::Collapsed)
+            }
+            Progress::Failed(entry) if entry.covers_error(purges, now_ms) => {
+                let ttl_s = i64::from(entry.freshness.lifetime_s) - i64::from(entry.freshness.age_s(now_ms));
+                (entry, CacheOutcome::Stale, CacheStatus::Hit { ttl_s })
+            }
+            _ => {
+                request.waits = WAITS_MAX;
+                return None;
+            }
+        };
+        request.waits = WAITS_MAX;
+        if request.needs_consent && !entry.is_public {
+            return None;
+        }
+        let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
+        request.offer_encoded(exchange.cache, &entry, self.settings.bytes_max, &mut response);
+        Some(self.respond(exchange, response, outcome, status))
+    }
+}
