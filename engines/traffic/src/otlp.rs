@@ -4,6 +4,8 @@
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
+/// The span of work within the program.
+pub const INTERNAL: i32 = 1;
 /// The span of a request that the program has received.
 pub const SERVER: i32 = 2;
 /// The span of a request that the program has sent.
@@ -109,7 +111,7 @@ pub struct Span {
     /// What the span is about.
     #[prost(string, tag = "5")]
     pub name: String,
-    /// [`SERVER`] or [`CLIENT`].
+    /// [`INTERNAL`], [`SERVER`] or [`CLIENT`].
     #[prost(int32, tag = "6")]
     pub kind: i32,
     /// When it began, in nanoseconds since 1970.

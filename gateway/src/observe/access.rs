@@ -6,6 +6,7 @@ mod line;
 pub(crate) mod otlp;
 mod rule;
 pub(crate) mod sinks;
+mod steps;
 mod syslog;
 mod tcp;
 mod writer;
@@ -21,13 +22,13 @@ use std::{
 use expression::Program;
 use http::{HeaderValue, Method, Uri, header, request::Parts};
 use model::Name;
-use serde::Serialize;
 
-use self::line::Line;
+use self::{line::Line, steps::StepRequest};
 use super::{Outcome, trace::Trace};
 use crate::observe::metrics::Metrics;
 
 pub(crate) use rule::{LogRule, compile_condition, condition};
+pub(crate) use steps::{StepLine, StepTrace};
 pub(crate) use tcp::TcpLine;
 pub(crate) use writer::start;
 
@@ -149,6 +150,8 @@ pub(crate) struct Entry {
     attempt_began: Option<Instant>,
     target_time: Option<Duration>,
     steps: Vec<StepLine>,
+    /// The requests of steps that have spans. All running steps add to it.
+    step_requests: RefCell<Vec<StepRequest>>,
     cache: Option<&'static str>,
     attack: Option<Attack>,
     trace: Option<Box<Trace>>,
@@ -163,27 +166,6 @@ pub(crate) struct Attack {
     pub(crate) rule: u32,
     /// The score of the request.
     pub(crate) score: u32,
-}
-
-/// What a step of a composition did.
-#[derive(Debug, Clone, Serialize)]
-pub(crate) struct StepLine {
-    pub(crate) step: Box<str>,
-    pub(crate) upstream: Name,
-    /// `ok`, `absent`, `skipped` or `failed`.
-    pub(crate) outcome: &'static str,
-    /// Why the step has failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) reason: Option<&'static str>,
-    /// The status of the last response.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) status: Option<u16>,
-    pub(crate) ms: f64,
-    /// The size of all response bodies.
-    pub(crate) bytes: u64,
-    /// How many requests the step has sent, without retries.
-    pub(crate) requests: u32,
-    pub(crate) retries: u32,
 }
 
 #[derive(Debug)]
@@ -214,6 +196,7 @@ impl Entry {
             attempt_began: None,
             target_time: None,
             steps: Vec::new(),
+            step_requests: RefCell::default(),
             cache: None,
             attack: None,
             trace: None,
@@ -304,24 +287,6 @@ impl Note {
         if let Some(entry) = &mut self.0 {
             entry.attack = attack;
         }
-    }
-
-    /// Records what the steps of a composition did.
-    pub(crate) fn steps(&mut self, steps: Vec<StepLine>) {
-        if let Some(entry) = &mut self.0 {
-            entry.steps = steps;
-        }
-    }
-
-    /// Creates an empty entry for one step of this request. Returns no entry if the request has no
-    /// line in the log.
-    pub(crate) fn for_step(&self) -> Self {
-        Self(self.0.as_ref().map(|entry| Box::new(Entry::new(entry.client, entry.id.clone()))))
-    }
-
-    /// Returns how often the request was sent again.
-    pub(crate) fn retries(&self) -> u32 {
-        self.0.as_ref().map_or(0, |entry| entry.attempts.saturating_sub(1 + entry.hedges))
     }
 
     /// Records a new attempt at this target.

@@ -36,6 +36,8 @@ pub(crate) struct Trace {
     pub(crate) link: Option<RemoteSpan>,
     /// `tracestate` of a trusted proxy.
     pub(crate) state: Option<HeaderValue>,
+    /// True if targets are told to record their spans.
+    is_recorded: bool,
 }
 
 impl Trace {
@@ -47,7 +49,7 @@ impl Trace {
         if parent.is_none() {
             headers.remove(TRACESTATE);
         }
-        let trace = Self {
+        let mut trace = Self {
             id: parent.map_or_else(
                 || (u128::from(random::number()) << 64 | u128::from(random::number() | 1)).to_be_bytes(),
                 |parent| parent.trace,
@@ -57,13 +59,26 @@ impl Trace {
             parent,
             link: remote.filter(|_| !is_trusted),
             state: headers.get(TRACESTATE).cloned(),
+            is_recorded: false,
         };
-        let flags = u8::from(trace.is_sampled(percent));
-        let value = format!("00-{}-{}-{flags:02x}", hex(&trace.id), hex(&trace.target));
+        trace.is_recorded = trace.is_sampled(percent);
+        trace.set_parent(trace.target, headers);
+        trace
+    }
+
+    /// Tells a target that its spans belong below this span.
+    pub(crate) fn set_parent(&self, span: SpanId, headers: &mut HeaderMap) {
+        let value = format!("00-{}-{}-{:02x}", hex(&self.id), hex(&span), u8::from(self.is_recorded));
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.insert(TRACEPARENT, value);
         }
-        trace
+    }
+
+    /// Returns the span of a step of a composition, or of one of the step's requests.
+    pub(crate) fn span_of_step(&self, step: usize, request: Option<usize>) -> SpanId {
+        let request = request.map_or(0, |number| number as u64 + 1);
+        // The last bit stays set, so the id is never zero.
+        (u64::from_be_bytes(self.target) ^ ((step as u64) << 32) ^ (request << 1)).to_be_bytes()
     }
 
     /// True if the trace is recorded. A trusted proxy decides about its traces. Otherwise all nodes choose

@@ -46,7 +46,7 @@ use crate::{
         reason::Reason,
         refusal::{Form, Refusal},
     },
-    observe::access::StepLine,
+    observe::access::{StepLine, StepTrace},
     plan::{
         Matched,
         compose::{
@@ -294,7 +294,7 @@ fn passed_or_refused(composition: &Composition, failed: FailedStep) -> Result<Re
     Err(Rejection::Refusal(refusal))
 }
 
-/// The entry of a step in the access log.
+/// The entry of a step in the access log and in traces.
 fn log_line(step: &crate::plan::compose::PlannedStep, report: &StepReport) -> StepLine {
     StepLine {
         step: step.name.clone(),
@@ -306,5 +306,10 @@ fn log_line(step: &crate::plan::compose::PlannedStep, report: &StepReport) -> St
         bytes: report.bytes,
         requests: report.requests,
         retries: report.retries,
+        trace: report.began.map(|began| StepTrace {
+            began,
+            ended: (report.outcome != Outcome::Unfinished).then(|| began + report.duration),
+            failure: report.failure.as_ref().map(failure::StepFailure::describe),
+        }),
     }
 }

@@ -54,6 +54,32 @@ async fn a_sink_gets_traces_that_targets_continue() {
 }
 
 #[tokio::test]
+async fn a_trace_says_which_step_has_failed_and_why() {
+    let origin = Origin::with_response(|_| "HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n".to_owned()).await;
+    let receiver = Origin::with_body("").await;
+    let target = |origin: &Origin| json!({"targets": [{"address": origin.address.to_string()}]});
+    let step = json!({"upstream": "u", "optional": true});
+    let gateway = start(
+        settings(),
+        &[
+            (Kind::Upstream, "u", target(&origin)),
+            (Kind::Upstream, "receiver", target(&receiver)),
+            (Kind::Sink, "s", json!({"type": "otlp", "upstream": "receiver", "traces": {"percent": 100}})),
+            (Kind::Route, "r", json!({"compose": {"steps": {"orders": step, "user": step}}})),
+        ],
+    );
+    gateway.send("GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").await;
+    // The request, two steps, and a request of each step.
+    wait_until(|| gateway.metric("phalanx_sink_sent_total{sink=\"s\"}") == Some(5.0)).await;
+    let exports = receiver.requests.lock().unwrap();
+    for text in ["step orders", "step user", "the target responded with 500"] {
+        assert!(exports.iter().any(|export| export.body.contains(text)), "{text} is missing");
+    }
+    let requests = origin.requests.lock().unwrap();
+    assert_ne!(header(&requests[0].head, "traceparent"), header(&requests[1].head, "traceparent"));
+}
+
+#[tokio::test]
 async fn only_wanted_requests_are_sent_and_a_busy_sink_gets_them_later() {
     let origin = Origin::with_body("hello").await;
     let asked = AtomicUsize::new(0);

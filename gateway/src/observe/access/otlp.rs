@@ -1,5 +1,7 @@
 //! Traces and log lines for sinks.
 
+mod steps;
+
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
@@ -37,12 +39,13 @@ pub(crate) fn export(node: &str, items: Vec<Bytes>) -> Bytes {
     otlp::export(service.collect(), ("phalanx", version), items)
 }
 
-/// The spans of a request: its own, and one for the requests to targets, if there were any.
+/// The spans of a request: its own, one for the requests to targets, and those of a composition.
 pub(super) fn spans(entry: &Entry, trace: &Trace, line: &Line<'_>, outcome: &Outcome) -> Vec<Bytes> {
     let now = Now { instant: Instant::now(), unix_ns: unix_ns(SystemTime::now()) };
     let own = span_of_request(trace, line, outcome, &now);
     let target = span_of_target(entry, trace, line, &now);
-    std::iter::once(own).chain(target).map(|span| otlp::encode(&span)).collect()
+    let steps = steps::spans(entry, trace, &now);
+    std::iter::once(own).chain(target).chain(steps).map(|span| otlp::encode(&span)).collect()
 }
 
 /// The same time by two clocks.

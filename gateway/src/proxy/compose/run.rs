@@ -92,6 +92,8 @@ pub(crate) struct StepReport {
     pub(crate) retries: u32,
     /// The size of all response bodies.
     pub(crate) bytes: u64,
+    /// `None` if the step has not begun.
+    pub(crate) began: Option<Instant>,
     pub(crate) duration: Duration,
 }
 
@@ -195,6 +197,7 @@ impl<'r, T: Targets> Run<'r, T> {
 
     async fn step(&self, at: usize) -> (usize, Result<StepValue, FailedStep>) {
         let (step, began) = (&self.composition.steps[at], timer::last());
+        self.reports.borrow_mut()[at].began = Some(began);
         let mut passed = None;
         let ended = self.value(at, step, &mut passed).await;
         let mut reports = self.reports.borrow_mut();

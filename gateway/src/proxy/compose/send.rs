@@ -62,7 +62,12 @@ pub(super) struct Upstreams<'f> {
 impl Targets for Upstreams<'_> {
     async fn send(&self, step: usize, call: Call, end_ms: Option<u64>) -> Received {
         let mut note = self.note.for_step();
-        let response = Box::pin(self.exchange(step, call, end_ms, &mut note)).await;
+        let mut span = None;
+        let response = Box::pin(self.exchange(step, call, end_ms, &mut note, &mut span)).await;
+        if let Some(span) = span {
+            let status = response.as_ref().map(|response| response.status().as_u16());
+            self.note.end_step_request(span, &note, status.map_err(StepFailure::logged_reason));
+        }
         Received { response, retries: note.retries() }
     }
 
@@ -76,12 +81,14 @@ impl Targets for Upstreams<'_> {
 }
 
 impl Upstreams<'_> {
+    /// Sends a request, and reads its response. `span` gets the number of the request's span.
     async fn exchange(
         &self,
         at: usize,
         call: Call,
         end_ms: Option<u64>,
         note: &mut Note,
+        span: &mut Option<usize>,
     ) -> Result<Response<Bytes>, StepFailure> {
         let step = &self.composition.steps[at];
         let planned = self.plan.upstream(&step.upstream).ok_or(Cause::Gateway(Reason::Internal))?;
@@ -109,6 +116,8 @@ impl Upstreams<'_> {
             let affinity = rules.read(request.headers(), request.uri().query(), || self.client.nearest());
             request.extensions_mut().insert(affinity);
         }
+        let method = request.method().clone();
+        *span = self.note.begin_step_request(at, &method, request.headers_mut());
         let left = end_ms.map(|end_ms| Duration::from_millis(end_ms.saturating_sub(timer::now_ms()).max(1)));
         let route = RouteTimeout { request: left.or(self.timeout.request), attempt: self.timeout.attempt };
         let times = Timeouts::new(upstream, &route);

@@ -1,0 +1,131 @@
+//! What the access log and traces say about the steps of a composition.
+
+use std::{borrow::Cow, time::Instant};
+
+use http::{HeaderMap, Method};
+use model::Name;
+use serde::Serialize;
+
+use super::{Entry, Note};
+use crate::observe::trace::SpanId;
+
+/// The most requests of a step that have spans of their own.
+const SPANS_MAX: usize = 20;
+
+/// What a step of a composition did.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct StepLine {
+    pub(crate) step: Box<str>,
+    pub(crate) upstream: Name,
+    /// `ok`, `absent`, `skipped`, `failed` or `unfinished`.
+    pub(crate) outcome: &'static str,
+    /// Why the step has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) reason: Option<&'static str>,
+    /// The status of the last response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) status: Option<u16>,
+    pub(crate) ms: f64,
+    /// The size of all response bodies.
+    pub(crate) bytes: u64,
+    /// How many requests the step has sent, without retries.
+    pub(crate) requests: u32,
+    pub(crate) retries: u32,
+    /// `None` if the step has not begun.
+    #[serde(skip)]
+    pub(crate) trace: Option<StepTrace>,
+}
+
+/// What only the span of a step says.
+#[derive(Debug, Clone)]
+pub(crate) struct StepTrace {
+    pub(crate) began: Instant,
+    /// `None` if the step was dropped, because a required step has failed.
+    pub(crate) ended: Option<Instant>,
+    /// Why the step has failed, in a sentence.
+    pub(crate) failure: Option<Cow<'static, str>>,
+}
+
+/// A request of a step that has a span.
+#[derive(Debug)]
+pub(super) struct StepRequest {
+    pub(super) span: SpanId,
+    /// The index of the step.
+    pub(super) step: usize,
+    pub(super) method: Method,
+    pub(super) began: Instant,
+    /// `None` if the request was dropped.
+    pub(super) end: Option<RequestEnd>,
+}
+
+/// How a request of a step has ended.
+#[derive(Debug)]
+pub(super) struct RequestEnd {
+    pub(super) at: Instant,
+    /// The status of the response, or the reason why there is none.
+    pub(super) outcome: Result<u16, &'static str>,
+    pub(super) target: Option<Box<str>>,
+    pub(super) retries: u32,
+}
+
+impl Note {
+    /// Records what the steps of a composition did.
+    pub(crate) fn steps(&mut self, steps: Vec<StepLine>) {
+        if let Some(entry) = &mut self.0 {
+            entry.steps = steps;
+        }
+    }
+
+    /// Creates an empty entry for one step of this request. Returns no entry if the request has no
+    /// line in the log.
+    pub(crate) fn for_step(&self) -> Self {
+        Self(self.0.as_ref().map(|entry| Box::new(Entry::new(entry.client, entry.id.clone()))))
+    }
+
+    /// Returns how often the request was sent again.
+    pub(crate) fn retries(&self) -> u32 {
+        self.0.as_ref().map_or(0, |entry| entry.attempts.saturating_sub(1 + entry.hedges))
+    }
+
+    /// Begins the span of a request of a step, and names it in the headers for the target. Returns the
+    /// number for [`end_step_request`](Self::end_step_request), or `None` if the request has no span.
+    pub(crate) fn begin_step_request(
+        &self,
+        step: usize,
+        method: &Method,
+        headers: &mut HeaderMap,
+    ) -> Option<usize> {
+        let entry = self.0.as_ref()?;
+        let trace = entry.trace.as_ref()?;
+        let mut requests = entry.step_requests.borrow_mut();
+        let count = requests.iter().filter(|request| request.step == step).count();
+        let has_span = count < SPANS_MAX;
+        let span = trace.span_of_step(step, has_span.then_some(count));
+        trace.set_parent(span, headers);
+        has_span.then(|| {
+            requests.push(StepRequest {
+                span,
+                step,
+                method: method.clone(),
+                began: Instant::now(),
+                end: None,
+            });
+            requests.len() - 1
+        })
+    }
+
+    /// Ends the span of a request of a step. `attempts` is the entry from [`for_step`](Self::for_step).
+    pub(crate) fn end_step_request(
+        &self,
+        number: usize,
+        attempts: &Self,
+        outcome: Result<u16, &'static str>,
+    ) {
+        let Some(entry) = &self.0 else { return };
+        if let Some(request) = entry.step_requests.borrow_mut().get_mut(number) {
+            let target = attempts.0.as_ref().and_then(|attempts| attempts.target.clone());
+            request.end =
+                Some(RequestEnd { at: Instant::now(), outcome, target, retries: attempts.retries() });
+        }
+    }
+}
