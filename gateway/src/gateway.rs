@@ -29,8 +29,8 @@ use crate::{
         Plan,
         install::CompileError,
         metrics::{
-            CacheMetrics, CertificateExpiry, ComposeMetrics, PolicyMetrics, RouteCounts, RouteMetrics,
-            SinkMetrics, TcpRouteMetrics, UpstreamMetrics, cache_requests,
+            BodyMetrics, CacheMetrics, CertificateExpiry, ComposeMetrics, PolicyMetrics, RouteCounts,
+            RouteMetrics, SinkMetrics, TcpRouteMetrics, UpstreamMetrics, cache_requests,
         },
         providers::{self, ProviderMetrics},
     },
@@ -121,6 +121,7 @@ impl Gateway {
         registry.register(Box::new(SinkMetrics::new(plan.clone())?))?;
         registry.register(Box::new(UpstreamMetrics::new(plan.clone())?))?;
         registry.register(Box::new(ComposeMetrics::new(plan.clone())?))?;
+        registry.register(Box::new(BodyMetrics::new(plan.clone(), server.memories.clone())?))?;
         registry.register(Box::new(CertificateExpiry::new(plan.clone())?))?;
         registry.register(Box::new(TcpRouteMetrics::new(plan.clone())?))?;
         spawn_installer(plan.clone(), config, changes, publish, failures, ended)?;

@@ -38,6 +38,8 @@ pub(crate) struct Server {
     address_tls: Option<SocketAddr>,
     addresses_tcp: Vec<(Name, SocketAddr)>,
     threads: Vec<JoinHandle<()>>,
+    /// The budgets for the bodies of requests, and for those of responses.
+    pub(crate) memories: [Arc<Memory>; 2],
     phase: watch::Sender<Phase>,
     /// Closed after all workers have ended and the access log is written.
     ended: watch::Receiver<()>,
@@ -91,6 +93,7 @@ impl Server {
             addresses,
             phase: phases,
         };
+        let memories = [shared.services.body_memory.clone(), shared.services.response_memory.clone()];
         let mut threads = Vec::with_capacity(listeners.len());
         for (number, (listeners, counts)) in listeners.into_iter().zip(counts.iter().cloned()).enumerate() {
             let (shared, running) = (shared.clone(), running.clone());
@@ -102,7 +105,7 @@ impl Server {
             });
             threads.push(thread.map_err(Error::Worker)?);
         }
-        Ok(Self { address, address_tls, addresses_tcp, threads, phase, ended })
+        Ok(Self { address, address_tls, addresses_tcp, threads, memories, phase, ended })
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

@@ -19,6 +19,7 @@ const CELLS: u64 = 1 << 12;
 /// A memory budget.
 #[derive(Debug)]
 pub(crate) struct Memory {
+    bytes: usize,
     left_bytes: AtomicUsize,
     /// The bytes that the clients of each network have reserved.
     networks: Box<[AtomicUsize]>,
@@ -39,11 +40,17 @@ impl Memory {
     /// Creates a budget of this many bytes.
     pub(crate) fn new(bytes: usize) -> Arc<Self> {
         Arc::new(Self {
+            bytes,
             left_bytes: AtomicUsize::new(bytes),
             networks: (0..CELLS).map(|_| AtomicUsize::new(0)).collect(),
             network_bytes_max: bytes / NETWORK_SHARE,
             hasher: RandomState::new(),
         })
+    }
+
+    /// Returns the size of all reservations.
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.bytes.saturating_sub(self.left_bytes.load(Relaxed))
     }
 
     /// Creates an empty reservation that can grow. The clients of a network together get at most a

@@ -49,10 +49,8 @@ pub(crate) enum HeaderText {
 pub(crate) struct RenderedHeaders {
     removed: Vec<HeaderName>,
     added: Vec<(HeaderName, HeaderValue)>,
-    /// The number of expressions that have failed.
-    pub(crate) failures: usize,
-    /// True if an expression has failed because it took too long.
-    pub(crate) is_too_expensive: bool,
+    /// Why expressions have failed.
+    pub(crate) failures: Vec<expression::Reason>,
 }
 
 impl CompiledHeaders {
@@ -142,7 +140,7 @@ impl CompiledHeaders {
         let removed = lists.remove.iter().chain(lists.set.iter().map(|(name, _)| name));
         let texts = lists.set.iter().chain(&lists.add);
         let mut added = Vec::with_capacity(lists.set.len() + lists.add.len());
-        let (mut failures, mut is_too_expensive) = (0, false);
+        let mut failures = Vec::new();
         // All expressions together may take this long.
         let cost_max = cost_max / u64::try_from(added.capacity().max(1)).unwrap_or(u64::MAX);
         for (name, text) in texts {
@@ -150,12 +148,11 @@ impl CompiledHeaders {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
                     tracing::debug!(header = %name, %failure, "an expression has failed");
-                    failures += 1;
-                    is_too_expensive |= failure.reason() == expression::Reason::Cost;
+                    failures.push(failure.reason());
                 }
             }
         }
-        RenderedHeaders { removed: removed.cloned().collect(), added, failures, is_too_expensive }
+        RenderedHeaders { removed: removed.cloned().collect(), added, failures }
     }
 }
 

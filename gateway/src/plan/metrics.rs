@@ -1,5 +1,6 @@
 //! Metrics of the objects in the current Plan.
 
+mod bodies;
 mod cache;
 mod compose;
 mod routes;
@@ -21,6 +22,7 @@ use crate::{
     policy::login,
 };
 
+pub(crate) use bodies::BodyMetrics;
 pub(crate) use cache::{CacheMetrics, cache_requests};
 pub(crate) use compose::ComposeMetrics;
 pub(crate) use routes::{CounterIndex, RouteCounts, RouteMetrics};
@@ -31,16 +33,12 @@ pub(crate) use upstreams::UpstreamMetrics;
 /// Exports the counters of the policies in the current Plan.
 pub(crate) struct PolicyMetrics {
     plan: Arc<ArcSwap<Plan>>,
-    descs: [Desc; 5],
+    descs: [Desc; 4],
 }
 
 const POLICY: (&str, &str) = (
     "phalanx_policy_requests_total",
     "Requests that a policy admitted, refused, or would refuse if it did not only observe.",
-);
-const EXPRESSION: (&str, &str) = (
-    "phalanx_expression_failures_total",
-    "Expressions of a policy that have failed, for example because a member was missing.",
 );
 const LOGINS: (&str, &str) =
     ("phalanx_logins_total", "Logins of people with a policy of the type login, by outcome.");
@@ -56,14 +54,12 @@ impl PolicyMetrics {
     pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
         let labels = ["policy", "outcome"].map(String::from).to_vec();
         let policy = Desc::new(POLICY.0.into(), POLICY.1.into(), labels, HashMap::new())?;
-        let labels = vec!["policy".to_owned()];
-        let expression = Desc::new(EXPRESSION.0.into(), EXPRESSION.1.into(), labels, HashMap::new())?;
         let labels = ["policy", "outcome"].map(String::from).to_vec();
         let logins = Desc::new(LOGINS.0.into(), LOGINS.1.into(), labels, HashMap::new())?;
         let labels = ["policy", "reason"].map(String::from).to_vec();
         let refusals = Desc::new(AUTH_REFUSALS.0.into(), AUTH_REFUSALS.1.into(), labels, HashMap::new())?;
         let revocations = Desc::new(REVOCATIONS.0.into(), REVOCATIONS.1.into(), Vec::new(), HashMap::new())?;
-        Ok(Self { plan, descs: [policy, expression, logins, refusals, revocations] })
+        Ok(Self { plan, descs: [policy, logins, refusals, revocations] })
     }
 }
 
@@ -74,7 +70,7 @@ impl Collector for PolicyMetrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let plan = self.plan.load();
-        let (mut counters, mut failures, mut logins) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut counters, mut logins) = (Vec::new(), Vec::new());
         let mut refusals = Vec::new();
         for (name, figures) in plan.figures() {
             for (reason, value) in figures.reasons() {
@@ -83,7 +79,6 @@ impl Collector for PolicyMetrics {
             for (outcome, value) in OUTCOMES.into_iter().zip(figures.sums()) {
                 counters.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
             }
-            failures.push(counter(&[("policy", name.as_str())], figures.failed_expressions()));
             if plan.config.policies.get(name).is_some_and(|policy| policy.spec.kind == login::KIND) {
                 for (outcome, value) in ["success", "failure"].into_iter().zip(figures.logins()) {
                     logins.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
@@ -92,7 +87,6 @@ impl Collector for PolicyMetrics {
         }
         vec![
             family(POLICY, MetricType::COUNTER, counters),
-            family(EXPRESSION, MetricType::COUNTER, failures),
             family(LOGINS, MetricType::COUNTER, logins),
             family(AUTH_REFUSALS, MetricType::COUNTER, refusals),
             family(REVOCATIONS, MetricType::GAUGE, vec![gauge(&[], plan.config.revocations.len() as f64)]),

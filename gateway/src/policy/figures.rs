@@ -1,9 +1,12 @@
 //! Counts of a policy. They are kept as long as the config has a policy with the same name and
 //! type.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicU32, AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -30,6 +33,25 @@ pub(crate) struct Figures {
     reasons: OnceLock<Box<[AtomicU64; Reason::ALL.len()]>>,
     /// Only policies of the type `cache` have these.
     cache: OnceLock<Box<[CacheStripe; STRIPES]>>,
+    /// Only policies that transform messages have these.
+    mappings: OnceLock<Box<[MappingCounts<AtomicU64>; STRIPES]>>,
+}
+
+/// The reasons for which failed expressions are counted.
+pub(crate) const FAILURE_REASONS: [expression::Reason; 3] =
+    [expression::Reason::Missing, expression::Reason::Invalid, expression::Reason::Cost];
+/// The upper bounds of the histogram of the times for transforming a message, in microseconds.
+pub(crate) const MAPPING_BOUNDS_US: [u64; 6] = [10, 100, 1_000, 10_000, 100_000, 1_000_000];
+
+/// Counts of the messages that a policy has transformed.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(crate) struct MappingCounts<N> {
+    /// Messages by [`MAPPING_BOUNDS_US`].
+    pub(crate) durations: [N; MAPPING_BOUNDS_US.len() + 1],
+    pub(crate) duration_ns: N,
+    /// Failed expressions by [`FAILURE_REASONS`].
+    pub(crate) failures: [N; FAILURE_REASONS.len()],
 }
 
 /// Requests by what a cache has done for them, and the bytes that it has sent.
@@ -58,7 +80,6 @@ struct Stripe {
     admitted: AtomicU64,
     refused: AtomicU64,
     would_refuse: AtomicU64,
-    failed_expressions: AtomicU64,
 }
 
 impl Figures {
@@ -121,17 +142,29 @@ impl Figures {
         stripes.map(|stripe| stripe.sent_bytes.load(Ordering::Relaxed)).sum()
     }
 
-    /// Counts expressions that have failed.
-    pub(crate) fn fail_expressions(&self, count: usize) {
-        if count > 0 {
-            self.stripe().failed_expressions.fetch_add(count as u64, Ordering::Relaxed);
+    /// Counts the time for transforming a message, and why expressions have failed.
+    pub(crate) fn count_mapping(&self, duration: Duration, failures: &[expression::Reason]) {
+        let stripe = &self.mappings.get_or_init(Box::default)[stripes::thread_number() % STRIPES];
+        let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+        let bucket = MAPPING_BOUNDS_US.partition_point(|bound| bound * 1_000 < ns);
+        stripe.durations[bucket].fetch_add(1, Ordering::Relaxed);
+        stripe.duration_ns.fetch_add(ns, Ordering::Relaxed);
+        for at in failures.iter().filter_map(|reason| FAILURE_REASONS.iter().position(|own| own == reason)) {
+            stripe.failures[at].fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Returns the number of expressions that have failed.
-    pub(crate) fn failed_expressions(&self) -> u64 {
-        let counts = self.stripes.iter().map(|stripe| stripe.failed_expressions.load(Ordering::Relaxed));
-        counts.fold(0, u64::wrapping_add)
+    /// Returns the counts of transformed messages, or `None` if there were none.
+    pub(crate) fn mappings(&self) -> Option<MappingCounts<u64>> {
+        let stripes = self.mappings.get()?;
+        let sum = |count: &dyn Fn(&MappingCounts<AtomicU64>) -> &AtomicU64| {
+            stripes.iter().map(|stripe| count(stripe).load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
+        };
+        Some(MappingCounts {
+            durations: std::array::from_fn(|at| sum(&|stripe| &stripe.durations[at])),
+            duration_ns: sum(&|stripe| &stripe.duration_ns),
+            failures: std::array::from_fn(|at| sum(&|stripe| &stripe.failures[at])),
+        })
     }
 
     /// Returns the number of requests that were admitted, refused, and admitted because of shadow

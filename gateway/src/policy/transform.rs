@@ -74,13 +74,14 @@ pub(super) fn compile(
     if spec.request.is_none() && spec.response.is_none() {
         violations.add(path.clone(), "needs request, response or both".to_owned());
     }
+    let figures: Arc<Figures> = context.figures.cloned().unwrap_or_default();
     let request = spec.request.map(|request| {
         let path = format!("{path}.request");
-        Mapping::compile(request.into(), facts::request_scope(), &path, &mut violations)
+        Mapping::compile(request.into(), facts::request_scope(), &path, &figures, &mut violations)
     });
     let response = spec.response.map(|response| {
         let path = format!("{path}.response");
-        Mapping::compile(response, facts::response_scope(), &path, &mut violations)
+        Mapping::compile(response, facts::response_scope(), &path, &figures, &mut violations)
     });
     if violations.len() > 0 {
         return Err(violations.into_vec());
@@ -94,7 +95,7 @@ pub(super) fn compile(
         response: response.flatten().map(Arc::new),
         versions,
         soap: soap.map(Arc::new),
-        figures: context.figures.cloned().unwrap_or_default(),
+        figures,
     }))
 }
 
@@ -176,9 +177,8 @@ impl Transform {
             refusal(error)
         })?;
         self.prepare_response(exchange);
-        let Changes { body, format, headers, query, failures, .. } = changes;
+        let Changes { body, format, headers, query, .. } = changes;
         self.figures.admit();
-        self.figures.fail_expressions(failures);
         if let Some(body) = body {
             changed_body::correct_request(exchange.headers, body.len());
             if let Some(format) = format {
@@ -255,7 +255,7 @@ fn refusal(error: MappingError) -> Refusal {
         }
         MappingError::SoapFault(_) => "The body is a fault.",
         MappingError::Form(_) => "The body can't become a form: it has lists or objects within others.",
-        MappingError::Expression(_) => "The body lacks a value that this request needs, or has a wrong one.",
+        MappingError::Expression(_) => "The request lacks a value that is needed, or has a wrong one.",
         MappingError::TooMuchWork | MappingError::LargeResult => {
             let text = "This body takes too long to process, or becomes too large.";
             let form = Form { status: Some(StatusCode::PAYLOAD_TOO_LARGE), ..Form::default() };

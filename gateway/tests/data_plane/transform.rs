@@ -277,3 +277,29 @@ async fn unchanged_files_of_the_route_can_be_validated_and_personal_responses_ar
     assert!(second.starts_with("HTTP/1.1 304"), "{second}");
     assert_eq!(header(&second, "etag"), Some(tag));
 }
+
+#[tokio::test]
+async fn metrics_show_times_failed_expressions_and_memory() {
+    let origin = Origin::with_body("").await;
+    let request = json!({"body": "body.a", "headers": {"set": {"x-a": "{1 / body.a}"}}});
+    let gateway = with_route(&origin, &[("p", json!({"type": "transform", "request": request}))], json!({}));
+    for (body, status) in [(r#"{"a": 0}"#, 200), ("{}", 400)] {
+        let mut client = gateway.client().await;
+        client.write(post(body)).await;
+        assert_eq!(client.response().await.status, status);
+    }
+    for (metric, count) in [
+        (r#"phalanx_expression_failures_total{policy="p",reason="invalid"}"#, 1.0),
+        (r#"phalanx_expression_failures_total{policy="p",reason="missing"}"#, 1.0),
+        (r#"phalanx_transform_seconds_count{policy="p"}"#, 2.0),
+    ] {
+        assert_eq!(gateway.metric(metric), Some(count), "{metric}");
+    }
+    let memory = || gateway.metric(r#"phalanx_body_memory_bytes{budget="requests"}"#).unwrap();
+    wait_until(|| memory() == 0.0).await;
+    let mut slow = gateway.client().await;
+    slow.write(post("[1, 2]").trim_end_matches(']')).await;
+    wait_until(|| memory() > 0.0).await;
+    drop(slow);
+    wait_until(|| memory() == 0.0).await;
+}

@@ -162,7 +162,6 @@ impl ResponseHook for TransformResponse {
             Some(Ok(changes)) => changes,
             _ => Changes::default(),
         };
-        self.figures.fail_expressions(changes.failures);
         if let Some(version) = self.version.filter(|_| self.mapping.changes_body()) {
             let has_other_length = *self.request.view().method == Method::HEAD
                 && self.mapping.formats.readable(response.headers()).is_some();

@@ -1,7 +1,11 @@
 //! A compiled mapping of messages: pure functions, which also run on helper threads.
 
+use std::{sync::Arc, time::Instant};
+
 use bytes::Bytes;
-use expression::{COST_ON_WORKER, Edit, Failure, InvalidJson, Problem, Program, Scope, Value};
+use expression::{
+    COST_ON_HELPER, COST_ON_WORKER, Edit, Failure, InvalidJson, Problem, Program, Reason, Scope, Value,
+};
 use formats::{Fault, FormError, InvalidXml};
 use http::{HeaderMap, StatusCode};
 
@@ -17,7 +21,10 @@ use crate::{
         changes::{self, CompiledHeaders, RenderedHeaders},
         decoding::BodyEncoding,
     },
-    policy::facts::{FactSet, MessageFacts},
+    policy::{
+        facts::{FactSet, MessageFacts},
+        figures::Figures,
+    },
 };
 
 /// The largest `max`.
@@ -44,6 +51,7 @@ pub(super) struct Mapping {
     /// True if bodies that are not what their type says pass unchanged.
     passes_invalid: bool,
     passes_other: bool,
+    figures: Arc<Figures>,
 }
 
 #[derive(Debug)]
@@ -100,8 +108,8 @@ pub(super) struct Changes {
     pub(super) status: Option<StatusCode>,
     pub(super) headers: RenderedHeaders,
     pub(super) query: ChangedQuery,
-    /// The number of expressions that have failed.
-    pub(super) failures: usize,
+    /// Why expressions have failed.
+    failures: Vec<Reason>,
 }
 
 /// Why a body can't be mapped.
@@ -158,6 +166,7 @@ impl Mapping {
         spec: MappingSpec,
         scope: &Scope,
         path: &str,
+        figures: &Arc<Figures>,
         violations: &mut Violations,
     ) -> Option<Self> {
         let before = violations.len();
@@ -207,6 +216,7 @@ impl Mapping {
             passes_larger: spec.larger == Otherwise::Pass,
             passes_invalid: spec.invalid == Otherwise::Pass,
             passes_other: spec.other == Otherwise::Pass,
+            figures: figures.clone(),
         })
     }
 
@@ -247,6 +257,21 @@ impl Mapping {
         facts: MessageFacts<'_>,
         cost_max: u64,
     ) -> Result<Changes, MappingError> {
+        let began = Instant::now();
+        let outcome = self.changes(work, facts, cost_max);
+        let failures: &[Reason] = match &outcome {
+            Ok(changes) => &changes.failures,
+            // A helper thread runs the mapping again.
+            Err(MappingError::TooMuchWork) if cost_max < COST_ON_HELPER => return outcome,
+            Err(MappingError::TooMuchWork) => &[Reason::Cost],
+            Err(MappingError::Expression(failure)) => &[failure.reason()],
+            Err(_) => &[],
+        };
+        self.figures.count_mapping(began.elapsed(), failures);
+        outcome
+    }
+
+    fn changes(&self, work: &Work, facts: MessageFacts<'_>, cost_max: u64) -> Result<Changes, MappingError> {
         let body = match self.read(work) {
             Ok(body) => body,
             // Only the body passes unchanged: clients must not get around the other changes.
@@ -263,7 +288,7 @@ impl Mapping {
         if let Some(when) = &self.when {
             match when.program.run_condition(&facts, cost_max) {
                 Ok(true) => {}
-                Err(failure) if failure.is_cost() && cost_max < expression::COST_ON_HELPER => {
+                Err(failure) if failure.is_cost() && cost_max < COST_ON_HELPER => {
                     return Err(MappingError::TooMuchWork);
                 }
                 Ok(false) => return Ok(Changes::default()),
@@ -271,7 +296,7 @@ impl Mapping {
                     tracing::debug!(%failure, "a condition has failed");
                     // Nobody knows whether the headers must be set, so those of the sender are removed.
                     let headers = self.headers.removals();
-                    return Ok(Changes { headers, failures: 1, ..Changes::default() });
+                    return Ok(Changes { headers, failures: vec![failure.reason()], ..Changes::default() });
                 }
             }
         }
@@ -291,19 +316,13 @@ impl Mapping {
             self.formats.write(format.unwrap_or(work.format), json, body.as_ref(), self.bytes_max)
         });
         let body = written.transpose()?;
-        let status = self.status.as_ref().and_then(|status| {
-            let status = status.run(&facts, cost_max).ok()?.as_int()?;
-            // A part of a body (206) would need a Content-Range.
-            let is_possible = |status: &u16| (200..=599).contains(status) && *status != 206;
-            let status = u16::try_from(status).ok().filter(is_possible)?;
-            StatusCode::from_u16(status).ok()
-        });
+        let status = self.status.as_ref().map(|status| run_status(status, &facts, cost_max));
         let (headers, query) = (self.headers.render(&facts, cost_max), self.query.render(&facts, cost_max));
-        if (headers.is_too_expensive || query.is_too_expensive) && cost_max < expression::COST_ON_HELPER {
+        let mut failures = [&*headers.failures, &*query.failures].concat();
+        let status = status.and_then(|status| status.map_err(|reason| failures.push(reason)).ok());
+        if failures.contains(&Reason::Cost) && cost_max < COST_ON_HELPER {
             return Err(MappingError::TooMuchWork);
         }
-        let has_failed_status = self.status.is_some() && status.is_none();
-        let failures = headers.failures + query.failures + usize::from(has_failed_status);
         Ok(Changes { body, format, status, headers, query, failures })
     }
 
@@ -324,6 +343,14 @@ impl From<Failure> for MappingError {
     fn from(failure: Failure) -> Self {
         if failure.is_cost() { Self::TooMuchWork } else { Self::Expression(failure) }
     }
+}
+
+/// Returns the status that an expression names, or why it names none.
+fn run_status(program: &Program, facts: &MessageFacts<'_>, cost_max: u64) -> Result<StatusCode, Reason> {
+    let status = program.run(facts, cost_max).map_err(|failure| failure.reason())?.as_int();
+    // A part of a body (206) would need a Content-Range.
+    let status = status.filter(|status| (200..=599).contains(status) && *status != 206);
+    status.and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok()).ok_or(Reason::Invalid)
 }
 
 /// Compiles an expression of the config.

@@ -23,10 +23,8 @@ pub(super) struct CompiledQuery {
 pub(super) struct ChangedQuery {
     removed: Vec<String>,
     added: Vec<(String, String)>,
-    /// The number of expressions that have failed.
-    pub(super) failures: usize,
-    /// True if an expression has failed because it took too long.
-    pub(super) is_too_expensive: bool,
+    /// Why expressions have failed.
+    pub(super) failures: Vec<expression::Reason>,
 }
 
 impl CompiledQuery {
@@ -62,7 +60,7 @@ impl CompiledQuery {
     /// Returns the changes for one request. Parameters whose expression fails are left out.
     pub(super) fn render(&self, facts: &MessageFacts<'_>, cost_max: u64) -> ChangedQuery {
         let mut added = Vec::with_capacity(self.added.len());
-        let (mut failures, mut is_too_expensive) = (0, false);
+        let mut failures = Vec::new();
         // All expressions together may take this long.
         let cost_max = cost_max / u64::try_from(self.added.len().max(1)).unwrap_or(u64::MAX);
         for (name, template) in &self.added {
@@ -70,12 +68,11 @@ impl CompiledQuery {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
                     tracing::debug!(parameter = name, %failure, "an expression has failed");
-                    failures += 1;
-                    is_too_expensive |= failure.reason() == expression::Reason::Cost;
+                    failures.push(failure.reason());
                 }
             }
         }
-        ChangedQuery { removed: self.removed.clone(), added, failures, is_too_expensive }
+        ChangedQuery { removed: self.removed.clone(), added, failures }
     }
 }
 

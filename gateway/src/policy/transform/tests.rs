@@ -1,5 +1,7 @@
 //! The mapping of single messages. gateway/tests/data_plane/transform.rs sends them over sockets.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
@@ -21,7 +23,8 @@ use crate::{
 fn run(response: &Value, body: &str) -> Result<Changes, MappingError> {
     let spec: Spec = serde_json::from_value(json!({"response": response})).unwrap();
     let mut violations = Violations::default();
-    let mapping = Mapping::compile(spec.response.unwrap(), response_scope(), "r", &mut violations);
+    let mapping =
+        Mapping::compile(spec.response.unwrap(), response_scope(), "r", &Arc::default(), &mut violations);
     assert_eq!(violations.into_vec(), []);
     let headers = HeaderMap::from_iter([("x-a".parse().unwrap(), HeaderValue::from_static("1"))]);
     let request = RequestView {
