@@ -113,7 +113,8 @@ impl Call {
             Body::Field(field) => Some(field),
         };
         let part = field.map_or_else(|| Some(input.clone()), |field| field.kind().as_message().cloned());
-        if let Some(part) = part.filter(|part| part.full_name() == HTTP_BODY) {
+        let is_list = field.is_some_and(FieldDescriptor::is_list);
+        if let Some(part) = part.filter(|part| part.full_name() == HTTP_BODY && !is_list) {
             let raw = http_body(&part, content_type, body);
             return Ok(vec![field.map_or_else(
                 || raw.clone(),

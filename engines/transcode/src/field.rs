@@ -5,6 +5,9 @@ use std::str::FromStr;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 use serde_json::json;
 
+/// The most fields on a path. A message can contain its own type, and each level needs stack.
+const LEVELS_MAX: usize = 32;
+
 /// Returns the fields on a path such as `book.id`, by their names in the `.proto` file or in JSON.
 /// All but the last one are messages.
 pub(crate) fn resolve(message: &MessageDescriptor, path: &str) -> Option<Vec<FieldDescriptor>> {
@@ -12,7 +15,7 @@ pub(crate) fn resolve(message: &MessageDescriptor, path: &str) -> Option<Vec<Fie
     for name in path.split('.') {
         let message = match fields.last() {
             None => message.clone(),
-            Some(field) if field.is_list() || field.is_map() => return None,
+            Some(field) if field.is_list() || field.is_map() || fields.len() == LEVELS_MAX => return None,
             Some(field) => field.kind().as_message()?.clone(),
         };
         fields.push(find(&message, name)?);

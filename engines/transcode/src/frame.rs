@@ -55,6 +55,11 @@ impl Frames {
         Ok(Some(self.pending.split_to(HEAD + length).freeze().slice(HEAD..)))
     }
 
+    /// Returns the beginning of the next message.
+    pub(crate) fn beginning(&self) -> &[u8] {
+        self.pending.get(HEAD..).unwrap_or_default()
+    }
+
     /// True if no message has begun.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()

@@ -2,10 +2,15 @@
 
 use std::{borrow::Cow, collections::HashMap, fmt, sync::Arc};
 
-use prost_reflect::{DynamicMessage, ReflectMessage, SerializeOptions, Value};
+use prost_reflect::{
+    DynamicMessage, ReflectMessage, SerializeOptions, Value, prost::encoding::decode_varint,
+};
 use serde_json::value::RawValue;
 
 use crate::{HTTP_BODY, binding::Binding, frame::Frames};
+
+/// The type of a `google.api.HttpBody` that names none.
+const UNKNOWN_TYPE: &str = "application/octet-stream";
 
 /// The form of a stream of messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +121,7 @@ impl Reply {
         }
         match (self.binding.method.is_server_streaming(), self.format) {
             (false, _) if self.count == 0 => Err(InvalidReply::Count),
-            (true, Format::List) if self.content_type.is_none() => {
+            (true, Format::List) if self.content_type.is_none() && !self.is_raw() => {
                 json.extend_from_slice(if self.count == 0 { b"[]" } else { b"]" });
                 Ok(())
             }
@@ -124,14 +129,21 @@ impl Reply {
         }
     }
 
-    /// Returns the `Content-Type` of the converted response. It is known after the first message.
+    /// Returns the `Content-Type` of the converted response. It is known once the first message has
+    /// begun.
     pub fn content_type(&self) -> &str {
         match (&self.content_type, self.format) {
             (Some(own), _) => own,
+            (None, _) if self.is_raw() => first_text(self.frames.beginning()).unwrap_or(UNKNOWN_TYPE),
             (None, Format::Lines) if self.binding.method.is_server_streaming() => "application/x-ndjson",
             (None, Format::Events) if self.binding.method.is_server_streaming() => "text/event-stream",
             (None, _) => "application/json",
         }
+    }
+
+    /// True if each message is a `google.api.HttpBody`.
+    fn is_raw(&self) -> bool {
+        self.binding.reply.is_none() && self.binding.method.output().full_name() == HTTP_BODY
     }
 
     /// Appends the bytes of a `google.api.HttpBody`. Returns false for other messages.
@@ -145,7 +157,7 @@ impl Reply {
         if self.content_type.is_none() {
             let own = part.get_field_by_name("content_type");
             let own = own.as_deref().and_then(Value::as_str).filter(|own| !own.is_empty());
-            self.content_type = Some(own.unwrap_or("application/octet-stream").to_owned());
+            self.content_type = Some(own.unwrap_or(UNKNOWN_TYPE).to_owned());
         }
         true
     }
@@ -169,6 +181,13 @@ impl Reply {
         json.extend_from_slice(value.as_bytes());
         Ok(())
     }
+}
+
+/// Returns the text in field 1 if a message begins with this field. The message may be incomplete.
+fn first_text(message: &[u8]) -> Option<&str> {
+    let mut rest = message.strip_prefix(&[0x0a])?;
+    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
+    std::str::from_utf8(rest.get(..length)?).ok()
 }
 
 /// Appends a message as JSON.

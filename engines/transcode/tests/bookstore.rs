@@ -288,3 +288,38 @@ fn files_can_import_each_other() {
         Schema::compile(&[("s.proto", service.as_bytes()), ("types/a.proto", types.as_bytes())]).unwrap();
     assert!(matches!(schema.find("POST", "/S/M"), Match::Call(_)));
 }
+
+/// Compiles a service with one method at `GET /a`.
+fn call_of(method: &str) -> Call {
+    let source = format!(
+        r#"syntax = "proto3"; import "google/api/annotations.proto"; import "google/api/httpbody.proto";
+        message Filter {{ Filter not = 1; string text = 2; }}
+        service S {{ rpc M{method} {{ option (google.api.http) = {{get: "/a"}}; }} }}"#
+    );
+    let schema = Schema::compile(&[("s.proto", source.as_bytes())]).unwrap();
+    let Match::Call(call) = schema.find("GET", "/a") else { panic!() };
+    call
+}
+
+#[test]
+fn a_query_can_not_nest_messages_without_end() {
+    let call = call_of("(Filter) returns (Filter)");
+    let request = |levels| {
+        let query = format!("{}text=a", "not.".repeat(levels));
+        call.request(Some(&query), JSON, b"", UnknownQuery::Refuse)
+    };
+    assert!(request(31).is_ok());
+    assert!(request(20_000).is_err());
+}
+
+#[test]
+fn a_download_has_its_type_before_the_first_message_is_complete() {
+    let call = call_of("(Filter) returns (stream google.api.HttpBody)");
+    let (mut reply, mut bytes) = (call.reply(Format::List, false, 100), Vec::new());
+    let message = frame(b"\x0a\x08text/csv\x12\x03a,b");
+    reply.push(&message[..message.len() - 1], &mut bytes).unwrap();
+    assert_eq!(reply.content_type(), "text/csv");
+    // An empty download is no list.
+    call.reply(Format::List, false, 100).finish(&mut bytes).unwrap();
+    assert_eq!(bytes, b"");
+}

@@ -119,8 +119,10 @@ pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -
 fn compile(name: &Name, context: Context<'_>) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(name)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{name} {problem}")])?;
+    // A folder can have other files too, such as `buf.yaml`.
+    let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
     let sources: Vec<(&str, &[u8])> =
-        files.iter().map(|(name, source)| (name.as_str(), source.as_bytes())).collect();
+        protos.map(|(name, source)| (name.as_str(), source.as_bytes())).collect();
     let all: Vec<u8> = sources.iter().flat_map(|(name, source)| [name.as_bytes(), source].concat()).collect();
     let schema = Schema::compile(&sources).map_err(|problems| {
         problems.iter().map(|problem| format!("{name}: {problem}")).collect::<Vec<_>>()
@@ -253,6 +255,9 @@ impl Transcode {
         changed_body::correct_request(exchange.headers, messages.len());
         exchange.headers.remove(header::ACCEPT);
         exchange.headers.remove(header::ACCEPT_ENCODING);
+        // The gateway neither sends nor reads compressed messages.
+        exchange.headers.remove("grpc-encoding");
+        exchange.headers.remove("grpc-accept-encoding");
         exchange.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         // gRPC servers require this header.
         exchange.headers.insert(header::TE, HeaderValue::from_static("trailers"));

@@ -1,6 +1,7 @@
 //! Turns the response of a gRPC service into JSON.
 
 use std::{
+    fmt::Display,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, Waker, ready},
@@ -11,12 +12,14 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use model::{Code, Name};
-use transcode::{Call, Reply, Schema};
+use transcode::{Call, InvalidReply, Reply, Schema};
 
 use super::Transcode;
 use crate::{
+    base::helper,
     message::{
         body::{BodyError, BodyStream, ResponseBody},
+        buffered::Missing,
         error::Fault,
         grpc::{GRPC_MESSAGE, GRPC_STATUS, decode_message},
         reason::Reason,
@@ -43,6 +46,7 @@ pub(super) struct ToJson {
     policy: Name,
     schema: Arc<Schema>,
     bytes_max: usize,
+    /// True if messages are converted as they arrive.
     is_stream: bool,
     /// `None` once the response is converted, or if it can't be.
     reply: Option<Reply>,
@@ -64,28 +68,51 @@ impl ToJson {
         }
     }
 
-    /// Converts a response that is in memory, or finds out why that is impossible.
-    fn convert(&mut self, response: &Response<ResponseBody>) -> Result<(), Fault> {
-        // A response without a message has its status in the headers.
+    /// True if the client gets the messages as they arrive. A response with its status in the headers is
+    /// complete already.
+    fn streams(&self, response: &Response<ResponseBody>) -> bool {
+        self.is_stream && !response.headers().contains_key(GRPC_STATUS)
+    }
+
+    /// Returns the messages of a response that is complete, or `None` for a stream.
+    fn messages(&self, response: &Response<ResponseBody>) -> Result<Option<Bytes>, Fault> {
         let body = response.body();
-        let status = [Some(response.headers()), body.trailers()].into_iter().flatten();
-        for headers in status {
-            if let Some(fault) = error(&self.schema, headers) {
-                return Err(fault);
+        let mut statuses = [Some(response.headers()), body.trailers()].into_iter().flatten();
+        if let Some(fault) = statuses.find_map(|headers| error(&self.schema, headers)) {
+            return Err(fault);
+        }
+        match body.content() {
+            _ if self.is_stream => Ok(None),
+            Ok(messages) => Ok(Some(messages.clone())),
+            Err(Missing::Larger) => Err(self.unreadable(&InvalidReply::TooLarge)),
+            Err(Missing::Broken) => Err(self.unreadable(&"the response is incomplete")),
+            Err(Missing::NoMemory) => {
+                let text = "The gateway has no memory left to convert the response. Try again later.";
+                Err(Fault::refusal(Code::Unavailable, Reason::Overloaded, text, None))
             }
         }
-        if self.is_stream {
-            return Ok(());
-        }
-        let unreadable = |reason: String| {
-            tracing::debug!(policy = %self.policy, reason, "the response of a gRPC service can't be converted");
-            Fault::from_target(Reason::InvalidResponse)
-        };
-        let content = body.content().map_err(|missing| unreadable(format!("{missing:?}")))?;
-        let Some(reply) = &mut self.reply else { return Ok(()) };
-        let converted = reply.push(content, &mut self.json).and_then(|()| reply.finish(&mut self.json));
-        converted.map_err(|problem| unreadable(problem.to_string()))
     }
+
+    /// Keeps the result of a conversion.
+    fn keep(&mut self, converted: Result<(Reply, Vec<u8>), InvalidReply>) {
+        match converted {
+            Ok((reply, json)) => (self.reply, self.json) = (Some(reply), json),
+            Err(problem) => self.fault = Some(self.unreadable(&problem)),
+        }
+    }
+
+    fn unreadable(&self, reason: &dyn Display) -> Fault {
+        tracing::debug!(policy = %self.policy, %reason, "the response of a gRPC service can't be converted");
+        Fault::from_target(Reason::InvalidResponse)
+    }
+}
+
+/// Converts all messages of a response.
+fn convert(mut reply: Reply, messages: &[u8]) -> Result<(Reply, Vec<u8>), InvalidReply> {
+    let mut json = Vec::new();
+    reply.push(messages, &mut json)?;
+    reply.finish(&mut json)?;
+    Ok((reply, json))
 }
 
 /// The error in the headers or trailers of a gRPC response, if they have one.
@@ -127,7 +154,7 @@ fn is_grpc(response: &Response<ResponseBody>) -> bool {
 impl ResponseHook for ToJson {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
         // The head of a stream waits for the first message, so that an early error has its own status.
-        is_grpc(response).then_some(if self.is_stream { 0 } else { self.bytes_max })
+        is_grpc(response).then_some(if self.streams(response) { 0 } else { self.bytes_max })
     }
 
     fn prepare<'h>(
@@ -135,32 +162,42 @@ impl ResponseHook for ToJson {
         response: &Response<ResponseBody>,
         _: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
-        if is_grpc(response) {
-            self.fault = self.convert(response).err();
-        } else {
+        if !is_grpc(response) {
             // An error of the gateway, or of a proxy before the service.
             self.reply = None;
+            return None;
         }
-        None
+        self.is_stream = self.streams(response);
+        let messages = self.messages(response).map_err(|fault| self.fault = Some(fault)).ok()??;
+        let reply = self.reply.take()?;
+        if messages.len() <= helper::DOCUMENT_BYTES_MAX {
+            self.keep(convert(reply, &messages));
+            return None;
+        }
+        Some(Box::pin(async move {
+            let converted = helper::run(move || convert(reply, &messages)).await;
+            self.keep(converted.unwrap_or(Err(InvalidReply::Message)));
+        }))
     }
 
     fn failure(&self) -> Option<Fault> {
         self.fault.clone()
     }
 
-    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
+    fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         let Some(reply) = self.reply.take() else { return };
         GRPC_HEADERS.iter().for_each(|name| drop(response.headers_mut().remove(name)));
         let kind = if self.is_stream {
             let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
             let mut stream =
-                JsonStream { body, reply, schema: self.schema, json: Vec::new(), is_over: false };
-            // The first message is in memory already. A `google.api.HttpBody` says which type it has.
-            let started = stream.advance(&mut Context::from_waker(Waker::noop()));
-            let kind = HeaderValue::try_from(stream.reply.content_type());
-            if !matches!(started, Poll::Ready(Err(_))) {
-                *response.body_mut() = ResponseBody::stream(stream);
+                JsonStream { body, reply, schema: self.schema.clone(), json: Vec::new(), is_over: false };
+            // The first message has begun already. A `google.api.HttpBody` says which type it has.
+            if let Poll::Ready(Err(error)) = stream.advance(&mut Context::from_waker(Waker::noop())) {
+                *response = self.unreadable(&error).response(facts.id);
+                return;
             }
+            let kind = HeaderValue::try_from(stream.reply.content_type());
+            *response.body_mut() = ResponseBody::stream(stream);
             kind
         } else {
             response.body_mut().replace(self.json.into());
