@@ -169,6 +169,12 @@ fn message(text: &str) -> HeaderValue {
     HeaderValue::try_from(encoded).unwrap_or(HeaderValue::from_static(""))
 }
 
+/// Copies the status of a call from the trailers to the head, for a response that is in memory.
+pub(crate) fn copy_status(trailers: &HeaderMap, headers: &mut HeaderMap) {
+    let status = trailers.iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
+    headers.extend(status.map(|(name, value)| (name.clone(), value.clone())));
+}
+
 /// Decodes a status message. Invalid parts stay as they are.
 pub(crate) fn decode_message(encoded: &[u8]) -> String {
     let (mut bytes, mut rest) = (Vec::with_capacity(encoded.len()), encoded);

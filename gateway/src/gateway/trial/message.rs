@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Collected, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use model::{api::TrialMessage, credential};
@@ -51,9 +51,14 @@ pub(super) fn leave_no_trace(headers: &mut HeaderMap) {
 
 /// Reads a body.
 pub(super) async fn read(body: Incoming) -> io::Result<Bytes> {
+    collect(body).await.map(Collected::to_bytes)
+}
+
+/// Reads a body and its trailers.
+pub(super) async fn collect(body: Incoming) -> io::Result<Collected<Bytes>> {
     let read = Limited::new(body, BODY_BYTES_MAX).collect().await;
     let error = |_| io::Error::other("a body is incomplete, or has more than the 16 MiB of a trial");
-    read.map(http_body_util::Collected::to_bytes).map_err(error)
+    read.map_err(error)
 }
 
 /// Reads a response and writes it down.
@@ -72,7 +77,9 @@ pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
         };
         (name.to_string(), value)
     };
-    let text = std::str::from_utf8(body).map(|text| text.chars().take(SHOWN_CHARS_MAX).collect());
+    // A gRPC message can be valid UTF-8, but it begins with a zero.
+    let text = std::str::from_utf8(body).ok().filter(|text| !text.contains('\0'));
+    let text = text.map(|text| text.chars().take(SHOWN_CHARS_MAX).collect());
     TrialMessage {
         status: None,
         headers: headers.iter().map(shown).collect(),

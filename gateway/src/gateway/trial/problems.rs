@@ -13,9 +13,11 @@ use tracing::{
 };
 
 /// The modules that log such reasons.
-const MODULES: [&str; 4] = [
+const MODULES: [&str; 6] = [
     "gateway::message::changes",
+    "gateway::policy::transcode",
     "gateway::policy::transform",
+    "gateway::policy::validate",
     "gateway::proxy::compose",
     "gateway::proxy::path",
 ];

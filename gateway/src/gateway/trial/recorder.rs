@@ -124,8 +124,8 @@ impl Recorder {
                 ..message::record(response.headers(), response.body())
             });
         });
-        let not_sent = || error("The request may change something, so it was not sent.");
-        response.unwrap_or_else(not_sent).map(Full::new)
+        // Policies would report a body that the target has never sent.
+        response.unwrap_or_else(|| error("")).map(Full::new)
     }
 
     /// Sends the request to the real upstream.
@@ -139,7 +139,11 @@ impl Recorder {
             let request = Request::from_parts(head, Full::new(body));
             let (mut head, body) = message::exchange(relay, request, false).await?.into_parts();
             head.headers.remove(header::TRANSFER_ENCODING);
-            io::Result::Ok(Response::from_parts(head, message::read(body).await?))
+            let body = message::collect(body).await?;
+            if let Some(trailers) = body.trailers() {
+                crate::message::grpc::copy_status(trailers, &mut head.headers);
+            }
+            io::Result::Ok(Response::from_parts(head, body.to_bytes()))
         };
         passing.await.unwrap_or_else(|problem| error(&problem.to_string()))
     }

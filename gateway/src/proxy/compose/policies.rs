@@ -99,7 +99,14 @@ impl Upstreams<'_> {
         while let Some(hook) = hooks.next(&mut response) {
             let facts = self.services.facts(self.id, None);
             let changed = self.services.change_response(hook, &mut response, &facts, self.client.single());
-            changed.await.map_err(|fault| Cause::Policy(fault.reason))?;
+            match changed.await {
+                Ok(()) => {}
+                // The service itself reports an error, which counts as a response with this status.
+                Err(fault) if matches!(fault.reason, Reason::GrpcError | Reason::SoapFault) => {
+                    response = fault.response(self.id);
+                }
+                Err(fault) => return Err(Cause::Policy(fault.reason).into()),
+            }
         }
         let (head, body) = response.into_parts();
         let body = body.content().map_err(|_| Cause::Policy(Reason::TransformFailed))?.clone();

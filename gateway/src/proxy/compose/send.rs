@@ -17,7 +17,7 @@ use super::{
 use crate::{
     base::{memory::Reservation, timer},
     client::{client_address::ClientAddress, connection::Connection, upload},
-    message::{body::BodyError, headers, reason::Reason},
+    message::{body::BodyError, grpc, headers, reason::Reason},
     observe::access::Note,
     plan::{Plan, compose::Composition},
     policy::{self, hooks::Hooks},
@@ -126,8 +126,9 @@ impl Upstreams<'_> {
         let (mut head, body) = response.into_parts();
         headers::clean_response(&mut head.headers, false);
         if !step.policies.is_empty() {
-            let response = Response::from_parts(head, self.budget.read(body).await?);
-            return Box::pin(self.change_response(response, hooks)).await;
+            let (body, trailers) = self.budget.read_with_trailers(body).await?;
+            grpc::copy_status(&trailers, &mut head.headers);
+            return Box::pin(self.change_response(Response::from_parts(head, body), hooks)).await;
         }
         if head.status.is_success() || step.pass_errors {
             return Ok(Response::from_parts(head, self.budget.read(body).await?));
@@ -245,7 +246,15 @@ impl Budget {
     }
 
     /// Reads a whole body.
-    async fn read<B>(&self, mut body: B) -> Result<Bytes, StepFailure>
+    async fn read<B>(&self, body: B) -> Result<Bytes, StepFailure>
+    where
+        B: Body<Data = Bytes, Error = BodyError> + Unpin,
+    {
+        Ok(self.read_with_trailers(body).await?.0)
+    }
+
+    /// Reads a whole body, and its trailers.
+    async fn read_with_trailers<B>(&self, mut body: B) -> Result<(Bytes, HeaderMap), StepFailure>
     where
         B: Body<Data = Bytes, Error = BodyError> + Unpin,
     {
@@ -255,6 +264,7 @@ impl Budget {
         }
         // A copy, so that the buffer of the connection can be used again.
         let mut bytes = Vec::with_capacity(expected.min(MEMORY_BYTES));
+        let mut trailers = HeaderMap::new();
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| {
                 Cause::Gateway(match error {
@@ -265,9 +275,11 @@ impl Budget {
             if let Some(data) = frame.data_ref() {
                 self.spend(data.len())?;
                 bytes.extend_from_slice(data);
+            } else if let Ok(received) = frame.into_trailers() {
+                trailers = received;
             }
         }
-        Ok(bytes.into())
+        Ok((bytes.into(), trailers))
     }
 }
 
