@@ -174,7 +174,10 @@ impl ResponseHook for TransformResponse {
                     response.body_mut().replace(body.into());
                 }
                 None if has_other_length && is_taken => {
-                    version.correct_response(response.headers_mut(), None)
+                    version.correct_response(response.headers_mut(), None);
+                    if let Some(format) = self.to {
+                        response.headers_mut().insert(header::CONTENT_TYPE, format.content_type());
+                    }
                 }
                 None => version.mark_unchanged(response.headers_mut()),
             }
