@@ -1,10 +1,8 @@
 //! Bodies of requests and responses.
 
-use serde_json::{Map, Value};
-
 use crate::{
-    Violation, json,
-    parameter::{form_decode, pairs},
+    Violation, fields, json,
+    parameter::pairs,
     shape::Shape,
     validators::{Validators, Values},
 };
@@ -79,7 +77,7 @@ impl Body {
     /// True if the content must be read to check it.
     pub(crate) fn is_read(&self, content_type: Option<&str>) -> bool {
         // A wrong type matters only if there is a body.
-        self.is_required || self.find(content_type).map_or(true, |(_, format)| format != Format::Other)
+        self.find(content_type).map_or(true, |(_, format)| format != Format::Other)
     }
 
     /// Returns the violations of a body. `is_expected` is true if the method needs one.
@@ -105,34 +103,18 @@ impl Body {
                 Ok(json) => (json.value, json.count),
                 Err(expected) => return wrong(expected),
             },
-            Format::Form => match form(&String::from_utf8_lossy(body), &own.shape) {
-                Ok(value) => (value, body.len() / 2),
-                Err(violation) => return vec![violation],
-            },
+            Format::Form => {
+                let form = String::from_utf8_lossy(body);
+                let pairs = pairs(&form);
+                match fields::object(pairs.iter().map(|(name, text)| (&**name, *text)), &own.shape, "body") {
+                    Ok(value) => (value, pairs.len()),
+                    Err(violation) => return vec![violation],
+                }
+            }
         };
         let (mut violations, mut values) = (Vec::new(), Values::default());
         values.add(own.schema.as_deref().unwrap_or_default(), "body", value, count);
         validators.check(values, &mut violations);
         violations
     }
-}
-
-/// Returns a form as an object. Fields that are repeated must be lists.
-fn form(form: &str, shape: &Shape) -> Result<Value, Violation> {
-    let mut members = Map::new();
-    for (name, value) in pairs(form) {
-        let value = form_decode(value);
-        let field = shape.members.get(&*name).filter(|field| field.is_list);
-        match (field, members.get_mut(&*name)) {
-            (Some(field), Some(Value::Array(elements))) => elements.push(field.element_value(&value)),
-            (Some(field), _) => drop(members.insert(name.into(), vec![field.element_value(&value)].into())),
-            (None, None) => drop(members.insert(name.clone().into(), shape.member_value(&name, &value))),
-            (None, Some(_)) => {
-                let name = jsonschema::paths::LocationSegment::Property(name);
-                let place = crate::expected::place("body", std::iter::once(name));
-                return Err(Violation { place, expected: "may occur only once".to_owned() });
-            }
-        }
-    }
-    Ok(members.into())
 }

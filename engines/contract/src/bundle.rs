@@ -62,6 +62,9 @@ const COPIED: [&str; 21] = [
     "dependentRequired",
 ];
 
+/// The most levels of `allOf` in which members are searched.
+const PARTS_DEPTH_MAX: usize = 4;
+
 /// Converted schemas.
 #[derive(Debug)]
 pub(crate) struct Bundle<'d> {
@@ -81,6 +84,11 @@ impl<'d> Bundle<'d> {
 
     /// Converts a schema.
     pub(crate) fn convert(&mut self, schema: &Value) -> Value {
+        self.convert_part(schema, schema)
+    }
+
+    /// Converts a schema that is `whole` itself, or a part of its `allOf`.
+    fn convert_part(&mut self, schema: &Value, whole: &Value) -> Value {
         let Some(schema) = schema.as_object() else { return schema.clone() };
         let mut converted = Map::new();
         if let Some(reference) = schema.get("$ref").and_then(Value::as_str) {
@@ -92,7 +100,13 @@ impl<'d> Bundle<'d> {
         }
         for (keyword, value) in schema {
             let value = match &**keyword {
-                "required" => self.required(schema, value),
+                "required" => self.required(whole, value),
+                "allOf" if value.is_array() => value
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .map(|part| self.convert_part(part, whole))
+                    .collect(),
                 own if COPIED.contains(&own) => value.clone(),
                 own if INNER_OBJECTS.contains(&own) => match value.as_object() {
                     Some(schemas) => {
@@ -131,16 +145,24 @@ impl<'d> Bundle<'d> {
     }
 
     /// Returns the required members that belong to this direction.
-    fn required(&mut self, schema: &Map<String, Value>, required: &Value) -> Value {
-        let other = if self.direction == Direction::Request { "readOnly" } else { "writeOnly" };
+    fn required(&self, schema: &Value, required: &Value) -> Value {
         let Some(names) = required.as_array() else { return required.clone() };
         let is_needed = |name: &&Value| {
-            let property = name.as_str().and_then(|name| schema.get("properties")?.get(name));
-            let marked = |property: &Value| property.get(other) == Some(&Value::Bool(true));
-            !property
-                .is_some_and(|property| marked(property) || self.document.follow(property).is_ok_and(marked))
+            !name.as_str().is_some_and(|name| self.is_excluded(schema, name, PARTS_DEPTH_MAX))
         };
         names.iter().filter(is_needed).cloned().collect()
+    }
+
+    /// True if a schema, or a part of its `allOf`, says that a member belongs only to the other direction.
+    fn is_excluded(&self, schema: &Value, member: &str, depth: usize) -> bool {
+        let other = if self.direction == Direction::Request { "readOnly" } else { "writeOnly" };
+        let is_marked = |property: &Value| property.get(other) == Some(&Value::Bool(true));
+        let property = schema.get("properties").and_then(|properties| properties.get(member));
+        let parts = schema.get("allOf").and_then(Value::as_array).filter(|_| depth > 0).into_iter().flatten();
+        property.is_some_and(|own| is_marked(own) || self.document.follow(own).is_ok_and(is_marked))
+            || parts
+                .filter_map(|part| self.document.follow(part).ok())
+                .any(|part| self.is_excluded(part, member, depth - 1))
     }
 
     /// Converts all schemas that others refer to, and returns one schema in which each of these is the

@@ -21,7 +21,7 @@ impl Document {
             serde_json::from_slice(document)
                 .map_err(|error| format!("The document is not valid JSON: {error}"))?
         } else {
-            serde_yaml_ng::from_slice(document)
+            crate::json::parse_yaml(document)
                 .map_err(|error| format!("The document is not valid YAML: {error}"))?
         };
         let text = |name: &str| root.get(name).map(|version| version.to_string().replace('"', ""));

@@ -31,6 +31,31 @@ pub(crate) fn parse(json: &[u8]) -> Result<Json, String> {
     Ok(Json { value, count })
 }
 
+/// Reads YAML. Real documents have whole numbers with more than 64 bits, which [`Value`] refuses.
+pub(crate) fn parse_yaml(yaml: &[u8]) -> Result<Value, serde_yaml_ng::Error> {
+    let mut value = Reader(&mut 0).deserialize(serde_yaml_ng::Deserializer::from_slice(yaml))?;
+    merge(&mut value);
+    Ok(value)
+}
+
+/// Replaces the merge keys of YAML (`<<: *name`) by the members that they name.
+fn merge(value: &mut Value) {
+    match value {
+        Value::Array(elements) => elements.iter_mut().for_each(merge),
+        Value::Object(members) => {
+            members.values_mut().for_each(merge);
+            let others = match members.remove("<<") {
+                Some(Value::Array(others)) => others,
+                other => other.into_iter().collect(),
+            };
+            for (name, member) in others.iter().filter_map(Value::as_object).flatten() {
+                members.entry(name).or_insert_with(|| member.clone());
+            }
+        }
+        _ => {}
+    }
+}
+
 struct Reader<'c>(&'c mut usize);
 
 impl<'de> DeserializeSeed<'de> for Reader<'_> {
@@ -63,6 +88,14 @@ impl<'de> Visitor<'de> for Reader<'_> {
 
     fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
         Ok(value.into())
+    }
+
+    fn visit_i128<E: Error>(self, value: i128) -> Result<Value, E> {
+        self.visit_f64(value as f64)
+    }
+
+    fn visit_u128<E: Error>(self, value: u128) -> Result<Value, E> {
+        self.visit_f64(value as f64)
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<Value, E> {

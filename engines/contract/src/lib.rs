@@ -22,7 +22,9 @@
 mod body;
 mod bundle;
 mod document;
+mod effort;
 mod expected;
+mod fields;
 mod json;
 mod operation;
 mod parameter;

@@ -65,11 +65,17 @@ impl Operation {
     pub fn check_head(&self, query: Option<&str>, headers: &HeaderMap) -> Vec<Violation> {
         let head = Head { path: &self.path, query: pairs(query.unwrap_or_default()), headers };
         let mut violations = Vec::new();
+        // Targets differ in which type they read.
+        if self.rules.body.is_some() && headers.get_all(http::header::CONTENT_TYPE).iter().nth(1).is_some() {
+            let (place, expected) = ("headers.content-type".to_owned(), "may occur only once".to_owned());
+            violations.push(Violation { place, expected });
+        }
         check_parameters(&self.rules.parameters, &head, &self.rules.requests, &mut violations);
         violations
     }
 
-    /// True if [`check_body`](Self::check_body) needs the body of a request with this `Content-Type`.
+    /// True if [`check_body`](Self::check_body) needs the content of a body with this `Content-Type`.
+    /// A request without a body always needs that check.
     pub fn reads_body(&self, content_type: Option<&str>) -> bool {
         self.rules.body.as_ref().is_some_and(|body| body.is_read(content_type))
     }
@@ -127,15 +133,11 @@ fn check_parameters(
         match parameter.value(head) {
             Ok(Some(value)) => values.add(&parameter.schema, &parameter.place, value, 1),
             Ok(None) if !parameter.is_required => {}
-            Ok(None) => add(parameter, "is required".to_owned(), violations),
-            Err(expected) => add(parameter, expected, violations),
+            Ok(None) => violations
+                .push(Violation { place: parameter.place.clone(), expected: "is required".to_owned() }),
+            Err(violation) => violations.push(violation),
         }
     }
+    violations.truncate(VIOLATIONS_MAX);
     validators.check(values, violations);
-}
-
-fn add(parameter: &Parameter, expected: String, violations: &mut Vec<Violation>) {
-    if violations.len() < VIOLATIONS_MAX {
-        violations.push(Violation { place: parameter.place.clone(), expected });
-    }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use http::HeaderMap;
 use serde_json::{Map, Value};
 
-use crate::{json, shape::Shape, table::decode};
+use crate::{Violation, fields, json, shape::Shape, table::decode};
 
 /// A parameter of an operation.
 #[derive(Debug)]
@@ -72,31 +72,42 @@ pub(crate) fn form_decode(text: &str) -> Cow<'_, str> {
 }
 
 impl Parameter {
-    /// Returns the value of the parameter, or `None` if the request lacks it. The error
-    /// describes the expectation.
-    pub(crate) fn value(&self, head: &Head<'_>) -> Result<Option<Value>, String> {
-        if self.shape.is_object && self.location == Location::Query {
-            if self.style == Style::DeepObject {
-                return Ok(self.members(head, |name| {
-                    name.strip_prefix(&*self.name)?.strip_prefix('[')?.strip_suffix(']')
-                }));
+    /// Returns the value of the parameter, or `None` if the request lacks it.
+    pub(crate) fn value(&self, head: &Head<'_>) -> Result<Option<Value>, Violation> {
+        let pairs = head.query.iter().map(|(name, text)| (&**name, *text));
+        if self.location == Location::Query && self.style == Style::DeepObject {
+            return fields::parameter(pairs, &self.name, &self.shape, &self.place);
+        }
+        if self.location == Location::Query
+            && self.shape.is_object
+            && self.is_exploded
+            && self.style != Style::Json
+        {
+            // The members are parameters themselves.
+            let mut members = pairs.filter(|(name, _)| self.shape.members.contains_key(*name)).peekable();
+            if members.peek().is_some() {
+                return fields::object(members, &self.shape, &self.place).map(Some);
             }
-            if self.is_exploded && self.style != Style::Json {
-                return Ok(self.members(head, |name| self.shape.members.contains_key(name).then_some(name)));
+            if !self.shape.has_plain() {
+                return Ok(None);
             }
         }
+        self.read(head).map_err(|expected| Violation { place: self.place.clone(), expected })
+    }
+
+    /// Returns the value in the texts with the name of the parameter. The error describes the expectation.
+    fn read(&self, head: &Head<'_>) -> Result<Option<Value>, String> {
         let texts = self.texts(head);
         let Some(first) = texts.first() else { return Ok(None) };
-        if self.style == Style::Json {
+        if self.style == Style::Json && texts.len() == 1 {
             return json::parse(self.decode(first).as_bytes()).map(|json| Some(json.value));
         }
         let parts = self.split(first);
         let is_list = self.shape.is_list && (texts.len() > 1 || parts.len() > 1 || !self.shape.has_plain());
-        if is_list {
+        if is_list && self.style != Style::Json {
             let parts: Vec<&str> = match self.location {
                 Location::Query | Location::Cookie if self.is_exploded => texts,
-                Location::Header => texts.iter().flat_map(|text| self.split(text)).collect(),
-                _ => parts,
+                _ => texts.iter().flat_map(|text| self.split(text)).collect(),
             };
             let elements = parts.into_iter().map(|part| self.shape.element_value(&self.decode(part)));
             return Ok(Some(elements.collect()));
@@ -108,17 +119,6 @@ impl Parameter {
             return Ok(Some(self.object(&parts)));
         }
         Ok(Some(self.shape.value(&self.decode(self.bare(first)))))
-    }
-
-    /// Returns an object whose members are parameters themselves.
-    fn members<'n>(&self, head: &'n Head<'_>, member: impl Fn(&'n str) -> Option<&'n str>) -> Option<Value> {
-        let mut members = Map::new();
-        for (name, value) in &head.query {
-            if let Some(name) = member(name) {
-                members.insert(name.to_owned(), self.shape.member_value(name, &form_decode(value)));
-            }
-        }
-        (!members.is_empty()).then_some(Value::Object(members))
     }
 
     fn texts<'h>(&self, head: &Head<'h>) -> Vec<&'h str> {
@@ -133,11 +133,14 @@ impl Parameter {
                 values.map(|value| value.to_str().unwrap_or("\u{fffd}").trim()).collect()
             }
             Location::Cookie => {
-                let lines =
-                    head.headers.get_all(http::header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-                let cookies =
-                    lines.flat_map(|line| line.split(';')).filter_map(|cookie| cookie.split_once('='));
-                cookies.filter(|(name, _)| name.trim() == self.name).map(|(_, value)| value.trim()).collect()
+                // A cookie that is not text must not hide the others in its line.
+                let lines = head.headers.get_all(http::header::COOKIE).iter();
+                let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+                let values = cookies.filter_map(|cookie| {
+                    let rest = cookie.trim_ascii().strip_prefix(self.name.as_bytes())?;
+                    rest.trim_ascii().strip_prefix(b"=")
+                });
+                values.map(|value| std::str::from_utf8(value).unwrap_or("\u{fffd}").trim()).collect()
             }
         }
     }
@@ -163,6 +166,10 @@ impl Parameter {
         match self.style {
             Style::Separated(' ') => bare.split("%20").flat_map(|part| part.split(['+', ' '])).collect(),
             Style::Separated('|') => bare.split("%7C").flat_map(|part| part.split('|')).collect(),
+            // Many clients encode the commas between elements. Only a text can have a comma itself.
+            Style::Separated(',') if self.location == Location::Query && self.shape.has_no_texts() => {
+                bare.split("%2C").flat_map(|part| part.split(',')).collect()
+            }
             Style::Separated(character) => bare.split(character).map(str::trim).collect(),
             Style::Label if self.is_exploded => bare.split('.').collect(),
             Style::Matrix if self.is_exploded => bare

@@ -5,10 +5,12 @@ use std::collections::HashMap;
 
 use serde_json::{Number, Value};
 
-/// The most schemas that are read for one parameter.
-const SCHEMAS_MAX: usize = 1_000;
-/// The levels of members and elements that matter: a form can have lists.
-const LEVELS: usize = 2;
+/// The most schemas that are read for one parameter, and the most within each other.
+const SCHEMAS_MAX: usize = 5_000;
+const DEPTH_MAX: usize = 64;
+/// The levels of members and elements that are read. If that takes too many schemas, the next number
+/// counts.
+const LEVELS: [usize; 3] = [8, 4, 2];
 
 /// What a schema says about types.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,26 +25,33 @@ pub(crate) struct Shape {
     /// The shape of the elements of a list.
     pub(crate) element: Option<Box<Shape>>,
     pub(crate) members: HashMap<String, Shape>,
+    /// The shape of all other members.
+    other: Option<Box<Shape>>,
 }
 
 impl Shape {
     /// Returns the shape of a schema in a bundle.
     pub(crate) fn new(schema: &Value, bundle: &Value) -> Self {
         let mut shape = Self::default();
-        shape.add(schema, bundle, LEVELS, &mut SCHEMAS_MAX.clone());
+        for levels in LEVELS {
+            let mut left = SCHEMAS_MAX;
+            shape = Self::default();
+            shape.add(schema, bundle, (levels, DEPTH_MAX), &mut left);
+            if left > 0 {
+                break;
+            }
+        }
         shape
     }
 
-    /// Adds a schema. References can form circles, so `left` limits the number of schemas.
-    fn add(&mut self, schema: &Value, bundle: &Value, levels: usize, left: &mut usize) {
-        *left = match left.checked_sub(1) {
-            Some(left) => left,
-            None => return,
-        };
+    /// Adds a schema. References can form circles, so `depth` and `left` limit the number of schemas.
+    fn add(&mut self, schema: &Value, bundle: &Value, (levels, depth): (usize, usize), left: &mut usize) {
+        let (Some(depth), Some(fewer)) = (depth.checked_sub(1), left.checked_sub(1)) else { return };
+        *left = fewer;
         if let Some(reference) = schema.get("$ref").and_then(Value::as_str)
             && let Some(target) = reference.strip_prefix('#').and_then(|pointer| bundle.pointer(pointer))
         {
-            self.add(target, bundle, levels, left);
+            self.add(target, bundle, (levels, depth), left);
         }
         match schema.get("type") {
             Some(Value::String(own)) => self.add_type(own),
@@ -64,14 +73,17 @@ impl Shape {
         }
         for combined in ["allOf", "anyOf", "oneOf"] {
             let schemas = schema.get(combined).and_then(Value::as_array).into_iter().flatten();
-            schemas.for_each(|schema| self.add(schema, bundle, levels, left));
+            schemas.for_each(|schema| self.add(schema, bundle, (levels, depth), left));
         }
         let Some(levels) = levels.checked_sub(1) else { return };
         if let Some(items) = schema.get("items") {
-            self.element.get_or_insert_default().add(items, bundle, levels, left);
+            self.element.get_or_insert_default().add(items, bundle, (levels, depth), left);
+        }
+        if let Some(other) = schema.get("additionalProperties").filter(|other| other.is_object()) {
+            self.other.get_or_insert_default().add(other, bundle, (levels, depth), left);
         }
         for (name, property) in schema.get("properties").and_then(Value::as_object).into_iter().flatten() {
-            self.members.entry(name.clone()).or_default().add(property, bundle, levels, left);
+            self.members.entry(name.clone()).or_default().add(property, bundle, (levels, depth), left);
         }
     }
 
@@ -90,6 +102,16 @@ impl Shape {
     /// True if the value can also be a plain one.
     pub(crate) fn has_plain(&self) -> bool {
         self.has_number || self.has_boolean || self.has_text
+    }
+
+    /// True for a list whose elements can't be texts.
+    pub(crate) fn has_no_texts(&self) -> bool {
+        self.element.as_ref().is_some_and(|element| element.has_plain() && !element.has_text)
+    }
+
+    /// Returns the shape of a member of an object.
+    pub(crate) fn member(&self, name: &str) -> Option<&Self> {
+        self.members.get(name).or(self.other.as_deref())
     }
 
     /// Returns the value of a text. It stays a text if it fits no other type, so that the schema
@@ -115,7 +137,7 @@ impl Shape {
 
     /// Returns the value of a member of an object.
     pub(crate) fn member_value(&self, name: &str, text: &str) -> Value {
-        self.members.get(name).map_or_else(|| text.into(), |member| member.value(text))
+        self.member(name).map_or_else(|| text.into(), |member| member.value(text))
     }
 }
 

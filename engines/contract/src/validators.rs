@@ -1,18 +1,23 @@
 //! The compiled schemas of a document.
 
+use std::sync::Arc;
+
 use jsonschema::{Draft, PatternOptions, ValidationOptions, Validator, paths::Location};
 use serde_json::{Map, Number, Value};
 
-use crate::{VIOLATIONS_MAX, Violation, bundle::Bundle, expected};
-
-/// The most values in a message for which all violations are collected. The validator collects them
-/// all before it returns the first, so a large message gets only one violation.
-const LISTED_MAX: usize = 2_000;
+use crate::{
+    VIOLATIONS_MAX, Violation,
+    bundle::Bundle,
+    effort::{self, Affordable},
+    expected,
+};
 
 /// Schemas that are compiled together.
 #[derive(Debug)]
 pub(crate) struct Validators {
     validator: Validator,
+    /// The source of the validator.
+    schema: Arc<Value>,
     /// True if there is only one schema, which is for whole bodies.
     is_whole: bool,
 }
@@ -40,15 +45,15 @@ impl Validators {
     pub(crate) fn for_schema(schema: &Value) -> Result<Self, String> {
         let validator = options().build(schema);
         let validator = validator.map_err(|error| format!("{}: {error}", error.instance_path()))?;
-        Ok(Self { validator, is_whole: true })
+        Ok(Self { validator, schema: Arc::new(schema.clone()), is_whole: true })
     }
 
     /// Compiles the schema that [`Bundle::finish`] returned.
-    pub(crate) fn for_bundle(bundle: &Bundle<'_>, schema: &Value) -> Result<Self, String> {
+    pub(crate) fn for_bundle(bundle: &Bundle<'_>, schema: &Arc<Value>) -> Result<Self, String> {
         let validator = options().with_draft(Draft::Draft202012).build(schema);
         let validator = validator
             .map_err(|error| format!("{}: {error}", bundle.place(error.instance_path().as_str())))?;
-        Ok(Self { validator, is_whole: false })
+        Ok(Self { validator, schema: schema.clone(), is_whole: false })
     }
 
     /// Adds the violations of all values, up to [`VIOLATIONS_MAX`].
@@ -69,13 +74,23 @@ impl Validators {
             let place = places.iter().find(|(own, _)| *own == name).or(places.first());
             expected::place(place.map_or("", |(_, place)| place), segments)
         };
-        if count > LISTED_MAX {
-            if let Err(error) = self.validator.validate(&instance) {
-                expected::add(&error, &place, violations);
+        match effort::estimate(&self.schema, &instance, count) {
+            Affordable::All => {
+                for error in self.validator.iter_errors(&instance).take(VIOLATIONS_MAX) {
+                    expected::add(&error, &place, violations);
+                }
             }
-        } else {
-            for error in self.validator.iter_errors(&instance).take(VIOLATIONS_MAX) {
-                expected::add(&error, &place, violations);
+            Affordable::First => {
+                if let Err(error) = self.validator.validate(&instance) {
+                    expected::add(&error, &place, violations);
+                }
+            }
+            Affordable::None => {
+                let place = if let [(_, only)] = &*places { *only } else { "a parameter" };
+                violations.push(Violation {
+                    place: place.to_owned(),
+                    expected: "must match its schema".to_owned(),
+                });
             }
         }
         violations.truncate(VIOLATIONS_MAX);

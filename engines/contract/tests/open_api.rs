@@ -35,7 +35,7 @@ fn get(target: &str, pairs: &[(&'static str, &str)]) -> Vec<String> {
 
 fn post(content_type: &str, body: &str) -> Vec<String> {
     let operation = SHOP.find("POST", "/v1/orders").unwrap();
-    assert!(operation.reads_body(Some(content_type)));
+    assert_eq!(operation.reads_body(Some(content_type)), content_type != "text/plain");
     texts(operation.check_body(Some(content_type), body.as_bytes()))
 }
 

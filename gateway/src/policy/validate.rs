@@ -118,7 +118,7 @@ impl Policy for Validate {
         if !violations.is_empty() {
             return self.finish(exchange, Some(operation), Err(refusal(&violations)));
         }
-        if !operation.reads_body(content_type(exchange.headers)) {
+        if exchange.body.is_some() && !operation.reads_body(content_type(exchange.headers)) {
             return self.finish(exchange, Some(operation), Ok(()));
         }
         let body = match exchange.body_content(self.bytes_max) {
@@ -174,7 +174,10 @@ impl Validate {
     ) -> Result<Verdict, Refusal> {
         match outcome {
             Ok(()) => self.figures.admit(),
-            Err(_) if self.is_shadow => self.figures.would_refuse(),
+            Err(refusal) if self.is_shadow => {
+                tracing::debug!(policy = %self.name, reason = %refusal.detail, "a request would be refused");
+                self.figures.would_refuse();
+            }
             Err(refusal) => {
                 self.figures.refuse();
                 return Err(refusal);

@@ -72,7 +72,7 @@ struct Compiler<'d> {
 }
 
 /// The collected schemas, from which parameters and forms get the types of their values.
-struct Shapes(Value);
+struct Shapes(Arc<Value>);
 
 impl Shapes {
     fn complete(&self, parameters: &mut [Parameter], body: Option<&mut Body>) {
@@ -96,7 +96,7 @@ impl<'d> Compiler<'d> {
 
     /// Compiles all collected schemas.
     fn finish(&mut self) -> (Option<Arc<Validators>>, Shapes) {
-        let whole = self.bundle.finish(std::mem::take(&mut self.schemas));
+        let whole = Arc::new(self.bundle.finish(std::mem::take(&mut self.schemas)));
         self.problems.append(&mut self.bundle.problems);
         let validators = match Validators::for_bundle(&self.bundle, &whole) {
             Ok(validators) => Some(Arc::new(validators)),

@@ -1,0 +1,118 @@
+//! Requests that try to get around the checks, and forms of documents that real APIs have.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use contract::{Contract, Operation, Options};
+use http::{HeaderMap, HeaderValue, header};
+
+const FORM: &str = "application/x-www-form-urlencoded";
+const JSON: &str = "application/json";
+
+/// Compiles a document whose only operation has these fields.
+fn operation(fields: &str, schemas: &str) -> Operation {
+    let document = format!("openapi: 3.0.3\nschemas: {{{schemas}}}\npaths: {{/a: {{post: {{{fields}}}}}}}");
+    Contract::compile(document.as_bytes(), &Options::default()).unwrap().find("POST", "/a").unwrap()
+}
+
+fn with_body(kind: &str, schema: &str, schemas: &str) -> impl Fn(&str) -> String + use<> {
+    let operation =
+        operation(&format!("requestBody: {{content: {{{kind}: {{schema: {schema}}}}}}}"), schemas);
+    let kind = kind.to_owned();
+    move |body| first(&operation.check_body(Some(&kind), body.as_bytes()))
+}
+
+fn first(violations: &[contract::Violation]) -> String {
+    violations.first().map(ToString::to_string).unwrap_or_default()
+}
+
+#[test]
+fn alternatives_within_each_other_need_little_memory() {
+    let node =
+        |name| format!("{{type: object, required: [{name}], properties: {{c: {{$ref: '#/schemas/N'}}}}}}");
+    let check =
+        with_body(JSON, "{$ref: '#/schemas/N'}", &format!("N: {{oneOf: [{}, {}]}}", node("a"), node("b")));
+    let nested = |levels| format!("{}1{}", r#"{"c":"#.repeat(levels), "}".repeat(levels));
+    assert_eq!(check(&nested(2)), "body must have one of the allowed forms");
+    assert_eq!(check(&nested(40)), "body must match its schema");
+
+    let check = with_body(JSON, "{nullable: true, allOf: [{items: {required: [a, b, c]}}]}", "");
+    assert_eq!(check("[{}]"), "body[0].a is required");
+    assert_eq!(check(&format!("[{}{{}}]", "{},".repeat(50_000))), "body must match its schema");
+}
+
+#[test]
+fn no_value_hides_behind_another_one() {
+    let operation = operation(
+        "requestBody: {content: {application/json: {}}}, parameters: [
+            {name: ids, in: query, explode: false, schema: {type: array, items: {type: integer}}},
+            {name: deep, in: query, style: deepObject, schema: {type: object, properties: {n: {type: integer}}}},
+            {name: flat, in: query, schema: {type: object, properties: {n: {type: integer}}}},
+            {name: json, in: query, content: {application/json: {schema: {type: integer}}}},
+            {name: c, in: cookie, schema: {type: integer}}]",
+        "",
+    );
+    for (query, violation) in [
+        ("ids=1%2C2&deep[n]=1&n=1&json=1", ""),
+        ("ids=1&ids=x", "query.ids[1] must be a whole number"),
+        ("deep[n]=x&deep[n]=1", "query.deep.n may occur only once"),
+        ("deep[n][0]=x", "query.deep.n must be a whole number"),
+        ("deep=x", "query.deep must be an object"),
+        ("deep=x&deep[n]=1", "query.deep may occur only once"),
+        ("n=x&n=1", "query.flat.n may occur only once"),
+        ("json=1&json=x", "query.json may occur only once"),
+    ] {
+        assert_eq!(first(&operation.check_head(Some(query), &HeaderMap::new())), violation, "{query}");
+    }
+    let check = |name: header::HeaderName, values: &[&[u8]]| {
+        let headers = values.iter().map(|value| (name.clone(), HeaderValue::from_bytes(value).unwrap()));
+        first(&operation.check_head(None, &headers.collect()))
+    };
+    assert_eq!(check(header::COOKIE, &[b"c=x; other=\xe4"]), "cookies.c must be a whole number");
+    assert_eq!(check(header::CONTENT_TYPE, &[b"a/b", b"c/d"]), "headers.content-type may occur only once");
+}
+
+#[test]
+fn brackets_in_forms_make_objects_and_lists() {
+    let schema = "{additionalProperties: false, properties: {
+        'own[]': {type: integer},
+        tags: {anyOf: [{type: array, items: {type: integer}}, {enum: ['']}]},
+        ids: {type: array, items: {type: integer}},
+        counts: {type: object, additionalProperties: {type: integer}},
+        items: {type: array, items: {type: object, properties: {price: {properties: {cents: {type: integer}}}}}}}}";
+    let check = with_body(FORM, schema, "");
+    for (form, violation) in [
+        ("own[]=1&tags[]=1&tags[]=2&counts[a]=1&items%5B0%5D[price][cents]=7", ""),
+        ("tags=", ""),
+        ("ids[0]=1&ids[10]=x&ids[2]=1", "body.ids[2] must be a whole number"),
+        ("items[0][price][cents]=x", "body.items[0].price.cents must be a whole number"),
+        ("items[a]=1", "body.items must be a list"),
+        ("counts[a]=1&counts[a]=2", "body.counts.a may occur only once"),
+        (&*format!("counts{}=1", "[a]".repeat(100_000)), "body has too many brackets in its names"),
+    ] {
+        assert_eq!(check(form), violation, "{form:.50}");
+    }
+}
+
+#[test]
+fn an_upload_is_not_read_although_it_is_required() {
+    let upload = operation("requestBody: {required: true, content: {image/png: {}}}", "");
+    assert!(!upload.reads_body(Some("image/png")));
+    assert_eq!(first(&upload.check_body(Some("image/png"), b"")), "body is required");
+}
+
+#[test]
+fn a_member_of_responses_is_not_required_by_another_part_of_the_schema() {
+    let schema = "{allOf: [{$ref: '#/schemas/Base'}, {required: [id, name]}]}";
+    let check = with_body(JSON, schema, "Base: {properties: {id: {readOnly: true}}}");
+    assert_eq!(check("{}"), "body.name is required");
+}
+
+#[test]
+fn yaml_can_have_long_numbers_and_merge_keys() {
+    let check = with_body(
+        JSON,
+        "{<<: *number, maximum: 9}",
+        "N: &number {minimum: -9223372036854776000, type: integer}",
+    );
+    assert_eq!([check("-1"), check("1.5")], ["", "body must be a whole number"]);
+}
