@@ -29,6 +29,7 @@ mod limits;
 mod logins;
 mod objects;
 mod partitions;
+mod peers;
 mod quotas;
 mod rate_limits;
 mod resilience;
