@@ -254,7 +254,7 @@ impl Login {
             exchange.headers.insert(header::AUTHORIZATION, value);
         }
         if has_changed || session.needs_renewal(&self.rules, exchange.now_s()) {
-            let cookies = self.store(exchange, &mut session, exchange.path)?;
+            let cookies = self.store(exchange, &mut session, &site::return_path(exchange))?;
             exchange.hooks.on_response(SetCookies(cookies));
         }
         Ok(Verdict::Pass)

@@ -730,3 +730,12 @@ async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
     let url = Browser::default().redirect(&gateway, &long).await;
     assert!(url.len() < 3_000, "{}", url.len());
 }
+
+#[tokio::test]
+async fn a_raw_path_does_not_lead_to_another_site_after_a_login() {
+    let Shop { gateway, provider, .. } = shop(json!({})).await;
+    let route = json!({"upstream": "u", "raw_path": true, "policies": ["shop"]});
+    put(&gateway, &[(Kind::Route, "pages", route)]).await;
+    let to = Browser::default().log_in(&gateway, &provider, "//evil.example/").await;
+    assert_eq!(to, "/.//evil.example/");
+}

@@ -80,10 +80,13 @@ pub(super) fn is_forged(exchange: &Exchange<'_>) -> bool {
 
 /// Returns the path to which a person returns after a login.
 pub(super) fn return_path(exchange: &Exchange<'_>) -> String {
-    let path = exchange.path;
+    // A raw path can begin with two slashes, which browsers take for the beginning of another host.
+    // They remove the dot segment again.
+    let dot = if exchange.path.starts_with("//") { "/." } else { "" };
+    let path = format!("{dot}{}", exchange.path);
     match &exchange.query {
         Some(query) if path.len() + query.len() < RETURN_BYTES_MAX => format!("{path}?{query}"),
-        _ if path.len() <= RETURN_BYTES_MAX => path.to_owned(),
+        _ if path.len() <= RETURN_BYTES_MAX => path,
         _ => "/".to_owned(),
     }
 }
