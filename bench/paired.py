@@ -49,6 +49,6 @@ def compare(case, first, second, options):
     """Prints a row with the medians of `options.rounds` rounds. The two loads take turns in starting first."""
     costs_us([first, second], 1)
     rounds = [costs_us([first, second][::step], options.seconds)[::step] for step in (1, -1) * (options.rounds // 2)]
-    low, middle, high = statistics.quantiles([other / one for one, other in rounds], n=4)
+    low, middle, high = statistics.quantiles([other / one for one, other in rounds], method="inclusive")
     one, other = map(statistics.median, zip(*rounds))
     print(f"| {case} | {one:.1f} | {other:.1f} | {middle:.3f} | {low:.3f} to {high:.3f} |", flush=True)

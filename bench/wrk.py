@@ -1,13 +1,13 @@
-"""Loads a node with wrk and measures its CPU time. Used by policy.py, changes.py and routes.py."""
+"""Loads a node with wrk and measures its CPU time."""
 import re
 import subprocess
-from pathlib import Path
+import time
 
 
 def cpu_ns(pid):
-    """Returns the CPU time of all running threads of a process."""
-    tasks = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    return sum(int(task.read_text().split()[0]) for task in tasks)
+    """Returns the CPU time of a process, also of its threads that have ended."""
+    # The id of the clock that clock_getcpuclockid(3) returns on Linux. Python does not offer this function.
+    return time.clock_gettime_ns(~pid << 3 | 2)
 
 
 def load(node, path, seconds, script=None):
