@@ -1,10 +1,12 @@
 //! Tokens that were checked before. What they say is kept until they expire.
 
 use std::{
+    cell::RefCell,
     sync::Arc,
     time::{Duration, Instant},
 };
 
+use ahash::AHashMap;
 use aws_lc_rs::digest::{Context, SHA256};
 use model::Name;
 use moka::{Expiry, sync::Cache};
@@ -14,6 +16,8 @@ use crate::{base::timer, policy::identity::ClaimedIdentity};
 
 /// The memory for checked tokens on a node.
 const BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// The memory for the tokens that one worker has used last.
+const RECENT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// An estimate of the memory for each token, besides its claims.
 const OVERHEAD_BYTES: usize = 512;
 
@@ -31,17 +35,56 @@ pub(super) struct CheckedToken {
     pub(super) bytes: usize,
 }
 
+impl CheckedToken {
+    /// An estimate of its memory, in bytes.
+    fn weight(&self) -> usize {
+        2 * self.bytes + OVERHEAD_BYTES
+    }
+}
+
 /// Identifies a token of a policy.
-pub(super) type TokenDigest = [u8; 32];
+type TokenDigest = [u8; 32];
 
 /// Returns the digest of a token for the policy with this number.
-pub(super) fn digest(policy: u64, token: &str) -> TokenDigest {
+fn digest(policy: u64, token: &str) -> TokenDigest {
     let mut context = Context::new(&SHA256);
     context.update(&policy.to_le_bytes());
     context.update(token.as_bytes());
     let mut digest = TokenDigest::default();
     digest.copy_from_slice(context.finish().as_ref());
     digest
+}
+
+thread_local! {
+    static RECENT: RefCell<RecentTokens> = RefCell::default();
+}
+
+/// The tokens that a worker has used last. Finding one here saves its digest, and the counters that
+/// all workers share in the cache of the node.
+#[derive(Default)]
+struct RecentTokens {
+    /// The text of each token, by the number of its policy and a hash of the text. Texts are only
+    /// compared if their hashes are equal, and clients can't compute the hash. So the time of a
+    /// comparison reveals nothing about other tokens.
+    tokens: AHashMap<(u64, u64), (Box<str>, Arc<CheckedToken>)>,
+    bytes: usize,
+}
+
+impl RecentTokens {
+    fn get(&self, policy: u64, token: &str) -> Option<Arc<CheckedToken>> {
+        let (text, checked) = self.tokens.get(&(policy, self.tokens.hasher().hash_one(token)))?;
+        (**text == *token).then(|| checked.clone())
+    }
+
+    fn insert(&mut self, policy: u64, token: &str, checked: Arc<CheckedToken>) {
+        let bytes = token.len() + checked.weight();
+        if self.bytes + bytes > RECENT_BYTES_MAX {
+            *self = Self::default();
+        }
+        self.bytes += bytes;
+        let key = (policy, self.tokens.hasher().hash_one(token));
+        self.tokens.insert(key, (token.into(), checked));
+    }
 }
 
 /// The checked tokens of all policies on a node.
@@ -67,18 +110,26 @@ impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
 impl TokenCache {
     pub(crate) fn new() -> Self {
         let weigh = |_: &TokenDigest, checked: &Arc<CheckedToken>| {
-            u32::try_from(2 * checked.bytes + OVERHEAD_BYTES).unwrap_or(u32::MAX)
+            u32::try_from(checked.weight()).unwrap_or(u32::MAX)
         };
         let cache = Cache::builder().max_capacity(BYTES_MAX).weigher(weigh).expire_after(UntilExpiry);
         Self(cache.build_with_hasher(ahash::RandomState::new()))
     }
 
-    /// Returns a token that was checked with the keys of this version.
-    pub(super) fn get(&self, digest: &TokenDigest, keys_version: u64) -> Option<Arc<CheckedToken>> {
-        self.0.get(digest).filter(|checked| checked.keys_version == keys_version)
+    /// Returns a token that the policy with this number has checked with the keys of this version.
+    pub(super) fn get(&self, policy: u64, token: &str, keys_version: u64) -> Option<Arc<CheckedToken>> {
+        let is_current = |checked: &Arc<CheckedToken>| checked.keys_version == keys_version;
+        RECENT.with_borrow_mut(|recent| {
+            recent.get(policy, token).filter(is_current).or_else(|| {
+                let checked = self.0.get(&digest(policy, token)).filter(is_current)?;
+                recent.insert(policy, token, checked.clone());
+                Some(checked)
+            })
+        })
     }
 
-    pub(super) fn insert(&self, digest: TokenDigest, checked: Arc<CheckedToken>) {
-        self.0.insert(digest, checked);
+    /// Stores a token that the policy with this number has checked.
+    pub(super) fn insert(&self, policy: u64, token: &str, checked: Arc<CheckedToken>) {
+        self.0.insert(digest(policy, token), checked);
     }
 }

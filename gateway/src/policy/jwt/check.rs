@@ -7,7 +7,7 @@ use model::Name;
 
 use super::{
     Jwt, Keys,
-    cache::{self, CheckedToken},
+    cache::CheckedToken,
     key_set::{Algorithm, KeySet, Signature},
     token::{Claims, TOKEN_BYTES_MAX, Token, is_expired, is_refresh_or_event},
 };
@@ -75,9 +75,8 @@ impl Jwt {
             return Err(Reason::TokenMalformed.into());
         }
         let keys = self.rules.keys.current();
-        let digest = cache::digest(self.number, text);
         if let Some(keys) = &keys
-            && let Some(checked) = self.providers.tokens.get(&digest, keys.version())
+            && let Some(checked) = self.providers.tokens.get(self.number, text, keys.version())
         {
             let is_valid = !is_expired(checked.expires_s, now_s);
             return is_valid.then_some(checked).ok_or(Reason::TokenExpired.into());
@@ -94,7 +93,7 @@ impl Jwt {
             keys_version: keys.map_or(0, |keys| keys.version()),
             bytes: text.len(),
         });
-        self.providers.tokens.insert(digest, checked.clone());
+        self.providers.tokens.insert(self.number, text, checked.clone());
         Ok(checked)
     }
 

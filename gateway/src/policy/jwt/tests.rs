@@ -104,6 +104,18 @@ fn forged_tokens_are_refused() {
 }
 
 #[test]
+fn a_known_token_counts_only_for_the_policy_that_has_checked_it() {
+    let signer = Signer::new();
+    let (shop, bank) = (signer.policy(json!({})), signer.policy(json!({"audience": ["bank"]})));
+    let token = signer.token(json!({}));
+    // The token is checked, found in the cache of the node, and then among the recent ones.
+    for _ in 0..3 {
+        assert_eq!(send(&*shop, &token), Ok(()));
+        assert_eq!(send(&*bank, &token), Err(Reason::TokenAudience));
+    }
+}
+
+#[test]
 fn the_head_of_a_token_must_be_that_of_an_access_token() {
     let signer = Signer::new();
     let policy = signer.policy(json!({}));
