@@ -12,8 +12,10 @@ use bytes::Bytes;
 use super::{Waf, log::Finding, programs::with_scratch};
 use crate::message::decoding::{BodyEncoding, DecodeError};
 
-/// The longest part of a request that a worker thread inspects itself, in bytes.
-const WORKER_BYTES_MAX: usize = 8 << 10;
+/// The longest head that a worker thread inspects itself, in bytes.
+const WORKER_HEAD_BYTES_MAX: usize = 4 << 10;
+/// The longest body that a worker thread inspects itself, in bytes.
+const WORKER_BODY_BYTES_MAX: usize = 2 << 10;
 /// The most values that a worker thread gives to the rules itself.
 const WORKER_VALUES_MAX: usize = 500;
 /// The largest body that doesn't wait in the queue for large ones, in bytes.
@@ -84,10 +86,10 @@ impl Part {
         match self {
             Self::Head | Self::Rest => {
                 let headers = request.headers.iter().map(|header| header.value.len());
-                request.target.len() + headers.sum::<usize>() > WORKER_BYTES_MAX
+                request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
             }
             Self::Body { encoding, bytes, .. } => {
-                bytes.len() > WORKER_BYTES_MAX || encoding.is_long(bytes.len())
+                bytes.len() > WORKER_BODY_BYTES_MAX || encoding.is_long(bytes.len())
             }
         }
     }

@@ -13,6 +13,9 @@ use super::{
 };
 use crate::base::helper;
 
+/// The time after which a request that is certain to be refused is not searched for further findings.
+const EXPLAINING_MAX: Duration = Duration::from_millis(20);
+
 thread_local! {
     /// The queues of this worker, for small and for large parts of requests. An inspection that has begun can
     /// need megabytes, so only the first one of each queue runs.
@@ -31,18 +34,19 @@ pub(super) async fn inspect(
     let _place = queue.acquire().await.ok()?;
     let mut total = Duration::ZERO;
     loop {
-        let (policy, part) = (policy.clone(), part.take());
+        let (shared, part) = (policy.clone(), part.take());
         let turn = helper::run(move || {
             let began = Instant::now();
             // Parsing a large body is a turn of its own.
             let is_parsing = part.is_some() && is_large;
-            part.into_iter().for_each(|part| inspection.begin(&policy, part));
-            let is_complete = !is_parsing && inspection.advance(&policy);
+            part.into_iter().for_each(|part| inspection.begin(&shared, part));
+            let is_complete = !is_parsing && inspection.advance(&shared);
             (inspection, is_complete, began.elapsed())
         });
         let (continued, is_complete, took) = turn.await?;
         (inspection, total) = (continued, total + took);
-        if is_complete {
+        let is_refused = !policy.is_shadow && inspection.is_denied(policy);
+        if is_complete || (is_refused && total > EXPLAINING_MAX) {
             return Some((inspection, total));
         }
     }
