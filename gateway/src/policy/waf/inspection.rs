@@ -1,6 +1,9 @@
 //! The inspection of one request, in parts that can run on a helper thread.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use ::waf::{
     Unclear,
@@ -20,8 +23,10 @@ const WORKER_BODY_BYTES_MAX: usize = 2 << 10;
 const WORKER_VALUES_MAX: usize = 500;
 /// The largest body that doesn't wait in the queue for large ones, in bytes.
 const SMALL_BYTES_MAX: usize = 32 << 10;
-/// The work after which an inspection lets other requests run, in nanoseconds.
-const TURN_WORK: usize = 500_000;
+/// The time after which an inspection lets other requests run.
+const TURN: Duration = Duration::from_micros(500);
+/// The work between two looks at the clock, in nanoseconds. Work is an estimate, and some texts need much more.
+const STEP_WORK: usize = 10_000;
 /// The size of a body for which the usual limit of work is enough, in bytes.
 const USUAL_BYTES_MAX: usize = 256 << 10;
 /// The tag of the rules of CRS that only sum up the scores of the others.
@@ -137,10 +142,18 @@ impl Inspection {
         }
     }
 
-    /// Continues with the part, until it is complete or some work was done. Returns true if it is complete.
+    /// Continues with the part, until it is complete or its turn is over. Returns true if it is complete.
     pub(super) fn advance(&mut self, policy: &Waf) -> bool {
         let (Some(rules), Some(program)) = (&mut self.rules, &self.program) else { return true };
-        let progress = with_scratch(program, |scratch| rules.advance(scratch, TURN_WORK));
+        let began = Instant::now();
+        let progress = with_scratch(program, |scratch| {
+            loop {
+                let progress = rules.advance(scratch, STEP_WORK);
+                if progress != Progress::More || began.elapsed() >= TURN {
+                    break progress;
+                }
+            }
+        });
         if progress == Progress::TooMuch && !rules.is_denied() {
             self.fail(policy, Unclear::Malformed("inspecting it would take too long"));
         }
