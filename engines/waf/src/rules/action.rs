@@ -19,6 +19,8 @@ pub(super) struct Actions {
     /// `None` for `block`, which does what `SecDefaultAction` says.
     pub decision: Option<Decision>,
     pub skip_after: Option<String>,
+    /// The number of rules that `skip` leaves out.
+    pub skip: Option<usize>,
     pub is_chain: bool,
     pub captures: bool,
     pub is_multi_match: bool,
@@ -61,6 +63,10 @@ impl Actions {
             "allow" => self.decision = Some(Decision::Allow),
             "block" => self.decision = None,
             "skipafter" => self.skip_after = Some(value.to_owned()),
+            "skip" => {
+                let wrong = || Problem::new(format!("skip needs a number of rules, and not {value:?}"));
+                self.skip = Some(value.parse().map_err(|_| wrong())?);
+            }
             "chain" => self.is_chain = true,
             "capture" => self.captures = true,
             "multimatch" => self.is_multi_match = true,

@@ -102,6 +102,7 @@ impl Effect {
     pub(super) fn parse_control(text: &str, names: &mut Names) -> Result<Option<Self>, Problem> {
         let (name, value) = text.split_once('=').unwrap_or((text, ""));
         let (filter, target) = value.split_once(';').unwrap_or((value, ""));
+        let target = if target == "XML" { "XML:/*|XML://@*" } else { target };
         let exclude = |filter, names: &mut Names| {
             // Some write `!ARGS:x`, as in other directives.
             let (mut targets, excluded) = parse_targets(target, names)?;
@@ -115,6 +116,8 @@ impl Effect {
             "ruleremovetargetbytag" => exclude(RuleFilter::Tag(filter.to_owned()), names),
             "ruleengine" if value.eq_ignore_ascii_case("off") => Ok(Some(Self::Stop)),
             "ruleengine" if value.eq_ignore_ascii_case("detectiononly") => Ok(Some(Self::OnlyDetect)),
+            // The gateway recognises these bodies by their content.
+            "requestbodyprocessor" if matches!(value, "JSON" | "URLENCODED" | "XML") => Ok(None),
             // The gateway writes no audit log, and inspects each body that it can parse.
             "ruleengine"
             | "auditengine"

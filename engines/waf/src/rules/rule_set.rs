@@ -33,6 +33,14 @@ pub(super) enum Item {
 #[derive(Debug, Clone, Default)]
 struct Defaults([Actions; Phase::ALL.len()]);
 
+/// An action `skip` whose rules have not all been read. It becomes `skipAfter` with a marker of its own.
+struct Skip {
+    phase: Phase,
+    /// The number of rules of the phase that still come before the marker.
+    left: usize,
+    marker: String,
+}
+
 struct Parser<'a> {
     files: &'a Files,
     folder: String,
@@ -41,6 +49,7 @@ struct Parser<'a> {
     items: Vec<Item>,
     /// A rule whose last link ends with `chain`.
     chain: Option<Rule>,
+    skips: Vec<Skip>,
     removed: Vec<RuleFilter>,
     updated: Vec<(RuleFilter, Vec<Target>, Vec<Target>)>,
 }
@@ -60,6 +69,7 @@ impl RuleSet {
             defaults: Defaults::default(),
             items: Vec::new(),
             chain: None,
+            skips: Vec::new(),
             removed: Vec::new(),
             updated: Vec::new(),
         };
@@ -187,11 +197,24 @@ impl Parser<'_> {
         if is_first && rule.id == 0 {
             return Err(Problem::new("the rule needs an id, such as id:100"));
         }
+        if let Some(count) = actions.skip.filter(|_| is_first) {
+            let marker = format!("after the rules that rule {} skips", rule.id);
+            rule.skip_after = Some(marker.clone());
+            // The rule itself comes before the marker, too.
+            self.skips.push(Skip { phase, left: count.saturating_add(1), marker });
+        }
         rule.links.push(link);
         if actions.is_chain {
             self.chain = Some(rule);
         } else {
             self.items.push(Item::Rule(Arc::new(rule)));
+            for skip in self.skips.iter_mut().filter(|skip| skip.phase == phase) {
+                skip.left -= 1;
+                if skip.left == 0 {
+                    self.items.push(Item::Marker(skip.marker.clone()));
+                }
+            }
+            self.skips.retain(|skip| skip.left > 0);
         }
         Ok(())
     }

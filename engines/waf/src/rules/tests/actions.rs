@@ -67,6 +67,31 @@ fn skipped_rules_do_not_run() {
     assert_eq!(ids(rules), [3, 1, 5]);
 }
 
+/// CRS 4.25 has such a rule.
+#[test]
+fn skip_counts_the_rules_of_its_phase() {
+    let rules = r#"
+        SecRule REQUEST_METHOD "@streq POST" "id:1,phase:2,skip:2"
+        SecRule ARGS:name "@rx ." "id:2,phase:2,chain"
+            SecRule ARGS:name "@rx ." "t:none"
+        SecRule REQUEST_METHOD "@streq POST" "id:3,phase:1"
+        SecRule ARGS:name "@rx ." "id:4,phase:2"
+        SecRule REQUEST_METHOD "@streq GET" "id:5,phase:2,skip:1"
+        SecRule ARGS:name "@rx ." "id:6,phase:2"
+    "#;
+    assert_eq!(ids(rules), [3, 1, 6]);
+}
+
+/// The plugin for Nextcloud has such rules.
+#[test]
+fn rules_can_name_the_syntax_of_a_body_and_exclude_all_of_xml() {
+    let rules = r#"
+        SecRule REQUEST_METHOD "@streq POST" "id:1,phase:1,ctl:requestBodyProcessor=XML,ctl:ruleRemoveTargetById=2;XML"
+        SecRule XML:/*|XML://@* "@rx ." "id:2"
+    "#;
+    assert_eq!(ids(rules), [1]);
+}
+
 #[test]
 fn rules_switch_off_others() {
     let rules = r#"
