@@ -1,0 +1,138 @@
+#!/usr/bin/env python3
+"""Measures the firewall with the OWASP Core Rule Set (CRS): import, memory, explanations, and the slowest requests.
+
+    cargo build --release --bin gwnode && bench/waf.py coreruleset-4.28.0 [--paranoia 1]
+
+Prints a table and has no pass or fail. bench/waf_rules.py compares the findings with those of libmodsecurity.
+"""
+import argparse
+import http.client
+import json
+import multiprocessing
+import random
+import re
+import time
+from pathlib import Path
+from urllib.parse import quote_plus
+
+from cluster import Node, alone, show, until
+
+FORM, JSON = "application/x-www-form-urlencoded", "application/json"
+HEADERS = {"host": "shop.example", "user-agent": "Mozilla/5.0", "accept": "*/*"}
+BYTES = 255 * 1024
+
+
+def read_rules(crs):
+    paths = [crs / "crs-setup.conf.example", *crs.glob("rules/*.conf"), *crs.glob("rules/*.data")]
+    return {str(path.relative_to(crs)): path.read_text() for path in paths}
+
+
+def cpu_ns(node):
+    """Returns the CPU time of a node, including helper threads that have ended, as `clock_getcpuclockid` does."""
+    return time.clock_gettime_ns(~node.process.pid << 3 | 2)
+
+
+def connect(node):
+    return http.client.HTTPConnection("127.0.0.1", node.proxy, timeout=60)
+
+
+def send(connection, path="/", kind=None, body=None):
+    connection.request("POST" if body else "GET", path, body, {**HEADERS, **({"content-type": kind} if kind else {})})
+    response = connection.getresponse()
+    response.read()
+    return response
+
+
+def slow_bodies(crs):
+    """Yields bodies that are expensive to inspect, with their names and types."""
+    dice = random.Random(1)
+
+    def mixed(parts):
+        return json.dumps("".join(dice.choices(parts, k=BYTES)))[:BYTES].rstrip("\\")
+
+    # Words of the rules in a random order lead their automata into ever new states.
+    for path in sorted(crs.glob("rules/REQUEST-9[34][1-4]*.conf")):
+        words = re.findall("[a-z]{2,}", " ".join(re.findall("@rx .*", path.read_text())))
+        for signs in " ", " ;|&$('\"", "<>=/ '\"", "(),.*-\n[]{}":
+            yield f"words of {path.name[8:11]} and {signs!r}", JSON, mixed(words + [*signs] * (len(words) // len(signs))) + '"'
+    for signs in "ab ", "a1'\" ", "a;$({ ", "<a= on", "%25u0&#x;\\", "".join(map(chr, range(32, 127))):
+        yield f"random characters of {signs[:12]!r}", JSON, mixed(signs) + '"'
+    yield "19,000 texts", JSON, json.dumps([f"a {number}'" for number in range(19_000)])
+    yield "19,000 members", JSON, json.dumps({f"a{number}": "" for number in range(19_000)})
+    yield "19,000 attacks", JSON, json.dumps(["<script>"] * 19_000)
+    yield "an attack with a long name", JSON, json.dumps({"/" * 250_000: "<script>;cat /etc/passwd' or 1=1--"})
+    yield "19,000 attributes", "text/xml", "<a " + " ".join(f"a{number}=''" for number in range(19_000)) + "/>"
+
+
+def flood(node, kind, body):
+    connection = connect(node)
+    while True:
+        send(connection, "/", kind, body)
+
+
+def waits(node, kind, body):
+    """Returns the median and the 99th percentile of 200 requests, as a text."""
+    connection, times = connect(node), []
+    for _ in range(200):
+        start = time.monotonic()
+        send(connection, "/", kind, body)
+        times.append((time.monotonic() - start) * 1_000)
+        time.sleep(0.002)
+    times.sort()
+    return f"p50 {times[100]:.2f} ms, p99 {times[197]:.2f} ms"
+
+
+def slowest(node, crs):
+    results, connection = [], connect(node)
+    for name, kind, body in slow_bodies(crs):
+        before = cpu_ns(node)
+        statuses = [send(connection, "/", kind, body).status for _ in range(3)]
+        results.append(((cpu_ns(node) - before) / 3e6, name, statuses[0], kind, body))
+    results.sort(reverse=True)
+    for cpu_ms, name, status, _, _ in results[:8]:
+        show(f"CPU for 255 KB: {name}", f"{cpu_ms:.1f} ms, status {status}")
+    others = [("a GET", None, None), ("a form of 10 KB", FORM, "text=" + quote_plus("The night was dark and cold. " * 350))]
+    for name, kind, body in others:
+        show(f"{name}, alone", waits(node, kind, body))
+        attacker = multiprocessing.Process(target=flood, args=(node, *results[0][3:]), daemon=True)
+        attacker.start()
+        show(f"{name}, while another client sends the slowest body", waits(node, kind, body))
+        attacker.kill()
+
+
+def explanations(refusing, other):
+    connection, times = connect(refusing), []
+    for _ in range(100):
+        request_id = send(connection, "/?q=%3Cscript%3E").getheader("x-request-id")
+        start = time.monotonic()
+        other.call("GET", f"/v1/waf/requests/{request_id}")
+        times.append(time.monotonic() - start)
+    show("100 refusals explained on another node", f"worst {max(times) * 1_000:.0f} ms")
+
+
+def main():
+    arguments = argparse.ArgumentParser(description=__doc__)
+    arguments.add_argument("crs", type=Path, help="an unpacked release of CRS")
+    arguments.add_argument("--paranoia", type=int, default=1)
+    options = arguments.parse_args()
+    files = read_rules(options.crs)
+    with alone(0) as (nodes, folder):
+        nodes += [Node(folder, 0), Node(folder, 1)]
+        node, other = nodes
+        formed = other.call("POST", "/v1/cluster/init", {})
+        node.call("POST", "/v1/cluster/join", {"address": formed["join_address"], "token": formed["join_token"]})
+        until(lambda: other.call("PUT", "/v1/rule_sets/crs?wait=all", {"files": {"empty.conf": ""}}))
+        policy = {"type": "waf", "rules": "crs", "paranoia": options.paranoia, "shadow": False}
+        other.call("POST", "/v1/apply?wait=all", {"document": json.dumps({
+            "version": 1, "policies": {"shield": policy}, "routes": {"r": {"policies": ["shield"], "respond": {"status": 200}}}})})
+        memory, start = node.rss_mb("RssAnon"), time.monotonic()
+        other.call("PUT", "/v1/rule_sets/crs?wait=all&timeout=60s", {"files": files})
+        show("import, until both nodes use the rules", f"{time.monotonic() - start:.2f} s")
+        explanations(node, other)
+        show("more memory with the rules", f"{node.rss_mb('RssAnon') - memory:.0f} MB")
+        slowest(node, options.crs)
+        show("more memory after the slowest requests", f"{node.rss_mb('RssAnon') - memory:.0f} MB")
+
+
+if __name__ == "__main__":
+    main()
