@@ -1,7 +1,7 @@
 //! Converts the schemas of an OpenAPI document to JSON Schema (2020-12), and collects all that they
 //! refer to.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::{Map, Value, json};
 
@@ -124,12 +124,11 @@ impl<'d> Bundle<'d> {
             };
             converted.insert(keyword.clone(), value);
         }
-        if self.document.is_3_0 {
-            convert_limit(&mut converted, "minimum", "exclusiveMinimum");
-            convert_limit(&mut converted, "maximum", "exclusiveMaximum");
-            if schema.get("nullable") == Some(&Value::Bool(true)) {
-                return nullable(converted);
-            }
+        // These forms belong to OpenAPI 3.0, but real documents keep them in 3.1.
+        convert_limit(&mut converted, "minimum", "exclusiveMinimum");
+        convert_limit(&mut converted, "maximum", "exclusiveMaximum");
+        if schema.get("nullable") == Some(&Value::Bool(true)) {
+            return nullable(converted);
         }
         converted.into()
     }
@@ -150,7 +149,9 @@ impl<'d> Bundle<'d> {
         let is_needed = |name: &&Value| {
             !name.as_str().is_some_and(|name| self.is_excluded(schema, name, PARTS_DEPTH_MAX))
         };
-        names.iter().filter(is_needed).cloned().collect()
+        // Real documents repeat names, which JSON Schema does not allow.
+        let mut seen = HashSet::new();
+        names.iter().filter(is_needed).filter(|name| seen.insert(name.as_str())).cloned().collect()
     }
 
     /// True if a schema, or a part of its `allOf`, says that a member belongs only to the other direction.
@@ -256,6 +257,13 @@ mod tests {
             let expected: Value = serde_json::from_str(expected).unwrap();
             assert_eq!(convert("3.0.3", Direction::Request, schema), expected, "{schema}");
         }
+    }
+
+    #[test]
+    fn common_mistakes_in_openapi_3_1_have_their_obvious_meaning() {
+        let schema = r#"{"type": "number", "nullable": true, "minimum": 0, "exclusiveMinimum": true, "required": ["a", "a"]}"#;
+        let expected = json!({"type": ["number", "null"], "exclusiveMinimum": 0, "required": ["a"]});
+        assert_eq!(convert("3.1.0", Direction::Request, schema), expected);
     }
 
     #[test]
