@@ -7,6 +7,8 @@
     bench/cache.py crowd                  # 1,000 clients ask for a page at the same time
     bench/cache.py purges --seconds 10    # 1,000 purges a second on three nodes, under load
 
+For a smaller cache, which is full sooner, set PHALANX_CACHE_MEMORY.
+
 Prints a table and has no pass or fail. Needs wrk. Uses the ports 22000 to 22012 and a temporary folder, which is deleted.
 """
 import argparse
@@ -23,7 +25,6 @@ import time
 from cluster import Node, alone, show, until
 
 TARGET_PORT = 22012
-CACHE_MB = (256 << 20) / 1024 / 1000  # The default of `cache_memory`, in the unit of `rss_mb`.
 CROWD = 1_000
 SLOW_S = 0.5
 PURGED_PAGES = 50
@@ -100,11 +101,13 @@ async def memory(target, kind, seconds):
         pages, pause_ms = (2_000, 150) if kind == "memory" else (500_000, 1)
         await (await load(node, kind, pages, pause_ms, seconds)).wait()
         (usage,) = node.call("GET", "/v1/cache")["nodes"].values()
+        # Stored pages get 7/8 of `cache_memory`.
+        cache_bytes = usage["bytes_max"] * 8 / 7
+        peak, last = ((node.rss_mb(field) - empty) * 1_024_000 / cache_bytes for field in ("VmHWM", "VmRSS"))
         show(f"responses of the target in {seconds} s; pages at the end; evictions",
              f"{target.requests[kind]:,}; {usage['pages']:,}; {usage['evictions']:,}")
-        show("memory that the cache counts, as a multiple of cache_memory", f"{usage['bytes'] / (256 << 20):.2f}")
-        show("memory above the empty node, as a multiple of cache_memory",
-             f"peak {(node.rss_mb('VmHWM') - empty) / CACHE_MB:.2f}, at the end {(node.rss_mb() - empty) / CACHE_MB:.2f}")
+        show("memory that the cache counts, as a multiple of cache_memory", f"{usage['bytes'] / cache_bytes:.2f}")
+        show("memory above the empty node, as a multiple of cache_memory", f"peak {peak:.2f}, at the end {last:.2f}")
 
 
 def ask_at_once(node, path, count):
