@@ -102,8 +102,9 @@ impl Admission for NoBadNames {
 fn settings() -> Settings {
     Settings {
         heartbeat: Duration::from_millis(50),
-        election_min: Duration::from_millis(300),
-        election_max: Duration::from_millis(600),
+        // Most tests expect that the leader stays, also if the machine stalls for a moment.
+        election_min: Duration::from_millis(1_000),
+        election_max: Duration::from_millis(1_500),
         promote_after: Duration::from_millis(100),
         ..Settings::default()
     }
@@ -239,7 +240,11 @@ async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
     let members = through.consensus.known_members().into_iter();
     let members = members.map(|member| (NodeId(member.node_id), member.public_key)).collect();
     let running = Running::start_new(ca, id.0, dir, Some(address), members, settings()).await;
-    running.until("it votes", |status| status.voters.contains(&id)).await;
+    let has_vote = |status: &raft::Status| matches!(&status.voter_sets[..], [voters] if voters.contains(&id));
+    // Each node updates its status by itself, so the leader's status can be the older one.
+    for node in [&running, through] {
+        node.until("the new node has a vote", has_vote).await;
+    }
     running
 }
 
@@ -382,9 +387,7 @@ async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
-    // Ids increase, so the last voter is the newest node.
-    let node_id = *first.consensus.status().voters.last().unwrap();
-    let change = ClusterChange::Remove { node_id };
+    let change = ClusterChange::Remove { node_id: NodeId(second.id) };
     let removed = first.consensus.cluster_change(change, "test", None, LONG).await;
     assert_eq!(removed.unwrap(), ClusterOutcome::Done);
     // With two voters, both are needed for a majority. So the removed node must leave the voters
@@ -401,7 +404,7 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
-    let (id, address) = (*first.consensus.status().voters.last().unwrap(), second.address);
+    let (id, address) = (NodeId(second.id), second.address);
 
     // The other node stops and lacks entries, so it can't become leader. The transfer to it gets
     // lost. On a busy machine, the first node can notice the loss of the majority before it
@@ -618,7 +621,7 @@ async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
-    let id = first.consensus.status().voters.last().unwrap().0;
+    let id = second.id;
     let term = first.consensus.status().term;
     let channel = dial(&ca, &first, Some(&ca.tls(id, &second.key)));
     let send = |term, node_id, committed| {
@@ -654,7 +657,7 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
-    let second_id = *first.consensus.status().voters.last().unwrap();
+    let second_id = NodeId(second.id);
     let term = first.consensus.status().term;
 
     let (member, forged) = (ca.key(dirs[0].path()), KeyPair::generate().unwrap());
@@ -765,7 +768,7 @@ async fn a_removed_node_never_receives_the_new_secrets() {
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
     let second = join(&ca, &first, dirs[1].path()).await;
-    let removed = *first.consensus.status().voters.last().unwrap();
+    let removed = NodeId(second.id);
     let old = first.consensus.cluster().borrow().gossip_keys.clone();
     let change = ClusterChange::Remove { node_id: removed };
     first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
