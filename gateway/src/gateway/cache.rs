@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Gateway {
-    /// Returns what is stored for a URL, or why nothing is. The list is empty if nobody has asked for the URL
+    /// Returns the stored pages of a URL, or why there are none. The list is empty if the URL was not requested
     /// lately. This takes a thread for a time that grows with the number of pages.
     ///
     /// # Errors

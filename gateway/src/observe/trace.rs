@@ -36,7 +36,7 @@ pub(crate) struct Trace {
     pub(crate) link: Option<RemoteSpan>,
     /// `tracestate` of a trusted proxy.
     pub(crate) state: Option<HeaderValue>,
-    /// True if targets are told to record their spans.
+    /// True if `traceparent` asks targets to record their spans.
     is_recorded: bool,
 }
 

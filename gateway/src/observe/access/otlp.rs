@@ -39,7 +39,7 @@ pub(crate) fn export(node: &str, items: Vec<Bytes>) -> Bytes {
     otlp::export(service.collect(), ("phalanx", version), items)
 }
 
-/// The spans of a request: its own, one for the requests to targets, and those of a composition.
+/// Returns the spans for a request, for its requests to targets, and for the steps of a composition.
 pub(super) fn spans(entry: &Entry, trace: &Trace, line: &Line<'_>, outcome: &Outcome) -> Vec<Bytes> {
     let now = Now { instant: Instant::now(), unix_ns: unix_ns(SystemTime::now()) };
     let own = span_of_request(trace, line, outcome, &now);

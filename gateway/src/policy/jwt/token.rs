@@ -111,7 +111,7 @@ impl<'t> Token<'t> {
     }
 }
 
-/// True for the claims of refresh tokens of some providers, and for those of logout tokens and other
+/// True for the claims of refresh tokens of some providers, and of logout tokens and other
 /// events (RFC 8417). Such tokens can look like access tokens (RFC 8725, section 3.12), and providers
 /// confirm them as active (RFC 7662, section 2.1).
 pub(in crate::policy) fn is_refresh_or_event(claims: &Value) -> bool {

@@ -32,7 +32,7 @@ impl TlsSpec {
 /// Parses the URL of a provider.
 ///
 /// # Errors
-/// What is wrong with the URL, as the end of a sentence.
+/// The mistake in the URL, as the end of a sentence.
 pub(crate) fn parse_url(text: &str) -> Result<Uri, &'static str> {
     let uri: Uri = text.parse().map_err(|_| "is not a URL")?;
     let host = uri.host().filter(|host| !host.is_empty()).ok_or("is not a URL: write https://HOST/PATH")?;

@@ -42,7 +42,7 @@ pub(in crate::policy) fn answers() -> Answers {
     answers.build_with_hasher(ahash::RandomState::new())
 }
 
-/// Returns the answer with this id, and calls `ask` if there is none. The question goes on if all
+/// Returns the answer with this id, and calls `ask` if there is none. The question continues even if all
 /// requests that wait for it end.
 pub(in crate::policy) fn ask_once<F>(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> F) -> Answer
 where
