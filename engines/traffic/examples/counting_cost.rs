@@ -1,6 +1,6 @@
 //! Measures the time to count a request, the size of summaries, and the time to read them.
 //!
-//! `cargo run --release -p traffic --example cost`
+//! `cargo run --release -p traffic --example counting_cost`
 
 use std::time::Instant;
 

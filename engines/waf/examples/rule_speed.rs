@@ -1,6 +1,6 @@
 //! Measures how long the rules of a rule set take for usual requests, and for the worst ones.
 //!
-//! `cargo run --release -p waf --example speed -- coreruleset-4.28.0.tar.gz`
+//! `cargo run --release -p waf --example rule_speed -- coreruleset-4.28.0.tar.gz`
 //!
 //! With a second argument, only the requests are measured whose names contain it, and with a third one only
 //! this level.
