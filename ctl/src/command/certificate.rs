@@ -1,6 +1,7 @@
 //! `gwctl certificate`: options for certificates, and a list of expiry dates.
 
 use clap::{Args, Subcommand};
+use jiff::Timestamp;
 use model::Kind;
 use serde_json::{Value, json};
 
@@ -41,16 +42,8 @@ impl Command {
 
 /// Formats the date (UTC) of a time in seconds since the Unix epoch, for example `2026-11-28`.
 pub(crate) fn format_date(seconds: u64) -> String {
-    // Years begin in March and are grouped into eras of 400 years (Howard Hinnant,
-    // "chrono-compatible low-level date algorithms").
-    let days = seconds / 86_400 + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (year * 365 + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, later) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    format!("{:04}-{month:02}-{day:02}", era * 400 + year + later)
+    let time = i64::try_from(seconds).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
+    time.unwrap_or(Timestamp::MAX).strftime("%Y-%m-%d").to_string()
 }
 
 /// The options for a certificate.
@@ -172,6 +165,7 @@ mod tests {
             (951_868_800, "2000-03-01"),
             (1_798_675_199, "2026-12-30"),
             (4_102_444_800, "2100-01-01"),
+            (u64::MAX, "9999-12-30"),
         ] {
             assert_eq!(format_date(seconds), text);
         }

@@ -4,6 +4,7 @@ use std::io::{ErrorKind, Write};
 
 use clap::Args;
 use http::Method;
+use jiff::{Timestamp, tz::TimeZone};
 use model::{
     Kind, Name,
     api::{TapLine, TappedMessage, TappedRequest},
@@ -92,7 +93,7 @@ impl Tap {
         let mut download = client.download(&path).await?;
         output::note(&format!("Watching all nodes for {}. Ctrl-C ends it.", self.duration));
         if global.output == Format::Table {
-            output::write(&row(["UTC", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
+            output::write(&row(["TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
         }
         let (mut pending, mut count) = (Vec::new(), 0_u64);
         while let Some(part) = download.next().await? {
@@ -121,7 +122,7 @@ impl Tap {
 /// Prints a request. Returns false if the reader has left, as `head` does.
 fn print(request: &TappedRequest, format: Format) -> Result<bool, Failure> {
     let text = match format {
-        Format::Table => describe(request),
+        Format::Table => describe(request, TimeZone::system()),
         Format::Json => output::escape(&serde_json::json!(request).to_string()) + "\n",
         Format::Yaml => format!("---\n{}", output::yaml(request)?),
     };
@@ -147,7 +148,7 @@ fn shorten(text: &str, width: usize) -> String {
     }
 }
 
-fn describe(request: &TappedRequest) -> String {
+fn describe(request: &TappedRequest, zone: TimeZone) -> String {
     let field = |name: &str| match request.line.get(name) {
         Some(Value::String(text)) => Some(text.clone()),
         other => other.filter(|value| **value != 0).map(ToString::to_string),
@@ -158,10 +159,11 @@ fn describe(request: &TappedRequest) -> String {
         ms if ms < 10_000.0 => format!("{ms:.0} ms"),
         ms => format!("{:.0} s", ms / 1e3),
     };
-    let (time, asked) = (cell("timestamp"), format!("{} {}", cell("method"), cell("path")));
+    let asked = format!("{} {}", cell("method"), cell("path"));
     let (node, caller) = (request.node.to_string(), field("consumer").unwrap_or_else(|| cell("client")));
-    let time = time.get(11..19).unwrap_or("-");
-    let mut text = row([time, &node, &cell("status"), &took, &cell("route"), &caller, &asked]);
+    let time = cell("timestamp").parse::<Timestamp>();
+    let time = time.map_or_else(|_| "-".to_owned(), |time| time.to_zoned(zone).strftime("%T").to_string());
+    let mut text = row([&time, &node, &cell("status"), &took, &cell("route"), &caller, &asked]);
     let has_failed = request.line.contains_key("reason") || cell("status").starts_with('5');
     if has_failed || request.request.is_some() {
         let details = DETAILS.iter().filter_map(|name| Some(sanitize(&format!("{name}={}", field(name)?))));
@@ -219,12 +221,12 @@ mod tests {
 
     fn described(more: &Value) -> String {
         let mut request = json!({
-            "node": 2, "timestamp": "2026-03-01T14:03:07.123Z", "client": "10.0.0.9", "method": "GET",
+            "node": 2, "timestamp": "2026-03-01T12:03:07.123Z", "client": "10.0.0.9", "method": "GET",
             "path": "/orders/17", "status": 200, "duration_ms": 4.21, "route": "orders", "retries": 0,
             "request_id": "7f3a",
         });
         request.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        describe(&serde_json::from_value(request).unwrap())
+        describe(&serde_json::from_value(request).unwrap(), TimeZone::fixed(jiff::tz::offset(2)))
     }
 
     #[test]

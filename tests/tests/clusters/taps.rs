@@ -58,7 +58,7 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
         );
         assert_eq!(seen["request"]["headers"]["cookie"], json!(["<hidden>"]));
     }
-    assert!(row_lines.next().unwrap().unwrap().starts_with("UTC "));
+    assert!(row_lines.next().unwrap().unwrap().starts_with("TIME "));
     assert!(row_lines.next().unwrap().unwrap().ends_with("  127.0.0.1        POST /wanted"));
 
     let viewer = cluster.admin(0).must("POST", "/v1/tokens", &json!({"role": "viewer", "label": "vera"}));
