@@ -83,6 +83,9 @@ pub(crate) struct RouteSpec {
     /// such as `status >= 500`. By default, each node decides.
     #[arg(long, value_name = "on|off|EXPRESSION", value_parser = access_log)]
     access_log: Option<Value>,
+    /// Label by which `gwctl traffic --by label:NAME` groups routes.
+    #[arg(long, value_name = "NAME=VALUE")]
+    label: Vec<String>,
     /// Policy to apply to the requests.
     #[arg(long)]
     policy: Vec<String>,
@@ -157,6 +160,10 @@ Examples:
         set(&["request", "host"], self.host_rewrite.as_ref().map(|host| json!(host)));
         set(&["request", "path"], self.rewrite_prefix.as_ref().map(|prefix| json!({"prefix": prefix})));
         set(&["request", "path"], self.rewrite_path.as_ref().map(|path| json!({"full": path})));
+        for label in &self.label {
+            let (name, value) = split(label)?;
+            set(&["labels", name], Some(json!(value)));
+        }
         for (changes, headers) in
             [("request", &self.set_request_header), ("response", &self.set_response_header)]
         {
@@ -388,6 +395,7 @@ mod tests {
             new("--upstream u --https-redirect"),
             Ok(json!({"https_redirect": true, "upstream": "u"}))
         );
+        assert_eq!(new("--upstream u --label v=2"), Ok(json!({"labels": {"v": "2"}, "upstream": "u"})));
         assert_eq!(new("--upstream u --raw-path"), Ok(json!({"raw_path": true, "upstream": "u"})));
         assert_eq!(
             new("--upstream orders:90 --upstream orders-v2:10"),
