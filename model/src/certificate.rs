@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{cluster::Secret, upstream::TlsVersion};
+use crate::{Name, cluster::Secret, upstream::TlsVersion};
 
 /// A certificate chain with its private key. The private key is a secret: it is replicated and
 /// stored, but never shown.
@@ -49,6 +49,19 @@ pub struct Acme {
     /// The CA certificate of its own server in PEM format, for an authority of your company.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
+    /// Your customer account, for authorities that require one, such as ZeroSSL and Google.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_account: Option<ExternalAccount>,
+}
+
+/// The credentials for an external account binding (RFC 8555, section 7.3.4).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalAccount {
+    /// The key id that the authority has given you.
+    pub key_id: String,
+    /// The name of the secret that contains the HMAC key, in Base64 as the authority shows it.
+    pub secret: Name,
 }
 
 fn lets_encrypt() -> String {

@@ -78,6 +78,7 @@ fn feature_of(kind: Kind, doc: &[u8]) -> Option<Feature> {
         Kind::Group => &["\"expression\":", "\"aliases\":"],
         Kind::Consumer => &["\"aliases\":"],
         Kind::Sink => &["\"audit\":", "\"buffer\":", "\"spool\":", "\"logs\":"],
+        Kind::Certificate => &["\"external_account\":"],
         _ => return None,
     };
     let text = std::str::from_utf8(doc).ok()?;
@@ -87,6 +88,7 @@ fn feature_of(kind: Kind, doc: &[u8]) -> Option<Feature> {
     let doc: Value = serde_json::from_str(text).ok()?;
     match kind {
         Kind::Policy => feature_of_policy(&doc),
+        Kind::Certificate => doc["acme"].get("external_account").map(|_| Feature::ExternalAccounts),
         Kind::Upstream if has_provider_options(&doc["token"]) => Some(Feature::ProviderOptions),
         // Older builds would ignore these fields, and send what must be omitted.
         Kind::Sink => {
@@ -376,6 +378,7 @@ mod tests {
             ),
             (Kind::Policy, r#"{"parameters":{},"type":"login"}"#, Some(Feature::ProviderOptions)),
             (Kind::Upstream, r#"{"token":{"client":{"method":"a"}}}"#, Some(Feature::ProviderOptions)),
+            (Kind::Certificate, r#"{"acme":{"external_account":{}}}"#, Some(Feature::ExternalAccounts)),
             (Kind::Consumer, r#"{"aliases":["a"]}"#, Some(Feature::Identity)),
             (Kind::Consumer, r#"{"groups":["aliases"]}"#, None),
             (Kind::Group, r#"{"aliases":["a"]}"#, Some(Feature::Identity)),

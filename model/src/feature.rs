@@ -58,6 +58,7 @@ features! {
     ProviderOptions 14 "0.1.0" "parameters and client methods for identity providers";
     SinkOptions 15 "0.1.0" "sinks with audit, buffer or spool, or with a choice of fields";
     StepPolicies 16 "0.1.0" "all types of policies for steps of compositions";
+    ExternalAccounts 17 "0.1.0" "external accounts at certificate authorities";
 }
 
 /// The feature level of this build: it understands all features up to this one.

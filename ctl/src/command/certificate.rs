@@ -68,6 +68,12 @@ pub(crate) struct CertificateSpec {
     /// File with the CA certificate of the authority's server, if that is not a public one.
     #[arg(long, value_name = "FILE", requires = "acme")]
     acme_ca: Option<String>,
+    /// Key id of your account, for authorities that require an external account binding.
+    #[arg(long, value_name = "ID", requires_all = ["acme", "acme_eab_secret"])]
+    acme_eab_id: Option<String>,
+    /// Name of the secret with the HMAC key for --acme-eab-id. Store it with `gwctl secret set`.
+    #[arg(long, value_name = "NAME", requires = "acme_eab_id")]
+    acme_eab_secret: Option<String>,
     /// Host to use the certificate for, as `api.example` or `*.example`, instead of the hosts that
     /// it names.
     #[arg(long)]
@@ -124,6 +130,8 @@ Examples:
         set(&["acme", "directory"], self.acme_directory.as_ref().map(|url| json!(url)));
         set(&["acme", "contact"], self.acme_contact.as_ref().map(|contact| json!(contact)));
         set(&["acme", "ca"], pem(&self.acme_ca)?);
+        let account = |id| json!({"key_id": id, "secret": self.acme_eab_secret});
+        set(&["acme", "external_account"], self.acme_eab_id.as_ref().map(account));
         let mode = |optional| if optional { json!("optional") } else { json!("required") };
         set(&["client", "mode"], self.client_optional.map(mode));
         set(&["client", "forward_certificate"], self.forward_certificate.map(Value::from));

@@ -38,7 +38,7 @@ Examples:
     },
     /// List the names of all secrets.
     List,
-    /// Delete a secret that no policy and no upstream names.
+    /// Delete a secret that no other object refers to.
     Delete {
         /// Name of the secret.
         name: String,

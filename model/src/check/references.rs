@@ -6,8 +6,8 @@ use imbl::OrdMap;
 
 use super::Violations;
 use crate::{
-    Change, Config, Consumer, Entry, Group, Kind, Name, Op, Policy, Route, Sink, TcpRoute, Upstream,
-    key::StoredKey, sink::SinkHeader,
+    Certificate, Change, Config, Consumer, Entry, Group, Kind, Name, Op, Policy, Route, Sink, TcpRoute,
+    Upstream, key::StoredKey, sink::SinkHeader,
 };
 
 /// The references of an object: the path of the field, the kind and the name.
@@ -58,6 +58,12 @@ fn upstream_references(upstream: &Upstream) -> References<'_> {
     certificate.chain(secret).collect()
 }
 
+fn certificate_references(certificate: &Certificate) -> References<'_> {
+    let accounts = certificate.acme.iter().flat_map(|acme| &acme.external_account);
+    let place = "acme.external_account.secret";
+    accounts.map(|account| (place.to_owned(), Kind::Secret, Cow::Borrowed(&account.secret))).collect()
+}
+
 fn consumer_references(consumer: &Consumer) -> References<'_> {
     consumer
         .groups
@@ -101,7 +107,7 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
         Kind::Group => &[Kind::Consumer, Kind::Policy],
         Kind::Consumer => &[Kind::Key, Kind::Policy],
         Kind::Certificate => &[Kind::Upstream],
-        Kind::Secret => &[Kind::Policy, Kind::Upstream, Kind::Sink],
+        Kind::Secret => &[Kind::Policy, Kind::Upstream, Kind::Sink, Kind::Certificate],
         Kind::Schema | Kind::RuleSet => &[Kind::Policy],
         Kind::Route | Kind::Key | Kind::TcpRoute | Kind::Revocation | Kind::RotatingKey | Kind::Sink => &[],
     }
@@ -143,12 +149,8 @@ fn each_reference<'a>(
         Kind::Upstream => of(&config.upstreams, name, upstream_references, &mut each),
         Kind::Policy => of(&config.policies, name, policy_references, &mut each),
         Kind::Sink => of(&config.sinks, name, sink_references, &mut each),
-        Kind::Certificate
-        | Kind::Secret
-        | Kind::Revocation
-        | Kind::RotatingKey
-        | Kind::Schema
-        | Kind::RuleSet => {}
+        Kind::Certificate => of(&config.certificates, name, certificate_references, &mut each),
+        Kind::Secret | Kind::Revocation | Kind::RotatingKey | Kind::Schema | Kind::RuleSet => {}
     }
 }
 

@@ -3,7 +3,9 @@
 
 use std::{fs::File, io::Write, os::fd::AsRawFd};
 
-use instant_acme::{Account, AccountBuilder, NewAccount};
+use anyhow::Context;
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use instant_acme::{Account, AccountBuilder, ExternalAccountKey, NewAccount};
 use model::{Acme, Config, cluster::Secret};
 use serde_json::Value;
 
@@ -22,7 +24,7 @@ impl Accounts {
         config: &Config,
         acme: &Acme,
     ) -> anyhow::Result<(Account, Credentials)> {
-        let Some(credentials) = self.find(config, acme) else { return self.create(acme).await };
+        let Some(credentials) = self.find(config, acme) else { return self.create(config, acme).await };
         let account = builder(acme)?.from_credentials(serde_json::from_str(&credentials.0)?).await?;
         // An admin may have changed the contact. That is no reason to get no certificate.
         if let Some(contact) = contact(acme)
@@ -43,12 +45,18 @@ impl Accounts {
     }
 
     /// Creates an account, which replaces the known ones at this authority.
-    pub(super) async fn create(&mut self, acme: &Acme) -> anyhow::Result<(Account, Credentials)> {
+    pub(super) async fn create(
+        &mut self,
+        config: &Config,
+        acme: &Acme,
+    ) -> anyhow::Result<(Account, Credentials)> {
         let contact = contact(acme);
         let contact: Vec<&str> = contact.as_deref().into_iter().collect();
         let new =
             NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
-        let (account, credentials) = builder(acme)?.create(&new, acme.directory.clone(), None).await?;
+        let external = external_key(config, acme)?;
+        let (account, credentials) =
+            builder(acme)?.create(&new, acme.directory.clone(), external.as_ref()).await?;
         let credentials = Secret(serde_json::to_string(&credentials)?);
         self.0.retain(|(of, _)| of != acme);
         self.0.push((acme.clone(), credentials.clone()));
@@ -60,6 +68,20 @@ impl Accounts {
 pub(super) fn is_at(credentials: &Credentials, acme: &Acme) -> bool {
     let read = serde_json::from_str::<Value>(&credentials.0);
     read.is_ok_and(|credentials| credentials["directory"] == acme.directory.as_str())
+}
+
+/// Returns the key that binds a new account to the customer's account at the authority.
+fn external_key(config: &Config, acme: &Acme) -> anyhow::Result<Option<ExternalAccountKey>> {
+    let Some(account) = &acme.external_account else { return Ok(None) };
+    let name = &account.secret;
+    let secret = config.secrets.get(name).with_context(|| format!("there is no secret {name}"))?;
+    // Authorities differ in the alphabet and the padding.
+    let text = secret.spec.value.0.trim().trim_end_matches('=').replace('+', "-").replace('/', "_");
+    // The error of the decoder would show a byte of the secret.
+    let key = URL_SAFE_NO_PAD.decode(text).ok();
+    let key =
+        key.with_context(|| format!("secret {name} is not in Base64: store the HMAC key of the authority"))?;
+    Ok(Some(ExternalAccountKey::new(account.key_id.clone(), &key)))
 }
 
 fn contact(acme: &Acme) -> Option<String> {

@@ -75,7 +75,7 @@ async fn place(
     if !placed.as_ref().is_err_and(is_account_gone) {
         return Ok((placed.context("place the order")?, credentials));
     }
-    let (account, credentials) = accounts.create(acme).await.context("open a new account")?;
+    let (account, credentials) = accounts.create(&config, acme).await.context("open a new account")?;
     let placed = account.new_order(&NewOrder::new(&hosts)).await;
     Ok((placed.context("place the order")?, credentials))
 }

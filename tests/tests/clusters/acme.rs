@@ -26,6 +26,11 @@ struct Authority {
 
 impl Authority {
     fn start(http_port: u16, tls_port: u16, lifetime_s: u64) -> Self {
+        Self::start_for_customers(http_port, tls_port, lifetime_s, &[])
+    }
+
+    /// Starts an authority that requires an external account, if there are `keys`: ids and HMAC keys.
+    fn start_for_customers(http_port: u16, tls_port: u16, lifetime_s: u64, keys: &[(&str, &str)]) -> Self {
         let (dir, address, dns) = (TempDir::new().unwrap(), free_port(), Dns::start());
         dns.set("a.example", &[Record::Address([127, 0, 0, 1].into())]);
         let ca = write_certificate(dir.path());
@@ -38,6 +43,8 @@ impl Authority {
             "httpPort": http_port,
             "tlsPort": tls_port,
             "certificateValidityPeriod": lifetime_s,
+            "externalAccountBindingRequired": !keys.is_empty(),
+            "externalAccountMACKeys": Value::from_iter(keys.iter().copied()),
         }});
         std::fs::write(dir.path().join("config.json"), config.to_string()).unwrap();
         let child = Command::new("pebble")
@@ -141,12 +148,42 @@ fn certificates_are_issued_through_any_node_and_renewed_after_the_loss_of_the_le
 }
 
 #[test]
+fn an_authority_for_customers_issues_a_certificate_only_with_their_key() {
+    let (cluster, key) = (Cluster::form(1), format!("{}-_", "key0".repeat(10) + "ab"));
+    let (http_port, tls_port) = (cluster.proxies(&[0])[0].port(), free_port().port());
+    let authority = Authority::start_for_customers(http_port, tls_port, 86_400, &[("k1", &key)]);
+    let order = |secret: &str, value: &str| {
+        cluster.admin(0).must("PUT", &format!("/v1/secrets/{secret}"), &json!({"value": value}));
+        let account = json!({"key_id": "k1", "secret": secret});
+        let acme = json!({"directory": authority.directory, "ca": authority.ca, "external_account": account});
+        cluster.admin(0).must("PUT", "/v1/certificates/shop", &json!({"hosts": ["a.example"], "acme": acme}));
+    };
+    for (secret, value, reason) in [
+        ("text", "no key!", "secret text is not in Base64"),
+        ("wrong", &"key1".repeat(11), "external account"),
+    ] {
+        order(secret, value);
+        until("the doctor names the reason", || {
+            cluster.admin(0).must("GET", "/v1/problems", &Value::Null).to_string().find(reason)
+        });
+    }
+    order("right", &key.replace('-', "+").replace('_', "/"));
+    next_certificate(&cluster, 0, &Value::Null);
+    let refused = cluster.admin(0).ask("DELETE", "/v1/secrets/right", &Value::Null).unwrap();
+    assert!(refused.status >= 400 && String::from_utf8(refused.body).unwrap().contains("shop"));
+}
+
+#[test]
 fn impossible_orders_are_refused() {
     let cluster = Cluster::form(1);
     for (spec, expected) in [
         (json!({"acme": {}}), "hosts"),
         (json!({"acme": {}, "hosts": ["*.a.example"]}), "wildcards only by DNS"),
         (json!({"acme": {"directory": "http://a.example"}, "hosts": ["a.example"]}), "https://"),
+        (
+            json!({"acme": {"external_account": {"key_id": "a", "secret": "b"}}, "hosts": ["a.example"]}),
+            "there is no secret b",
+        ),
         (json!({"acme": {"email": "a"}, "hosts": ["a.example"]}), "email"),
     ] {
         let refused = cluster.admin(0).ask("PUT", "/v1/certificates/c", &spec).unwrap();
