@@ -41,7 +41,7 @@ found something.";
 
 /// The command line of a Phalanx cluster.
 #[derive(Debug, Parser)]
-#[command(name = "gwctl", version, before_help = EXAMPLES, after_help = EXIT_CODES)]
+#[command(name = "gwctl", version, term_width = 100, before_help = EXAMPLES, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: Global,
@@ -417,6 +417,10 @@ mod tests {
         let examples: Vec<&str> = texts.iter().flat_map(|text| text.lines().skip(1)).collect();
         assert!(examples.len() > 20, "{examples:?}");
         for example in examples {
+            assert!(
+                example.len() <= 100,
+                "this example would be wrapped, and could not be copied: {example}"
+            );
             // Other programs can be part of a pipe.
             let own: Vec<&str> =
                 example.split('|').filter(|part| part.trim().starts_with("gwctl ")).collect();
@@ -425,6 +429,17 @@ mod tests {
                 let parsed = Cli::try_parse_from(words(part));
                 assert!(parsed.is_ok(), "{part}: {:?}", parsed.err());
             }
+        }
+    }
+
+    #[test]
+    fn help_texts_fit_into_100_columns() {
+        let mut root = Cli::command();
+        root.build();
+        for command in commands(&root) {
+            let help = format!("{}{}", command.clone().render_help(), command.clone().render_long_help());
+            let is_long = |line: &&str| line.chars().count() > 100 && !line.starts_with("Usage: ");
+            assert_eq!(help.lines().find(is_long), None);
         }
     }
 

@@ -51,7 +51,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A node of a Phalanx cluster.
 #[derive(Parser)]
-#[command(name = "gwnode", version)]
+#[command(name = "gwnode", version, term_width = 100)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

@@ -22,7 +22,7 @@ pub(crate) enum Command {
 Examples:
   gwctl rule-set set crs -f coreruleset-4.25.0.tar.gz
   gwctl rule-set set crs -f coreruleset-4.25.0.tar.gz -f crs-setup.conf -f own.conf
-  gwctl rule-set set crs -f coreruleset-4.25.0.tar.gz -f wordpress-rule-exclusions-plugin-1.1.0.tar.gz
+  gwctl rule-set set crs -f coreruleset-4.25.0.tar.gz -f wordpress-plugin.tar.gz
   gwctl rule-set set crs -f coreruleset-4.25.0/")]
     Set(SetRules),
     /// List all rule sets.

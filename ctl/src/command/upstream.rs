@@ -105,7 +105,7 @@ impl Spec for UpstreamSpec {
 
     const ADD: &'static str = "\
 Examples:
-  gwctl upstream add orders --to http://10.0.1.11:8080 --to http://10.0.1.12:8080 --health-path /healthz
+  gwctl upstream add orders --to 10.0.1.11:8080 --to 10.0.1.12:8080 --health-path /healthz
   gwctl upstream add grpc --to https://grpc.internal --protocol http2";
     const SET: &'static str = "\
 Examples:
