@@ -30,6 +30,9 @@ Examples:
         /// Audience of access tokens, which Kong does not check.
         #[arg(long, value_name = "NAME")]
         audience: Option<String>,
+        /// Identity provider whose tokens to accept, if the file has the plugin `jwt` but no credentials.
+        #[arg(long, value_name = "URL")]
+        issuer: Option<String>,
     },
     /// Import a config of nginx with all files that it includes, or the output of `nginx -T`.
     #[command(before_help = "\
@@ -107,7 +110,8 @@ impl Command {
             ..Options::default()
         };
         let imported = match &self {
-            Self::Kong { audience, .. } => {
+            Self::Kong { audience, issuer, .. } => {
+                options.issuer.clone_from(issuer);
                 options.audience.clone_from(audience);
                 import::kong(file, &text, &options)
             }

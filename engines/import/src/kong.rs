@@ -26,6 +26,7 @@ struct Kong<'k> {
     /// The names of the consumers, by the address of their node.
     consumers: HashMap<usize, String>,
     audience: Option<String>,
+    issuer: Option<String>,
 }
 
 /// Translates a config. See [`crate::kong()`].
@@ -48,6 +49,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
         limits: HashMap::new(),
         consumers: HashMap::new(),
         audience: options.audience.clone(),
+        issuer: options.issuer.clone(),
     };
     kong.consumers();
     let mut rules: Vec<(route::Priority, Rule)> = Vec::new();

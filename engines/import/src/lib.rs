@@ -42,6 +42,8 @@ pub struct Options {
     pub whole_segments: bool,
     /// The audience of access tokens, which Kong does not check.
     pub audience: Option<String>,
+    /// The URL of the identity provider whose tokens are accepted if a file of Kong has no `jwt_secrets`.
+    pub issuer: Option<String>,
 }
 
 /// A translated config.

@@ -8,7 +8,7 @@ use x509_parser::{prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKe
 
 use super::{Kong, auth::Logins, identity};
 use crate::{
-    Effect,
+    Effect, Place,
     rule::Rule,
     text::{self, literal},
     yaml::Node,
@@ -20,35 +20,57 @@ const SECRET_BYTES_MIN: usize = 32;
 impl Kong<'_> {
     pub(super) fn jwt(&mut self, plugin: &Node, config: &Node, rule: &mut Rule, logins: &mut Logins) {
         let place = &plugin.place;
-        if config.text("key_claim_name").is_some_and(|claim| claim != "iss") {
-            return rule
-                .close(place, "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`");
-        }
         let root = self.root;
         let consumers = root.list("consumers").iter().flat_map(|consumer| {
             self.credentials(consumer, "jwt_secrets")
                 .into_iter()
                 .map(move |credential| (consumer, credential))
         });
+        let named =
+            |(consumer, credential)| Some((self.consumers.get(&identity(consumer))?.clone(), credential));
+        let credentials: Vec<(String, &Node)> = consumers.filter_map(named).collect();
+        if credentials.is_empty() {
+            return self.provider(place, config, rule, logins);
+        }
+        if config.text("key_claim_name").is_some_and(|claim| claim != "iss") {
+            return rule
+                .close(place, "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`");
+        }
         let mut policies = Vec::new();
-        for (consumer, credential) in consumers.collect::<Vec<_>>() {
-            let Some(name) = self.consumers.get(&identity(consumer)).cloned() else { continue };
-            match self.issuer(&name, credential, config) {
+        for (name, credential) in credentials {
+            match self.credential_policy(&name, credential, config) {
                 Ok(policy) => {
                     policies.push(self.output.share(Kind::Policy, &format!("jwt-{name}"), policy, place))
                 }
                 Err(reason) => return rule.close(&credential.place, reason),
             }
         }
-        if policies.is_empty() {
-            let text = "the file has no `jwt_secrets`. Use the policy `jwt` with the address of your identity provider";
-            return rule.close(place, text);
-        }
         logins.add(policies, config);
     }
 
+    /// Accepts the tokens of the provider that the user has named. Many files have no credentials, because
+    /// these are only in Kong's database.
+    fn provider(&mut self, place: &Place, config: &Node, rule: &mut Rule, logins: &mut Logins) {
+        let Some(issuer) = self.issuer.clone() else {
+            let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your identity provider \
+                        with `--issuer URL`";
+            return rule.close(place, text);
+        };
+        let text = format!(
+            "every valid token of {issuer} is accepted, and its caller has no consumer and no groups"
+        );
+        self.output.findings.add(Effect::Changed, place, text);
+        let policy = self.token_policy(&issuer, config, place);
+        logins.add(vec![self.output.share(Kind::Policy, "jwt", policy, place)], config);
+    }
+
     /// Returns the policy for the tokens of one credential.
-    fn issuer(&mut self, consumer: &str, credential: &Node, config: &Node) -> Result<Value, String> {
+    fn credential_policy(
+        &mut self,
+        consumer: &str,
+        credential: &Node,
+        config: &Node,
+    ) -> Result<Value, String> {
         let issuer = credential.text("key").ok_or("the credential has no `key`")?;
         let keys = match credential.text("rsa_public_key") {
             Some(pem) => {
@@ -73,10 +95,17 @@ impl Kong<'_> {
                 json!({"secret": name})
             }
         };
+        let mut policy = self.token_policy(issuer, config, &credential.place);
+        (policy["keys"], policy["consumer"]) = (keys, json!(literal(consumer)));
+        Ok(policy)
+    }
+
+    /// Returns a policy for the tokens of this issuer, in the places that the plugin reads.
+    fn token_policy(&mut self, issuer: &str, config: &Node, place: &Place) -> Value {
         let audience = self.audience.clone().unwrap_or_else(|| {
             let text = "access tokens need an audience, which Kong does not check: import again with `--audience NAME`. \
                         Until then, all tokens are refused";
-            self.output.findings.add(Effect::Step, &credential.place, text);
+            self.output.findings.add(Effect::Step, place, text);
             "unknown".to_owned()
         });
         let from = |field: &str, default: &[&str]| match config.texts(field) {
@@ -91,15 +120,7 @@ impl Kong<'_> {
         let mut places: Vec<Value> = headers.map(header).collect();
         places.extend(from("uri_param_names", &["jwt"]).iter().map(|name| json!({"query": name})));
         places.extend(from("cookie_names", &[]).iter().map(|name| json!({"cookie": name})));
-        Ok(json!({
-            "type": "jwt",
-            "issuer": issuer,
-            "audience": [audience],
-            "keys": keys,
-            "in": places,
-            "hide": false,
-            "consumer": literal(consumer),
-        }))
+        json!({"type": "jwt", "issuer": issuer, "audience": [audience], "in": places, "hide": false})
     }
 }
 

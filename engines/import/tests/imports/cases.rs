@@ -120,3 +120,22 @@ fn credentials_are_only_in_the_script() {
     );
     assert!(!imported.document.contains("acme-key-12345") && !imported.document.contains("0123456789abcdef"));
 }
+
+#[test]
+fn a_named_provider_replaces_only_credentials_that_the_file_lacks() {
+    let import = |issuer: Option<&str>, consumers: &str| {
+        let plugin = "{name: jwt, config: {key_claim_name: azp}}";
+        let service =
+            format!("{{name: s, url: 'http://a', routes: [{{name: r, paths: [/]}}], plugins: [{plugin}]}}");
+        let text = format!("{{_format_version: '3.0', services: [{service}], consumers: [{consumers}]}}");
+        let options = Options { issuer: issuer.map(str::to_owned), ..Options::default() };
+        let imported = import::kong("kong.yml", &text, &options).unwrap();
+        config(&imported.document, &[]);
+        (imported.closed > 0, imported.document.contains("idp.example"))
+    };
+    assert_eq!(import(None, ""), (true, false));
+    assert_eq!(import(Some("https://idp.example"), ""), (false, true));
+    // This file accepts only one client of the provider.
+    let one_client = "{username: app, jwt_secrets: [{key: app, secret: a}]}";
+    assert_eq!(import(Some("https://idp.example"), one_client), (true, false));
+}
