@@ -170,7 +170,7 @@ fn a_session_is_refreshed_once_for_all_nodes_and_ends_on_all_nodes() {
     let mut browser = Browser::log_in(&provider, nodes[0]);
 
     // Many providers end the session if they see a refresh token twice.
-    let requests = nodes.iter().cycle().take(30).copied().map(|node| {
+    let requests = nodes.iter().cycle().take(300).copied().map(|node| {
         let mut tab = Browser { cookies: browser.cookies.clone() };
         thread::spawn(move || tab.send(node, "/", "cors").status)
     });
