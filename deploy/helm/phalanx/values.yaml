@@ -37,8 +37,9 @@ settings: {}
 
 # Longer than the settings shutdown_delay and grace together.
 terminationGracePeriodSeconds: 45
-# Time for the leader to notice that a node is back, before an upgrade replaces the next one.
-minReadySeconds: 10
+# Time for the leader to reach a new pod, before an upgrade replaces the next one. A new pod has a
+# new address, and the DNS of Kubernetes may answer with the old one for 30 seconds.
+minReadySeconds: 30
 
 resources:
   requests: {cpu: 250m, memory: 256Mi}

@@ -25,6 +25,10 @@ Load balancers need the time in shutdown_delay to notice that a node stops. */}}
   "join_secret_file" "/secrets/join-secret"
   "cluster_size" $replicas
   "shutdown_delay" "5s" }}
+{{- /* With null, `helm upgrade --reuse-values` takes a setting back. */}}
+{{- range $setting, $value := .Values.settings }}
+{{- if not (kindIs "invalid" $value) }}{{ $_ := set $settings $setting $value }}{{ end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -84,7 +88,7 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
-            {{- range $setting, $value := mergeOverwrite $settings .Values.settings }}
+            {{- range $setting, $value := $settings }}
             - {name: PHALANX_{{ $setting | upper }}, value: {{ include "phalanx.setting" $value | quote }}}
             {{- end }}
           ports:
