@@ -29,7 +29,8 @@ joinSecret: ""
 # the two, because it would make a new secret at each sync.
 existingSecret: ""
 
-# Settings of all nodes, by their names in docs/reference/settings.md.
+# Settings of all nodes, by their names in docs/reference/settings.md. Leave `admin` as it is,
+# because the probes use that port.
 settings: {}
 #  access_log: stdout
 #  log_format: json

@@ -103,13 +103,15 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
-          # A node with much data needs a while until it listens.
+          # The admin port opens when the node has read its data and is in a cluster.
           startupProbe:
-            tcpSocket: {port: http}
+            tcpSocket: {port: admin}
             periodSeconds: 1
             failureThreshold: 600
+          # A request, because the kernel accepts connections also for a process that hangs.
           livenessProbe:
-            tcpSocket: {port: http}
+            httpGet: {path: /healthz, port: admin, scheme: HTTPS}
+            timeoutSeconds: 5
             periodSeconds: 10
             failureThreshold: 6
           resources: {{- toYaml .Values.resources | nindent 12 }}
