@@ -112,7 +112,8 @@ pub(crate) async fn handle(
         Some(fault) => Err(fault.into()),
         None => flow.respond(head).await,
     };
-    flow.finish(outcome, form).await
+    let response = flow.run_hooks(outcome, &form).await;
+    flow.finish(response, &form)
 }
 
 /// Facts about the request that decide the form of the response.
@@ -449,13 +450,13 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Finishes the response: hooks of policies change it, and the exchange ends with its body.
-    async fn finish(
-        mut self,
+    /// Returns the response for an outcome, after the hooks of policies have changed it.
+    async fn run_hooks(
+        &mut self,
         outcome: Result<Response<ResponseBody>, Rejection>,
-        form: ResponseForm,
-    ) -> Response<ClientBody> {
-        let (mut response, mut reason, mut problem) = self.response_of(outcome, &form);
+        form: &ResponseForm,
+    ) -> Response<ResponseBody> {
+        let (mut response, mut reason, mut problem) = self.response_of(outcome, form);
         self.ending.guards = self.hooks.take_guards();
         while let Some(hook) = self.hooks.next(&mut response) {
             let facts = ResponseFacts {
@@ -464,13 +465,19 @@ impl<'a> Flow<'a> {
             };
             if let Err(fault) = self.services.change_response(hook, &mut response, &facts, self.client).await
             {
-                (response, reason, problem) = self.response_of(Err(fault.into()), &form);
+                (response, reason, problem) = self.response_of(Err(fault.into()), form);
                 self.hooks.add_headers_again(&mut response);
             } else if facts.has_recovered.get() {
                 (reason, problem) = (None, None);
             }
             facts.cache_outcome.get().into_iter().for_each(|outcome| self.hooks.set_cache_outcome(outcome));
         }
+        self.ending.reason = reason;
+        response
+    }
+
+    /// Finishes the response. The exchange ends with its body.
+    fn finish(mut self, mut response: Response<ResponseBody>, form: &ResponseForm) -> Response<ClientBody> {
         self.ending.note.respond(response.headers(), self.hooks.cache_outcome().map(CacheOutcome::as_str));
         if self.hooks.is_response_shared() {
             self.watch_access(response.body_mut());
@@ -493,7 +500,7 @@ impl<'a> Flow<'a> {
             (Some(upload), None) => upload.discard(response.headers_mut()),
             (None, None) => {}
         }
-        (ending.status, ending.reason, counted.status) = (response.status(), reason, response.status());
+        (ending.status, counted.status) = (response.status(), response.status());
         response.map(|body| ClientBody::new(body, tunnel, ending))
     }
 

@@ -99,7 +99,8 @@ impl Detached {
         let start = Start { after: Some(after), caller, ..Start::default() };
         let outcome = flow.serve(Box::new(head), Matched { route: &route, index }, &target, start).await;
         let form = ResponseForm { is_websocket: false, is_http2_head: false };
-        let mut body = flow.finish(outcome, form).await.into_body();
+        let response = flow.run_hooks(outcome, &form).await;
+        let mut body = flow.finish(response, &form).into_body();
         // The exchange counts as a request in flight until its end.
         while let Some(Ok(_)) = body.frame().await {}
     }

@@ -167,6 +167,8 @@ impl Flow<'_> {
         if let Some(copies) = copies.take_if(|copies| copies.is_ready()) {
             copies.send(client, self.connection);
         }
+        // When the response arrives, this part of the route is no longer in the CPU cache.
+        let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, address, version);
         let forwarded = {
             let note = &mut self.ending.note;
@@ -191,7 +193,6 @@ impl Flow<'_> {
         }
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
-        let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
         if public_urls::are_in(head.status, public_urls) {
             let is_complete = public_urls == Some(true);
             self.publish_urls(&mut head.headers, (&to, answered_by), target, reported_host, is_complete);
