@@ -64,6 +64,8 @@ def first_page(browser, address):
     times = []
     for _ in range(5):
         page, tools = new_page(browser)
+        # The start of the tab's process would count as time of the page.
+        time.sleep(2)
         tools.send("Emulation.setCPUThrottlingRate", {"rate": 4})
         page.goto(address)
         times.append(page.evaluate("firstPage"))
