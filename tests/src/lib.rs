@@ -50,13 +50,18 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` returns a value, and returns that value. `what` describes the condition
 /// in the error message.
-pub fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+pub fn until<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    until_late(Duration::ZERO, what, condition)
+}
+
+/// Like [`until`], for a condition that nodes let become true only after this `delay`.
+pub fn until_late<T>(delay: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    let (begun, limit) = (Instant::now(), delay + PATIENCE);
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(begun.elapsed() < PATIENCE, "timed out after {PATIENCE:?} while waiting until {what}");
+        assert!(begun.elapsed() < limit, "timed out after {limit:?} while waiting until {what}");
         std::thread::park_timeout(Duration::from_millis(5));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use phalanx_tests::{Cluster, Origin, Preload, gwnode, until};
+use phalanx_tests::{Cluster, Origin, Preload, gwnode, links::Protocol, until, until_late};
 use serde_json::{Value, json};
 
 /// The kinds of problems that the cluster has now, and the whole report. The disk of the machine that runs
@@ -107,4 +107,36 @@ fn a_certificate_that_ends_a_wrong_clock_and_a_lost_majority_are_found() {
     cluster.nodes[1].environment = usual.into();
     cluster.nodes[1].start();
     until_found(&cluster, &[]);
+}
+
+#[test]
+fn a_slow_disk_a_lost_node_and_blocked_datagrams_are_found() {
+    let (mut cluster, dir) = (Cluster::form_linked(3), tempfile::tempdir().unwrap());
+    let preload = Preload::build(dir.path());
+    cluster.nodes[0].kill();
+    preload.load(&mut cluster.nodes[0], 0);
+    cluster.nodes[0].start();
+    until("the node is ready", || cluster.admin(0).is_ready().then_some(()));
+    let lost = cluster.admin(2).id().to_string();
+    cluster.nodes[2].kill();
+    cluster.links().cut_protocol(Protocol::Udp, 1, 0);
+    let subjects = |kind: &str| -> Vec<Value> {
+        let report = cluster.admin(0).must("GET", "/v1/problems", &Value::Null);
+        let found = report["problems"].as_array().unwrap().iter().filter(|found| found["problem"] == kind);
+        found.map(|found| found["subject"].clone()).collect()
+    };
+
+    preload.set_sync_time(Duration::from_millis(110));
+    let mut batch = 0;
+    until("the doctor finds the slow disk", || {
+        batch += 1;
+        (0..20).for_each(|number| drop(cluster.admin(0).put_route(&format!("r{batch}-{number}"), "10s")));
+        preload.set_sync_time(Duration::ZERO);
+        subjects("DiskSlow").pop()
+    });
+
+    let blocked = json!(cluster.admin(1).id().to_string());
+    until_late(Duration::from_secs(60), "the doctor tells a lost node from blocked datagrams", || {
+        (subjects("NodeDown") == [json!(lost)] && subjects("LimitsCutOff").contains(&blocked)).then_some(())
+    });
 }
