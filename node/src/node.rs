@@ -440,8 +440,12 @@ impl Node {
             return Err("the node is draining".to_owned());
         }
         match &*self.member.read().await {
-            None => {
+            None if matches!(self.settings.bootstrap, Bootstrap::None) => {
                 Err("the node is in no cluster yet: gwctl cluster init, or gwctl cluster join".to_owned())
+            }
+            // `gwctl cluster init` would form a second cluster.
+            None => {
+                Err("the node is in no cluster yet, and waits for the others. Its log says why".to_owned())
             }
             Some(member) if member.consensus.was_removed_itself() => {
                 Err("the node was removed from its cluster: to use it again, empty its data folder and join"
