@@ -29,7 +29,7 @@ joinSecret: ""
 # the two, because it would make a new secret at each sync.
 existingSecret: ""
 
-# Settings of all nodes, by their names in docs/reference/settings.md. Leave `admin` as it is,
+# Settings of all nodes, by their names in docs/reference/settings.md. Don't change `admin`,
 # because the probes use that port.
 settings: {}
 #  access_log: stdout
