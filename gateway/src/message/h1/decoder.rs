@@ -146,13 +146,7 @@ impl Chunked {
     }
 
     fn trailers(&mut self, buf: &mut BytesMut) -> Result<Decoded, Fault> {
-        let end = self.trailers.scan(buf)?;
-        if end.unwrap_or(buf.len()) > self.trailer_bytes_max {
-            return Err(Fault::HeadTooLarge);
-        }
-        if self.trailers.count() > TRAILERS_MAX {
-            return Err(Fault::HeadersTooMany);
-        }
+        let end = self.trailers.scan(buf, self.trailer_bytes_max, TRAILERS_MAX)?;
         let Some(end) = end else { return Ok(Decoded::More) };
         self.part = Part::End;
         if self.trailers.count() == 0 {

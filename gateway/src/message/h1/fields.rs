@@ -134,7 +134,7 @@ mod tests {
 
     fn fields(text: &'static str) -> Result<(HeaderMap, Framing), Fault> {
         let mut lines = Lines::default();
-        lines.scan(text.as_bytes()).unwrap().unwrap();
+        lines.scan(text.as_bytes(), usize::MAX, usize::MAX).unwrap().unwrap();
         read(&Bytes::from_static(text.as_bytes()), &lines, 0, 0)
     }
 

@@ -24,7 +24,20 @@ impl Lines {
     /// Continues the search. `head` is everything that has arrived of the head, from its first
     /// byte. Returns the length of the head including its empty line, or `None` if it is
     /// incomplete.
-    pub(crate) fn scan(&mut self, head: &[u8]) -> Result<Option<usize>, Fault> {
+    ///
+    /// A head with several faults gets the error of the first one, however its bytes have arrived.
+    pub(crate) fn scan(
+        &mut self,
+        head: &[u8],
+        bytes_max: usize,
+        lines_max: usize,
+    ) -> Result<Option<usize>, Fault> {
+        let head = &head[..head.len().min(bytes_max.saturating_add(1))];
+        let end = self.find_end(head, lines_max)?;
+        if end.unwrap_or(head.len()) > bytes_max { Err(Fault::HeadTooLarge) } else { Ok(end) }
+    }
+
+    fn find_end(&mut self, head: &[u8], lines_max: usize) -> Result<Option<usize>, Fault> {
         while let Some(found) = head.get(self.at..).and_then(|rest| memchr2(b'\r', b'\n', rest)) {
             let cr = self.at + found;
             if head[cr] == b'\n' {
@@ -41,6 +54,9 @@ impl Lines {
             self.at = cr + 2;
             if cr == self.begin {
                 return Ok(Some(self.at));
+            }
+            if self.ends.len() >= lines_max {
+                return Err(Fault::HeadersTooMany);
             }
             self.ends.push(u32::try_from(cr).map_err(|_| Fault::HeadTooLarge)?);
             self.begin = self.at;
@@ -82,7 +98,7 @@ mod tests {
 
     fn lines(text: &[u8]) -> Result<Parsed<'_>, Fault> {
         let mut lines = Lines::default();
-        let end = lines.scan(text)?;
+        let end = lines.scan(text, 100, 10)?;
         Ok(end.map(|end| (end, lines.bounds().map(|(begin, end)| &text[begin..end]).collect())))
     }
 
@@ -102,16 +118,30 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_first_of_several_faults_counts() {
+        let scan = |text: &[u8]| Lines::default().scan(text, 12, 2);
+        assert_eq!(scan(b"a\r\nb\r\nc\r\nd\n"), Err(Fault::HeadersTooMany));
+        assert_eq!(scan(b"a\r\nb\r\nc\nd\r\ne\r\n"), Err(Fault::LineEnd));
+        assert_eq!(scan(b"a long first line\n"), Err(Fault::HeadTooLarge));
+        assert_eq!(scan(b"a long line\r\nb\r\nc\r\n"), Err(Fault::HeadTooLarge));
+    }
+
     proptest! {
         #[test]
-        fn the_result_does_not_depend_on_packet_boundaries(text in "[ab\r\n]{0,40}", cut in 0_usize..40) {
+        fn the_result_does_not_depend_on_packet_boundaries(
+            text in "(?:[ab\r\n]|a\r\n){0,20}",
+            cut in 0_usize..40,
+            bytes_max in 0_usize..40,
+            lines_max in 0_usize..5,
+        ) {
             let text = text.as_bytes();
             let mut whole = Lines::default();
-            let want = whole.scan(text);
+            let want = whole.scan(text, bytes_max, lines_max);
             let mut pieces = Lines::default();
-            let first = pieces.scan(&text[..cut.min(text.len())]);
+            let first = pieces.scan(&text[..cut.min(text.len())], bytes_max, lines_max);
             let found = match first {
-                Ok(None) => pieces.scan(text),
+                Ok(None) => pieces.scan(text, bytes_max, lines_max),
                 done => done,
             };
             prop_assert_eq!(want, found);

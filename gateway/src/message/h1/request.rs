@@ -50,13 +50,10 @@ impl Reader {
         if buf.is_empty() {
             return Ok(None);
         }
-        let end = self.lines.scan(buf)?;
-        if end.unwrap_or(buf.len()) > limits.head_bytes_max {
-            return Err(self.too_large(buf, limits));
-        }
-        if self.lines.count() > limits.headers_max + 1 {
-            return Err(Fault::HeadersTooMany);
-        }
+        let end = match self.lines.scan(buf, limits.head_bytes_max, limits.headers_max + 1) {
+            Err(Fault::HeadTooLarge) => return Err(self.too_large(buf, limits)),
+            end => end?,
+        };
         let Some(end) = end else { return Ok(None) };
         let head = parse(&buf.split_to(end).freeze(), &self.lines, limits);
         self.lines.clear();
@@ -66,7 +63,7 @@ impl Reader {
 
     /// Returns the error for a head that exceeds the size limit.
     fn too_large(&self, head: &[u8], limits: &Limits) -> Fault {
-        let first = self.lines.bounds().next().map_or(head.len(), |(_, end)| end);
+        let first = self.lines.bounds().next().map_or(limits.head_bytes_max + 1, |(_, end)| end);
         if first > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none() {
             Fault::MethodTooLong
         } else if first > limits.head_bytes_max {
@@ -118,9 +115,9 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, Fault> {
     Ok(Head { parts, decoder, keep_alive, expects, trailers: framing.trailers })
 }
 
-/// Percent-encodes quotes and similar characters, which are not valid in a URL, but which scripts send
-/// and which other proxies accept. Browsers encode them in the same way (WHATWG URL standard, section
-/// 1.3). Returns `None` if the target stays invalid.
+/// Percent-encodes quotes and similar characters, which are not valid in a URL, but which scripts
+/// send and which other proxies accept. Browsers encode them in the same way (WHATWG URL standard,
+/// section 1.3). Returns `None` if the target stays invalid.
 #[cold]
 fn encode_target(target: &[u8]) -> Option<Uri> {
     let mut encoded = Vec::with_capacity(target.len() + 32);

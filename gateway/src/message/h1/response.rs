@@ -38,15 +38,12 @@ pub(crate) fn read(
     if buf.first().is_some_and(|first| *first != b'H') {
         other_protocol(buf)?;
     }
-    let (end, is_valid) = match lines.scan(buf) {
-        Err(Fault::LineEnd) => (repair::end(buf)?, false),
+    let (end, is_valid) = match lines.scan(buf, bytes_max, HEADERS_MAX + 1) {
+        Err(Fault::LineEnd) => (repair::end(&buf[..buf.len().min(bytes_max.saturating_add(1))])?, false),
         end => (end?, true),
     };
     if end.unwrap_or(buf.len()) > bytes_max {
         return Err(Fault::HeadTooLarge);
-    }
-    if lines.count() > HEADERS_MAX + 1 {
-        return Err(Fault::HeadersTooMany);
     }
     let Some(end) = end else { return Ok(None) };
     let head = buf.split_to(end).freeze();
@@ -56,7 +53,8 @@ pub(crate) fn read(
         Err(Fault::LineEnd | Fault::WhiteSpace | Fault::ContentLength) => {
             let head = Bytes::from(repair::repair(&head));
             let mut lines = Lines::default();
-            lines.scan(&head)?;
+            // The repair may have added a CR to each line.
+            lines.scan(&head, usize::MAX, HEADERS_MAX + 1)?;
             let mut head = parse(&head, &lines, method, bytes_max)?;
             // The target may also be wrong about where the next response begins.
             head.keep_alive = false;
@@ -146,6 +144,20 @@ mod tests {
         assert_eq!(read(b"\0\0\x12\x04\0\0\0\0\0").unwrap_err(), Fault::Http2);
         assert_eq!(read(b"\x15\x03\x01\0\x02\x02\x46").unwrap_err(), Fault::Tls);
         assert!(read(b"\0\0").unwrap().is_none());
+    }
+
+    #[test]
+    fn the_number_of_lines_is_limited_whatever_their_ends() {
+        for (first, end) in [("\r\n", "\r\n"), ("\r\n", "\n"), ("\n", "\n")] {
+            let read = |line: &str, count| {
+                let text = format!("HTTP/1.1 200 OK{first}{}{end}", format!("{line}{end}").repeat(count));
+                read(&mut Lines::default(), &mut BytesMut::from(&*text), &Method::GET, 1 << 20)
+            };
+            assert_eq!(read("a: 1", HEADERS_MAX).unwrap().unwrap().parts.headers.len(), HEADERS_MAX);
+            assert_eq!(read("a: 1", HEADERS_MAX + 1).unwrap_err(), Fault::HeadersTooMany);
+            // A `HeaderMap` with room for so many would panic.
+            assert_eq!(read("a", 30_000).unwrap_err(), Fault::HeadersTooMany);
+        }
     }
 
     #[test]
