@@ -13,48 +13,103 @@ use memchr::{memchr, memchr2};
 
 use self::{
     names::Effect,
-    parts::{Context, Part, Parts},
+    parts::{Context, Part, Parts, Position},
 };
+use crate::work::{Paused, Work};
+
+/// The time for a step through the HTML, and for each of its bytes, in nanoseconds.
+const STEP_COST: usize = 30;
+const BYTE_COST: usize = 2;
+/// The places in a page at which a value is read.
+const CONTEXTS: [Context; 5] = [
+    Context::Text,
+    Context::Attribute(0),
+    Context::Attribute(b'\''),
+    Context::Attribute(b'"'),
+    Context::Attribute(b'`'),
+];
 
 /// Finds cross-site scripting in a value. Returns the part that shows it.
 pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
-    // An element needs the one, an attribute the other.
-    memchr2(b'<', b'=', value)?;
-    let text = memchr(b'<', value).and_then(|_| find_in(value, Context::Text));
-    let quotes = [0, b'\'', b'"', b'`'];
-    text.or_else(|| {
-        let contexts = quotes.into_iter().filter(|quote| *quote == 0 || memchr(*quote, value).is_some());
-        contexts.map(Context::Attribute).find_map(|context| find_in(value, context))
-    })
+    ScriptSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
 }
 
-fn find_in(value: &[u8], context: Context) -> Option<Range<usize>> {
-    let text = |range: &Range<usize>| value.get(range.clone()).unwrap_or_default();
-    let mut attribute = (Effect::None, 0);
-    for part in Parts::new(value, context) {
-        match part {
-            Part::Element(name) if names::is_dangerous_element(text(&name)) => {
-                return Some(name.start.saturating_sub(1)..name.end);
+/// A search for cross-site scripting.
+#[derive(Debug, Default)]
+pub(crate) struct ScriptSearch {
+    /// The index in [`CONTEXTS`].
+    context: usize,
+    paused: Option<Position>,
+    /// The effect and the start of the attribute whose value comes next.
+    attribute: Option<(Effect, usize)>,
+}
+
+impl ScriptSearch {
+    /// Continues the search. After a pause, call it again with the same value.
+    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Paused> {
+        // An element needs the one, an attribute the other.
+        if self.paused.is_none() && memchr2(b'<', b'=', value).is_none() {
+            return Ok(None);
+        }
+        while let Some(context) = CONTEXTS.get(self.context) {
+            let is_needed = || match *context {
+                Context::Text => memchr(b'<', value).is_some(),
+                Context::Attribute(quote) => quote == 0 || memchr(quote, value).is_some(),
+            };
+            if let Some(position) =
+                self.paused.take().or_else(|| is_needed().then(|| Position::new(*context)))
+                && let Some(found) = self.find_from(position, value, work)?
+            {
+                return Ok(Some(found));
             }
-            Part::Comment(comment) if names::is_dangerous_comment(text(&comment)) => return Some(comment),
-            Part::Doctype(doctype) => return Some(doctype),
-            Part::Attribute(name) => attribute = (names::effect(text(&name)), name.start),
+            (self.context, self.attribute) = (self.context + 1, None);
+        }
+        Ok(None)
+    }
+
+    fn find_from(
+        &mut self,
+        position: Position,
+        value: &[u8],
+        work: &mut Work,
+    ) -> Result<Option<Range<usize>>, Paused> {
+        let mut parts = Parts::new(value, position);
+        while !parts.is_at_end() {
+            let before = parts.position();
+            work.check().inspect_err(|_| self.paused = Some(before))?;
+            let found = parts.step().and_then(|part| self.find_in(part, value));
+            work.add(STEP_COST + parts.position().at.saturating_sub(before.at) * BYTE_COST);
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
+    fn find_in(&mut self, part: Part, value: &[u8]) -> Option<Range<usize>> {
+        let text = |range: &Range<usize>| value.get(range.clone()).unwrap_or_default();
+        match part {
+            Part::Element(name) => {
+                names::is_dangerous_element(text(&name)).then(|| name.start.saturating_sub(1)..name.end)
+            }
+            Part::Comment(comment) => names::is_dangerous_comment(text(&comment)).then_some(comment),
+            Part::Doctype(doctype) => Some(doctype),
+            Part::Attribute(name) => {
+                self.attribute = Some((names::effect(text(&name)), name.start));
+                None
+            }
             Part::Value(value) => {
-                let is_dangerous = match attribute.0 {
+                let (effect, start) = self.attribute.take()?;
+                let is_dangerous = match effect {
                     Effect::None => false,
                     Effect::Script => true,
                     Effect::Address => names::is_dangerous_address(text(&value)),
                     Effect::Name => names::effect(text(&value)) != Effect::None,
                 };
-                if is_dangerous {
-                    return Some(attribute.1..value.end);
-                }
-                attribute.0 = Effect::None;
+                is_dangerous.then_some(start..value.end)
             }
-            Part::Element(_) | Part::Comment(_) => {}
         }
     }
-    None
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub mod rules;
 mod sql;
 mod target;
 mod unclear;
+mod work;
 
 pub use arguments::ARGUMENTS_MAX;
 pub use detect::{

@@ -39,6 +39,7 @@ mod exception;
 mod filter;
 mod finding;
 mod inspection;
+mod literals;
 mod names;
 mod operator;
 mod pattern;
@@ -60,7 +61,6 @@ mod texts;
 mod transform;
 mod values;
 mod variables;
-mod work;
 
 pub use archive::{Files, UNPACKED_MAX};
 pub use exception::Exception;

@@ -16,41 +16,69 @@ use std::ops::Range;
 use memchr::{memchr, memmem};
 
 use self::{
-    fold::Folded,
+    fold::{Fold, Folded, PausedFold},
     lexer::Context,
     token::{Kind, Token},
 };
+use crate::work::{Paused, Work};
+
+/// The ways in which a value is read. The second of each pair is only needed if it finds other comments.
+const CONTEXTS: [Context; 5] = [
+    Context { quote: 0, is_mysql: false },
+    Context { quote: 0, is_mysql: true },
+    Context { quote: b'\'', is_mysql: false },
+    Context { quote: b'\'', is_mysql: true },
+    Context { quote: b'"', is_mysql: true },
+];
 
 /// Finds SQL injection in a value. Returns the part that shows it.
 pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
-    find_sql_counting(value, &mut 0)
+    SqlSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
 }
 
-/// As [`find_sql`], and adds the number of tokens that were read to `tokens`. Most values need only a few.
-pub(crate) fn find_sql_counting(value: &[u8], tokens: &mut usize) -> Option<Range<usize>> {
-    if value.iter().all(|byte| byte.is_ascii_alphanumeric()) {
-        return None;
-    }
-    let mut quotes =
-        [0, b'\'', b'"'].into_iter().filter(|quote| *quote == 0 || memchr(*quote, value).is_some());
-    quotes.find_map(|quote| find_in(value, quote, quote == b'"', tokens))
+/// A search for SQL injection. Most values need only a few tokens, but `1+1+1+…` is read to its end.
+#[derive(Debug, Default)]
+pub(crate) struct SqlSearch {
+    /// The index in [`CONTEXTS`].
+    context: usize,
+    paused: Option<Box<PausedFold>>,
 }
 
-/// Finds SQL injection in a value that follows this quote.
-fn find_in(value: &[u8], quote: u8, is_mysql: bool, count: &mut usize) -> Option<Range<usize>> {
-    let folded = Folded::new(value, Context { quote, is_mysql });
-    *count += folded.count;
-    if is_attack(value, &folded) {
-        let tokens = folded.tokens();
-        let start = tokens.first().map_or(0, |token| token.start);
-        let end = tokens.iter().map(|token| token.end).max().unwrap_or_default();
-        return Some(start..end.max(start));
+impl SqlSearch {
+    /// Continues the search. After a pause, call it again with the same value.
+    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Paused> {
+        if self.paused.is_none() && value.iter().all(u8::is_ascii_alphanumeric) {
+            work.add(value.len());
+            return Ok(None);
+        }
+        while let Some(context) = CONTEXTS.get(self.context) {
+            let paused = self.paused.take();
+            let mut fold = match &paused {
+                Some(paused) => paused.resume(value),
+                None if context.quote == 0 || memchr(context.quote, value).is_some() => {
+                    Fold::new(value, *context)
+                }
+                None => {
+                    self.context += 1;
+                    continue;
+                }
+            };
+            fold.advance(work).inspect_err(|_| self.paused = Some(Box::new(fold.pause())))?;
+            let folded = fold.folded();
+            if is_attack(value, &folded) {
+                let tokens = folded.tokens;
+                let start = tokens.first().map_or(0, |token| token.start);
+                let end = tokens.iter().map(|token| token.end).max().unwrap_or_default();
+                return Ok(Some(start..end.max(start)));
+            }
+            self.context += if context.is_mysql || folded.depends_on_database { 1 } else { 2 };
+        }
+        Ok(None)
     }
-    if folded.depends_on_database && !is_mysql { find_in(value, quote, true, count) } else { None }
 }
 
 fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
-    let tokens = folded.tokens();
+    let tokens = folded.tokens;
     if tokens.iter().any(|token| token.kind == Kind::Evil) {
         return true;
     }

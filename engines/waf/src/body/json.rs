@@ -1,5 +1,7 @@
 //! JSON (RFC 8259), as a list of its values.
 
+use std::io::Write;
+
 use super::{DEPTH_MAX, TOO_DEEP};
 use crate::{arguments::Arguments, unclear::Unclear};
 
@@ -144,7 +146,7 @@ impl<'a> Reader<'a> {
                 return Ok(true);
             }
             b'"' => self.string()?,
-            b'-' | b'0'..=b'9' => self.number()?.as_bytes().to_vec(),
+            b'-' | b'0'..=b'9' => self.number()?.into_bytes(),
             _ => self.literal()?.as_bytes().to_vec(),
         };
         if first == b'"' || !self.is_further_element() {
@@ -162,7 +164,8 @@ impl<'a> Reader<'a> {
 
     /// Adds the index of an element to the name.
     fn element(&mut self, index: usize) {
-        self.name.extend_from_slice(format!(".{index}").as_bytes());
+        // Writing to a `Vec` can't fail.
+        let _ = write!(self.name, ".{index}");
     }
 
     /// Reads the name of a member, up to its value.

@@ -38,6 +38,26 @@ enum State {
     Value(u8),
 }
 
+/// A place in a value, and what is expected there.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Position {
+    pub at: usize,
+    state: State,
+}
+
+impl Position {
+    /// Returns the beginning of a value.
+    pub(super) fn new(context: Context) -> Self {
+        let state = match context {
+            Context::Text => State::Text,
+            // What follows the value may be another attribute, and so may the value.
+            Context::Attribute(0) => State::Attribute,
+            Context::Attribute(quote) => State::Value(quote),
+        };
+        Self { at: 0, state }
+    }
+}
+
 /// Reads the parts of a value. Looks at each byte a few times at most.
 #[derive(Debug)]
 pub(super) struct Parts<'a> {
@@ -47,14 +67,33 @@ pub(super) struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    pub(super) fn new(value: &'a [u8], context: Context) -> Self {
-        let state = match context {
-            Context::Text => State::Text,
-            // What follows the value may be another attribute, and so may the value.
-            Context::Attribute(0) => State::Attribute,
-            Context::Attribute(quote) => State::Value(quote),
-        };
-        Self { value, at: 0, state }
+    pub(super) fn new(value: &'a [u8], Position { at, state }: Position) -> Self {
+        Self { value, at, state }
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { at: self.at, state: self.state }
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        // An attribute can end with the value, or continue after it.
+        self.at >= self.value.len() && !matches!(self.state, State::Value(_))
+    }
+
+    /// Reads a few bytes or one part.
+    pub(super) fn step(&mut self) -> Option<Part> {
+        match self.state {
+            State::Text => {
+                self.until(b"<");
+                self.markup()
+            }
+            State::Attribute => self.attribute(),
+            State::AfterAttributeName => {
+                self.after_attribute_name();
+                None
+            }
+            State::Value(quote) => Some(self.value(quote)),
+        }
     }
 
     fn byte(&self) -> Option<u8> {
@@ -68,7 +107,9 @@ impl<'a> Parts<'a> {
     /// Returns the text up to this end, and continues after it.
     fn until(&mut self, end: &[u8]) -> Range<usize> {
         let start = self.at.min(self.value.len());
-        let (len, skipped) = match memmem::find(self.rest(), end) {
+        let found =
+            if let [byte] = end { memchr(*byte, self.rest()) } else { memmem::find(self.rest(), end) };
+        let (len, skipped) = match found {
             Some(len) => (len, end.len()),
             None => (self.rest().len(), 0),
         };
@@ -199,32 +240,6 @@ impl<'a> Parts<'a> {
             0 => self.take(|byte| is_space(byte) || byte == b'>'),
             quote => self.until(&[quote]),
         })
-    }
-}
-
-impl Iterator for Parts<'_> {
-    type Item = Part;
-
-    fn next(&mut self) -> Option<Part> {
-        // An attribute can end with the value, or continue after it.
-        while self.at < self.value.len() || matches!(self.state, State::Value(_)) {
-            let part = match self.state {
-                State::Text => {
-                    self.until(b"<");
-                    self.markup()
-                }
-                State::Attribute => self.attribute(),
-                State::AfterAttributeName => {
-                    self.after_attribute_name();
-                    None
-                }
-                State::Value(quote) => Some(self.value(quote)),
-            };
-            if part.is_some() {
-                return part;
-            }
-        }
-        None
     }
 }
 

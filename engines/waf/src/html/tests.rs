@@ -59,6 +59,13 @@ proptest! {
     }
 
     #[test]
+    fn pauses_do_not_change_the_result(parts in vec(select(PARTS), 1..12)) {
+        let (value, mut search) = (parts.concat(), ScriptSearch::default());
+        let found = Work::in_shortest_turns(|work| search.advance(value.as_bytes(), work));
+        prop_assert_eq!(found, find_script(value.as_bytes()), "{:?}", value);
+    }
+
+    #[test]
     fn the_found_part_is_in_the_value(value in vec(select(&b"<>='\"/!-on ab\0"[..]), 0..60)) {
         if let Some(found) = find_script(&value) {
             prop_assert!(value.get(found).is_some());

@@ -2,6 +2,22 @@
 
 use std::fmt;
 
+/// Computes an array with an element for each byte, at compile time. Looking an element up needs no branch, which
+/// the processor could not predict in a text.
+macro_rules! byte_table {
+    (|$byte:ident| $element:expr) => {{
+        let mut $byte = 0_u8;
+        let mut table = [$element; 256];
+        let mut rest: &mut [_] = &mut table;
+        while let [place, after @ ..] = rest {
+            *place = $element;
+            ($byte, rest) = ($byte.wrapping_add(1), after);
+        }
+        table
+    }};
+}
+pub(super) use byte_table;
+
 /// A set of bytes, with a bit for each.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(super) struct ByteSet([u64; 4]);
@@ -57,11 +73,11 @@ impl ByteSet {
         } else {
             // Setting a flag doesn't wait for the byte before, as changing a word does.
             let mut flags = [false; 256];
-            for byte in text {
-                if let Some(flag) = flags.get_mut(usize::from(*byte)) {
-                    *flag = true;
-                }
-            }
+            let mut set =
+                |byte: &u8| flags.get_mut(usize::from(*byte)).into_iter().for_each(|flag| *flag = true);
+            let (blocks, rest) = text.as_chunks::<8>();
+            blocks.iter().for_each(|block| block.iter().for_each(&mut set));
+            rest.iter().for_each(set);
             (0..=u8::MAX).zip(flags).filter(|(_, is_set)| *is_set).for_each(|(byte, _)| insert(byte));
         }
         Self(words)

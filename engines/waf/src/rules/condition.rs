@@ -47,12 +47,12 @@ impl Condition {
     pub(super) fn of_operator(operator: &Operator) -> Self {
         match operator {
             Operator::Regex(pattern) => pattern.tree().map_or(Self::Always, |tree| Self::of_pattern(&tree)),
-            Operator::Phrases(phrases) => Self::Any(
-                phrases.phrases.iter().map(|phrase| Self::Literal(phrase.to_ascii_lowercase())).collect(),
+            Operator::Phrases(phrases) => Self::any(
+                phrases.phrases.iter().map(|phrase| Self::of_text(phrase.to_ascii_lowercase())).collect(),
             ),
             Operator::Text(test, parameter) if *test != TextTest::Within => match parameter.constant() {
-                Some(text) if !text.is_empty() => Self::Literal(text.to_ascii_lowercase()),
-                _ => Self::Always,
+                Some(text) => Self::of_text(text.to_ascii_lowercase()),
+                None => Self::Always,
             },
             Operator::OnlyBytes(allowed) => Self::Byte(allowed.complement()),
             Operator::Sql => {
@@ -70,6 +70,17 @@ impl Condition {
 
     pub(super) fn of_pattern(pattern: &Hir) -> Self {
         Matches::of(pattern).into_condition()
+    }
+
+    /// Returns the condition for containing a text that is in lower case.
+    fn of_text(text: Vec<u8>) -> Self {
+        if text.len() >= LITERAL_MIN {
+            return Self::Literal(text);
+        }
+        let rarest = text.iter().copied().min_by_key(|byte| byte_frequency(*byte));
+        rarest.map_or(Self::Always, |byte| {
+            Self::Byte(ByteSet::EMPTY.with(byte).with(byte.to_ascii_uppercase()))
+        })
     }
 
     fn all(conditions: Vec<Self>) -> Self {
@@ -125,15 +136,6 @@ impl Condition {
             Operator::Regex(pattern) => pattern.shortest,
             Operator::Phrases(phrases) => phrases.phrases.iter().map(Vec::len).min().unwrap_or_default(),
             _ => 0,
-        }
-    }
-
-    /// True if the literals and bytes of [`key`](Self::key) say everything.
-    pub(super) fn is_its_key(&self) -> bool {
-        match self {
-            Self::Always | Self::Literal(_) | Self::Byte(_) => true,
-            Self::Any(inner) => inner.iter().all(Self::is_its_key),
-            Self::All(_) => false,
         }
     }
 
@@ -281,16 +283,7 @@ impl Matches {
             Self::Texts(texts, signs) => (texts, signs),
             Self::Many(condition) => return condition,
         };
-        let condition = |text: Vec<u8>| {
-            if text.len() >= LITERAL_MIN {
-                return Condition::Literal(text);
-            }
-            let rarest = text.iter().copied().min_by_key(|byte| byte_frequency(*byte));
-            rarest.map_or(Condition::Always, |byte| {
-                Condition::Byte(ByteSet::EMPTY.with(byte).with(byte.to_ascii_uppercase()))
-            })
-        };
         let signs = (signs != ByteSet::EMPTY).then_some(Condition::Byte(signs));
-        Condition::any(texts.into_iter().map(condition).chain(signs).collect())
+        Condition::any(texts.into_iter().map(Condition::of_text).chain(signs).collect())
     }
 }

@@ -3,23 +3,26 @@
 use std::fmt;
 
 use ahash::AHashMap;
-use aho_corasick::{Anchored, automaton::Automaton, nfa::contiguous::NFA};
 
 use super::{
     bytes::{ByteSet, bits},
     condition::Condition,
+    literals::Literals,
     problem::Problem,
-    work::Work,
 };
+use crate::work::{Paused, Work};
 
 /// The most conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
 const WORDS: usize = 8;
-/// The time for checking a condition, in nanoseconds.
-const CHECK_COST: usize = 40;
-/// The length from which a text is given directly to its rules, if it has at most this many.
+/// The time for checking a part of a condition, and for noting a literal in a group, in nanoseconds.
+const CHECK_COST: usize = 6;
+const GROUP_COST: usize = 2;
+/// The length from which a text is given directly to its rules, if at most this many can match its bytes.
 const LONG_BYTES_MIN: usize = 4 << 10;
-const DIRECT_RULES_MAX: usize = 5;
+const DIRECT_RULES_MAX: usize = 2;
+/// The number of parts from which alternatives are only checked if their key occurs.
+const GUARDED_SIZE_MIN: usize = 10;
 
 /// A set of conditions, with a bit for each.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -37,7 +40,7 @@ impl Bits {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0 == [0; WORDS]
+        !self.intersects(self)
     }
 
     pub(super) fn add(&mut self, other: &Self) {
@@ -47,7 +50,7 @@ impl Bits {
     }
 
     fn intersects(&self, other: &Self) -> bool {
-        self.0.iter().zip(other.0).any(|(word, other)| word & other != 0)
+        self.0.iter().zip(other.0).fold(0, |common, (word, other)| common | word & other) != 0
     }
 
     fn retain(&mut self, other: &Self) {
@@ -61,7 +64,7 @@ impl Bits {
     }
 
     #[inline]
-    fn for_each(&self, mut visit: impl FnMut(usize)) {
+    pub(super) fn for_each(&self, mut visit: impl FnMut(usize)) {
         for (index, word) in self.0.iter().enumerate() {
             for bit in bits(*word) {
                 visit(index * 64 + usize::from(bit));
@@ -70,24 +73,31 @@ impl Bits {
     }
 }
 
-/// A condition whose literals are numbers.
+/// A condition whose literals are combined in groups.
 #[derive(Debug)]
 enum Check {
     Always,
-    Literal(u32),
-    Byte(ByteSet),
+    /// One of these bytes occurs, or a literal of the group.
+    One {
+        bytes: ByteSet,
+        group: Option<usize>,
+    },
     All(Vec<Check>),
     Any(Vec<Check>),
 }
 
 /// Checks all conditions of a program.
+///
+/// A group is a set of literals of which a condition needs any. The first [`CONDITIONS_MAX`] groups are the keys of
+/// the conditions: a condition is only checked if a literal or byte of its key occurs.
 pub(super) struct Filter {
-    /// `None` if there is no literal.
-    searcher: Option<NFA>,
-    /// For each literal, the conditions that can only be met if a literal or byte of theirs occurs.
-    by_literal: Vec<Vec<u16>>,
+    searcher: Literals,
+    /// The groups of each literal.
+    groups: Vec<Vec<usize>>,
+    group_count: usize,
+    /// For each byte, the conditions with this byte in their keys.
     by_byte: Vec<Bits>,
-    /// The bytes that some conditions depend on.
+    /// The bytes of all keys.
     key_bytes: ByteSet,
     checks: Vec<Check>,
     /// The conditions that may be met although none of their bytes occurs.
@@ -96,157 +106,187 @@ pub(super) struct Filter {
     has_literal: Bits,
 }
 
-/// Memory for searches, one for each thread.
+/// The search for the literals in one text.
 #[derive(Debug, Default)]
-pub(super) struct Scratch {
-    /// For each literal, the number of the last search that found it.
-    found: Vec<u32>,
-    search: u32,
+pub(super) struct LiteralSearch {
+    position: usize,
+    /// A bit for each group of which a literal was found. Empty if there is none.
+    groups: Vec<u64>,
 }
 
 impl fmt::Debug for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Filter({} literals, {} conditions)", self.by_literal.len(), self.checks.len())
+        write!(f, "Filter({} literals, {} conditions)", self.groups.len(), self.checks.len())
     }
 }
 
-impl Scratch {
-    /// Begins a search for some number of literals.
-    fn begin(&mut self, literals: usize) {
-        self.found.resize(literals, 0);
-        self.search = self.search.checked_add(1).unwrap_or_else(|| {
-            self.found.fill(0);
-            1
-        });
+impl LiteralSearch {
+    /// Prepares the search for another text.
+    pub(super) fn clear(&mut self) {
+        self.position = 0;
+        self.groups.clear();
+    }
+
+    fn has_found(&self, group: usize) -> bool {
+        self.groups.get(group / 64).is_some_and(|word| word & (1 << (group % 64)) != 0)
+    }
+}
+
+/// Numbers the literals of conditions, and their groups.
+#[derive(Default)]
+struct Numbers<'a> {
+    literals: Vec<&'a [u8]>,
+    by_literal: AHashMap<&'a [u8], usize>,
+    /// The groups of each literal.
+    groups: Vec<Vec<usize>>,
+    /// The groups that are not keys.
+    by_members: AHashMap<Vec<&'a [u8]>, usize>,
+}
+
+impl<'a> Numbers<'a> {
+    fn add_to_group(&mut self, members: &[&'a [u8]], group: usize) {
+        for literal in members {
+            let number = *self.by_literal.entry(literal).or_insert_with(|| {
+                self.literals.push(literal);
+                self.groups.push(Vec::new());
+                self.literals.len() - 1
+            });
+            let groups = self.groups.get_mut(number).filter(|groups| groups.last() != Some(&group));
+            groups.into_iter().for_each(|groups| groups.push(group));
+        }
+    }
+
+    /// Returns the group with these literals.
+    fn group(&mut self, members: Vec<&'a [u8]>) -> usize {
+        self.by_members.get(&members).copied().unwrap_or_else(|| {
+            let group = self.group_count();
+            self.add_to_group(&members, group);
+            self.by_members.insert(members, group);
+            group
+        })
+    }
+
+    fn group_count(&self) -> usize {
+        CONDITIONS_MAX + self.by_members.len()
     }
 }
 
 impl Filter {
     pub(super) fn new(conditions: &[Condition]) -> Result<Self, Problem> {
-        let mut literals: AHashMap<&[u8], u32> = AHashMap::new();
-        let mut patterns: Vec<&[u8]> = Vec::new();
-        let mut number = |literal| {
-            *literals.entry(literal).or_insert_with(|| {
-                patterns.push(literal);
-                u32::try_from(patterns.len() - 1).unwrap_or(u32::MAX)
-            })
-        };
-        let checks = conditions.iter().map(|condition| {
-            if condition.is_its_key() { Check::Always } else { Check::new(condition, &mut number) }
-        });
-        let checks = checks.collect();
+        let mut numbers = Numbers::default();
+        let checks = conditions.iter().map(|condition| Check::new(condition, &mut numbers)).collect();
         let (mut needs_search, mut has_literal) = (Bits::default(), Bits::default());
         let mut key_bytes = ByteSet::EMPTY;
-        let mut by_literal = Vec::new();
         let mut by_byte = vec![Bits::default(); 256];
-        for (bit, condition) in (0_u16..).zip(conditions) {
+        for (bit, condition) in conditions.iter().enumerate() {
             let (mut keys, mut bytes) = (Vec::new(), ByteSet::EMPTY);
             condition.key(&mut keys, &mut bytes);
             if !keys.is_empty() {
-                needs_search.insert(usize::from(bit));
+                needs_search.insert(bit);
             }
             if condition.has_literal() {
-                has_literal.insert(usize::from(bit));
+                has_literal.insert(bit);
             }
-            for key in keys {
-                let literal = number(key) as usize;
-                by_literal.resize_with(by_literal.len().max(literal + 1), Vec::new);
-                by_literal
-                    .get_mut(literal)
-                    .into_iter()
-                    .for_each(|conditions: &mut Vec<u16>| conditions.push(bit));
-            }
+            numbers.add_to_group(&keys, bit);
             key_bytes = key_bytes.union(bytes);
             for byte in bytes.iter() {
-                by_byte.get_mut(usize::from(byte)).into_iter().for_each(|bits| bits.insert(usize::from(bit)));
+                by_byte.get_mut(usize::from(byte)).into_iter().for_each(|bits| bits.insert(bit));
             }
         }
-        by_literal.resize_with(patterns.len(), Vec::new);
-        let mut builder = NFA::builder();
-        let builder = builder.ascii_case_insensitive(true).dense_depth(4);
-        let too_large = |error| Problem::new(format!("the rule set has too many phrases: {error}"));
-        let searcher =
-            if patterns.is_empty() { None } else { Some(builder.build(&patterns).map_err(too_large)?) };
-        Ok(Self { searcher, by_literal, by_byte, key_bytes, checks, needs_search, has_literal })
+        let searcher = Literals::new(&numbers.literals)
+            .map_err(|error| Problem::new(format!("the rule set has too many phrases: {error}")))?;
+        let (group_count, groups) = (numbers.group_count(), numbers.groups);
+        Ok(Self { searcher, groups, group_count, by_byte, key_bytes, checks, needs_search, has_literal })
     }
 
-    /// Returns the conditions that a text may meet because it has these bytes.
-    fn candidates(&self, bytes: ByteSet, wanted: &Bits) -> Bits {
+    /// Returns the number of conditions.
+    pub(super) fn len(&self) -> usize {
+        self.checks.len()
+    }
+
+    /// Returns the conditions whose keys have one of these bytes.
+    fn candidates(&self, bytes: ByteSet) -> Bits {
         let mut candidates = Bits::default();
         bytes.intersection(self.key_bytes).for_each(|byte| {
             if let Some(bits) = self.by_byte.get(usize::from(byte)) {
                 candidates.add(bits);
             }
         });
-        candidates.retain(wanted);
         candidates
     }
 
-    /// True if it is faster to run the wanted rules on a text of this length than to search all literals in it.
-    /// Long texts have so many literals that they meet most conditions anyway.
-    pub(super) fn is_needless(len: usize, wanted: &Bits) -> bool {
-        len >= LONG_BYTES_MIN && wanted.len() <= DIRECT_RULES_MAX
-    }
-
-    /// True if the wanted conditions depend on the literals in a text with these bytes.
-    pub(super) fn needs_literals(&self, bytes: ByteSet, wanted: &Bits) -> bool {
-        self.searcher.is_some()
-            && (wanted.intersects(&self.needs_search)
-                || self.candidates(bytes, wanted).intersects(&self.has_literal))
-    }
-
-    /// Returns the numbers of the literals in a text. Their case is ignored.
-    pub(super) fn literals(&self, text: &[u8], scratch: &mut Scratch) -> Vec<u32> {
-        let mut literals = Vec::new();
-        let Some(searcher) = &self.searcher else { return literals };
-        let Ok(mut state) = searcher.start_state(Anchored::No) else { return literals };
-        scratch.begin(self.by_literal.len());
-        // Attackers can repeat a literal thousands of times. Its state is then only looked at once.
-        let mut known = [0; 64];
-        for byte in text {
-            state = searcher.next_state(Anchored::No, state, *byte);
-            if !searcher.is_special(state) || !searcher.is_match(state) {
-                continue;
-            }
-            let Some(place) = known.get_mut(state.as_usize() % 64) else { continue };
-            if std::mem::replace(place, state.as_usize()) == state.as_usize() {
-                continue;
-            }
-            for pattern in (0..searcher.match_len(state)).map(|index| searcher.match_pattern(state, index)) {
-                if let Some(last) = scratch.found.get_mut(pattern.as_usize())
-                    && std::mem::replace(last, scratch.search) != scratch.search
-                {
-                    literals.push(pattern.as_u32());
-                }
-            }
+    /// Returns the wanted conditions that a text may meet, judging by its bytes. Returns `None` if it is worth
+    /// searching its literals.
+    pub(super) fn check_bytes(
+        &self,
+        len: usize,
+        bytes: ByteSet,
+        wanted: &Bits,
+        work: &mut Work,
+    ) -> Option<Bits> {
+        if len >= LONG_BYTES_MIN {
+            // The search for literals takes as long as the searches of a few rules.
+            let possible = self.select(wanted, bytes, &|_| true, work);
+            let mut with_literals = possible;
+            with_literals.retain(&self.has_literal);
+            return (with_literals.len() <= DIRECT_RULES_MAX).then_some(possible);
         }
-        literals
+        if wanted.intersects(&self.needs_search) {
+            return None;
+        }
+        let mut candidates = self.candidates(bytes);
+        candidates.retain(wanted);
+        (!candidates.intersects(&self.has_literal)).then(|| self.select(&candidates, bytes, &|_| false, work))
+    }
+
+    /// Continues the search for the literals in a text.
+    pub(super) fn search(
+        &self,
+        text: &[u8],
+        search: &mut LiteralSearch,
+        work: &mut Work,
+    ) -> Result<(), Paused> {
+        let LiteralSearch { position, groups } = search;
+        let mut count = 0;
+        let searched = self.searcher.search(text, position, work, |found| {
+            groups.resize(self.group_count.div_ceil(64), 0);
+            for group in self.groups.get(found.literal).into_iter().flatten() {
+                groups.get_mut(group / 64).into_iter().for_each(|word| *word |= 1 << (group % 64));
+                count += 1;
+            }
+            false
+        });
+        work.add(count * GROUP_COST);
+        searched
     }
 
     /// Returns the wanted conditions that a text with these literals and bytes meets.
     pub(super) fn check(
         &self,
-        literals: &[u32],
+        search: &LiteralSearch,
         bytes: ByteSet,
         wanted: &Bits,
-        scratch: &mut Scratch,
         work: &mut Work,
     ) -> Bits {
-        let mut candidates = self.candidates(bytes, wanted);
-        scratch.begin(self.by_literal.len());
-        for literal in literals {
-            if let Some(last) = scratch.found.get_mut(*literal as usize) {
-                *last = scratch.search;
-            }
-            let conditions = self.by_literal.get(*literal as usize).into_iter().flatten();
-            conditions.for_each(|bit| candidates.insert(usize::from(*bit)));
+        let mut candidates = self.candidates(bytes);
+        if let Some(keys) = search.groups.first_chunk() {
+            candidates.add(&Bits(*keys));
         }
         candidates.retain(wanted);
-        let is_found = |literal: u32| scratch.found.get(literal as usize) == Some(&scratch.search);
+        self.select(&candidates, bytes, &|group| search.has_found(group), work)
+    }
+
+    /// Returns the candidates that are met.
+    fn select(
+        &self,
+        candidates: &Bits,
+        bytes: ByteSet,
+        is_found: &impl Fn(usize) -> bool,
+        work: &mut Work,
+    ) -> Bits {
         let mut met = Bits::default();
         candidates.for_each(|bit| {
-            work.add(CHECK_COST);
-            if self.checks.get(bit).is_some_and(|check| check.is_met(bytes, &is_found)) {
+            if self.checks.get(bit).is_some_and(|check| check.is_met(bytes, is_found, work)) {
                 met.insert(bit);
             }
         });
@@ -255,36 +295,56 @@ impl Filter {
 }
 
 impl Check {
-    fn new<'a>(condition: &'a Condition, number: &mut impl FnMut(&'a [u8]) -> u32) -> Self {
-        match condition {
-            Condition::Always => Self::Always,
-            Condition::Literal(literal) => Self::Literal(number(literal)),
-            Condition::Byte(set) => Self::Byte(*set),
+    fn new<'a>(condition: &'a Condition, numbers: &mut Numbers<'a>) -> Self {
+        let alternatives = match condition {
+            Condition::Always => return Self::Always,
             Condition::All(inner) => {
-                let mut inner: Vec<_> = inner.iter().map(|one| Self::new(one, number)).collect();
+                let mut inner: Vec<_> = inner.iter().map(|one| Self::new(one, numbers)).collect();
                 inner.sort_by_key(Self::size);
-                Self::All(inner)
+                return Self::All(inner);
             }
-            Condition::Any(inner) => Self::Any(inner.iter().map(|one| Self::new(one, number)).collect()),
+            Condition::Any(inner) => inner,
+            Condition::Literal(_) | Condition::Byte(_) => std::slice::from_ref(condition),
+        };
+        let (mut literals, mut bytes, mut others) = (Vec::new(), ByteSet::EMPTY, Vec::new());
+        for alternative in alternatives {
+            match alternative {
+                Condition::Literal(literal) => literals.push(literal.as_slice()),
+                Condition::Byte(set) => bytes = bytes.union(*set),
+                other => others.push(Self::new(other, numbers)),
+            }
         }
+        let one = Self::One { bytes, group: (!literals.is_empty()).then(|| numbers.group(literals)) };
+        if others.is_empty() {
+            return one;
+        }
+        others.insert(0, one);
+        let any = Self::Any(others);
+        if any.size() < GUARDED_SIZE_MIN {
+            return any;
+        }
+        // One look at the key usually saves looking at all alternatives.
+        let (mut literals, mut bytes) = (Vec::new(), ByteSet::EMPTY);
+        condition.key(&mut literals, &mut bytes);
+        Self::All(vec![Self::One { bytes, group: Some(numbers.group(literals)) }, any])
     }
 
     /// Returns about how long a check takes.
     fn size(&self) -> usize {
         match self {
-            Self::Always | Self::Byte(_) => 0,
-            Self::Literal(_) => 1,
+            Self::Always | Self::One { .. } => 1,
             Self::All(inner) | Self::Any(inner) => inner.iter().map(Self::size).sum(),
         }
     }
 
-    fn is_met(&self, bytes: ByteSet, is_found: &impl Fn(u32) -> bool) -> bool {
+    #[inline]
+    fn is_met(&self, found: ByteSet, is_found: &impl Fn(usize) -> bool, work: &mut Work) -> bool {
+        work.add(CHECK_COST);
         match self {
             Self::Always => true,
-            Self::Literal(literal) => is_found(*literal),
-            Self::Byte(set) => set.intersects(bytes),
-            Self::All(inner) => inner.iter().all(|one| one.is_met(bytes, is_found)),
-            Self::Any(inner) => inner.iter().any(|one| one.is_met(bytes, is_found)),
+            Self::One { bytes, group } => bytes.intersects(found) || group.is_some_and(is_found),
+            Self::All(inner) => inner.iter().all(|one| one.is_met(found, is_found, work)),
+            Self::Any(inner) => inner.iter().any(|one| one.is_met(found, is_found, work)),
         }
     }
 }

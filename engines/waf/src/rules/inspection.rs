@@ -10,9 +10,9 @@ use super::{
     run::{Run, State},
     scratch::Scratch,
     texts::Texts,
-    work::Paused,
 };
 use crate::request::{Request, Response};
+use crate::work::Paused;
 
 /// Whether an inspection has more to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl Inspection {
     }
 
     fn begin(&mut self, phase: Phase) {
-        self.state.survey.reserve(self.state.values.len());
+        self.state.survey.prepare(self.state.values.len(), &self.program.filter);
         let steps = self.program.phase(phase);
         (self.next_step, self.end) = (steps.start, steps.end);
     }

@@ -6,14 +6,13 @@ use memchr::memmem;
 
 use super::{
     archive::Files, bytes::ByteSet, names::Names, pattern::Pattern, phrases::Phrases, problem::Problem,
-    template::Template, work::Work,
+    template::Template,
 };
-use crate::{find_script, find_sql, sql::find_sql_counting};
-
-/// The time for a token of SQL, for a byte of HTML, and for searching phrases in a byte, in nanoseconds.
-const TOKEN_COST: usize = 60;
-const SCRIPT_COST: usize = 10;
-const PHRASES_COST: usize = 6;
+use crate::{
+    html::ScriptSearch,
+    sql::SqlSearch,
+    work::{Paused, Work},
+};
 
 #[derive(Debug, Clone)]
 pub(super) enum Operator {
@@ -31,6 +30,14 @@ pub(super) enum Operator {
     UrlEncoding,
     Utf8,
     Always,
+}
+
+/// The place at which an operator has paused.
+#[derive(Debug, Default)]
+pub(super) struct OperatorPosition {
+    phrases: usize,
+    sql: SqlSearch,
+    script: ScriptSearch,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,42 +120,44 @@ impl Operator {
         if let Self::Text(_, template) | Self::Number(_, template) = self { Some(template) } else { None }
     }
 
-    /// As [`find`](Self::find), and counts the work.
-    pub(super) fn find_counting(
-        &self,
-        value: &[u8],
-        parameter: &[u8],
-        work: &mut Work,
-    ) -> Option<Range<usize>> {
-        let byte_cost = match self {
-            Self::Sql => {
-                let mut tokens = 0;
-                let found = find_sql_counting(value, &mut tokens);
-                work.add(value.len() + tokens * TOKEN_COST);
-                return found;
-            }
-            Self::Script => SCRIPT_COST,
-            Self::Phrases(_) => PHRASES_COST,
-            _ => 1,
-        };
-        work.add(value.len() * byte_cost);
-        self.find(value, parameter)
-    }
-
     /// Compares a value, and returns the part that matches. [`Regex`](Self::Regex) never matches here,
     /// since searching needs memory that a request brings along.
     pub(super) fn find(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
+        self.advance(value, parameter, &mut OperatorPosition::default(), &mut Work::unlimited())
+            .unwrap_or_default()
+    }
+
+    /// As [`find`](Self::find), but can pause. Call it again with the same value and position then.
+    pub(super) fn advance(
+        &self,
+        value: &[u8],
+        parameter: &[u8],
+        position: &mut OperatorPosition,
+        work: &mut Work,
+    ) -> Result<Option<Range<usize>>, Paused> {
+        let found = match self {
+            Self::Phrases(phrases) => phrases.find(value, &mut position.phrases, work)?,
+            Self::Sql => position.sql.advance(value, work)?,
+            Self::Script => position.script.advance(value, work)?,
+            _ => {
+                work.add(value.len());
+                return Ok(self.find_at_once(value, parameter));
+            }
+        };
+        *position = OperatorPosition::default();
+        Ok(found)
+    }
+
+    /// Runs the operators that are too fast to need a pause.
+    fn find_at_once(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
         let is_match = match self {
-            Self::Regex(_) => false,
-            Self::Phrases(phrases) => return phrases.find(value),
+            Self::Regex(_) | Self::Phrases(_) | Self::Sql | Self::Script => false,
             Self::Text(test, _) => return test.find(value, parameter),
             Self::Number(test, _) => test.is_match(number(value), number(parameter)),
             Self::ClientIn(networks) => {
                 let address = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
                 address.is_some_and(|address| networks.iter().any(|network| network.contains(address)))
             }
-            Self::Sql => return find_sql(value),
-            Self::Script => return find_script(value),
             Self::OnlyBytes(allowed) => {
                 return value.iter().position(|byte| !allowed.contains(*byte)).map(|at| at..at + 1);
             }

@@ -2,14 +2,13 @@
 
 use std::ops::Range;
 
-use aho_corasick::{AhoCorasick, AhoCorasickKind};
-
-use super::problem::Problem;
+use super::{literals::Literals, problem::Problem};
+use crate::work::{Paused, Work};
 
 #[derive(Debug)]
 pub(super) struct Phrases {
     pub phrases: Vec<Vec<u8>>,
-    searcher: AhoCorasick,
+    searcher: Literals,
 }
 
 impl Phrases {
@@ -45,15 +44,23 @@ impl Phrases {
 
     fn new(mut phrases: Vec<Vec<u8>>) -> Result<Self, Problem> {
         phrases.retain(|phrase| !phrase.is_empty());
-        let mut builder = AhoCorasick::builder();
-        builder.ascii_case_insensitive(true).kind(Some(AhoCorasickKind::ContiguousNFA));
-        let searcher = builder
-            .build(&phrases)
+        let searcher = Literals::new(&phrases)
             .map_err(|error| Problem::new(format!("the phrases are too long: {error}")))?;
         Ok(Self { phrases, searcher })
     }
 
-    pub(super) fn find(&self, value: &[u8]) -> Option<Range<usize>> {
-        self.searcher.find(value).map(|found| found.range())
+    /// Returns the first phrase in a value. After a pause, `position` is the place at which to continue.
+    pub(super) fn find(
+        &self,
+        value: &[u8],
+        position: &mut usize,
+        work: &mut Work,
+    ) -> Result<Option<Range<usize>>, Paused> {
+        let mut first = None;
+        self.searcher.search(value, position, work, |found| {
+            first = Some(found.start..found.end);
+            true
+        })?;
+        Ok(first)
     }
 }

@@ -37,6 +37,8 @@ pub(super) struct Sequence {
     pub conditions: Bits,
     /// The length of the shortest value whose result can match.
     pub shortest: usize,
+    /// The length of the shortest result that can match.
+    pub shortest_result: usize,
 }
 
 /// A rule that reads a list.
@@ -89,6 +91,7 @@ impl Readers {
                 if let Some(sequence) = sequences.get_mut(index) {
                     sequence.conditions.insert(reader.condition);
                     sequence.shortest = sequence.shortest.min(Sequence::shortest(reader));
+                    sequence.shortest_result = sequence.shortest_result.min(reader.shortest);
                 }
             }
             Group::new(sequences)
@@ -135,6 +138,7 @@ impl Sequence {
             transform_set,
             conditions: Bits::default(),
             shortest: usize::MAX,
+            shortest_result: usize::MAX,
         }
     }
 }

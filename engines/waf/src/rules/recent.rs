@@ -1,5 +1,5 @@
-//! Most requests share some values, such as names and `User-Agent`. This cache remembers the conditions
-//! that these values meet.
+//! A cache for the conditions that recent values meet. Most requests share some values, such as names and
+//! `User-Agent`, and a large JSON document repeats many of its own.
 
 use ahash::RandomState;
 
@@ -11,7 +11,7 @@ const BYTES_MAX: usize = 256;
 /// The beginnings of the headers whose values repeat, and have no secrets.
 const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"sec-ch-", b"user-agent"];
 
-/// The recent values of one thread and one program. A value replaces the one that has the same place.
+/// The recent values of one thread or one request, for one program. A value replaces the one that has the same place.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     places: Vec<Option<Box<Entry>>>,
@@ -34,14 +34,18 @@ pub(super) struct Key<'a> {
 }
 
 impl<'a> Key<'a> {
-    /// Returns `None` for a value that is not worth remembering.
-    pub(super) fn new(list: List, group: usize, name: &[u8], value: &'a [u8]) -> Option<Self> {
-        let repeats = match list {
-            List::HeaderNames | List::CookieNames | List::QueryNames | List::BodyNames => true,
-            List::Headers => HEADERS.iter().any(|start| name.starts_with(start)),
-            _ => false,
-        };
-        (repeats && value.len() <= BYTES_MAX).then_some(Self { readers: (list as usize, group), value })
+    /// Returns `None` for a value that is too long.
+    pub(super) fn new(list: List, group: usize, value: &'a [u8]) -> Option<Self> {
+        (value.len() <= BYTES_MAX).then_some(Self { readers: (list as usize, group), value })
+    }
+}
+
+/// True for values that other requests have too, and that are no secrets.
+pub(super) fn is_shared(list: List, name: &[u8]) -> bool {
+    match list {
+        List::HeaderNames | List::CookieNames | List::QueryNames | List::BodyNames => true,
+        List::Headers => HEADERS.iter().any(|start| name.starts_with(start)),
+        _ => false,
     }
 }
 

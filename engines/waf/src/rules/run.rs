@@ -9,6 +9,7 @@ use super::{
     effect::Effect,
     exception::Exception,
     finding::Finding,
+    operator::OperatorPosition,
     program::{Program, Step},
     rule::{Decision, Link},
     scratch::Scratch,
@@ -18,14 +19,16 @@ use super::{
     texts::{Span, TextId, Texts},
     values::Values,
     variables::{Content, Variables},
-    work::{Paused, Work},
 };
+use crate::work::{Paused, Work};
 
 /// The time for looking at a value, and for comparing it, in nanoseconds.
 const VALUE_COST: usize = 8;
 const COMPARISON_COST: usize = 50;
 /// The time for the effects of a match, in nanoseconds.
 const MATCH_COST: usize = 250;
+/// The length from which exceptions are looked at before a text is compared.
+const LONG_BYTES_MIN: usize = 64;
 
 /// The value of a request that led to a match.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -88,6 +91,7 @@ struct Position {
     /// The number of transformations whose inputs were compared.
     tested: usize,
     search: Option<Search>,
+    operator: OperatorPosition,
 }
 
 /// A link that runs.
@@ -217,11 +221,12 @@ impl Run<'_> {
     ) -> Result<(), Paused> {
         let values = self.state.values.range(list);
         let bit = self.step.bit.filter(|_| comparison.number == 0);
-        for index in values.start.max(take(&mut self.state.position.value))..values.end {
-            if bit.is_some_and(|bit| !self.state.survey.is_met_by(index, bit)) {
-                self.state.texts.work.add(1);
-                continue;
-            }
+        let mut rest = values.start.max(take(&mut self.state.position.value))..values.end;
+        while let Some(index) = match bit {
+            Some(bit) => self.state.survey.first_meeting(rest.clone(), bit),
+            None => rest.next(),
+        } {
+            rest.start = index + 1;
             let compared = self.state.texts.work.check().and_then(|()| {
                 self.candidate(target, list, index)
                     .map_or(Ok(()), |candidate| self.compare(comparison, candidate))
@@ -237,7 +242,7 @@ impl Run<'_> {
         let (link, mut text) = (comparison.link, candidate.text);
         // A text can turn out to be unchanged just before a pause. The next value must still begin at 0.
         let tested = take(&mut self.state.position.tested);
-        if self.state.texts.is_unchanged(text, link.transform_set) {
+        if !self.state.texts.changed_by(text).intersects(link.transform_set) {
             return self.test(comparison, candidate, text);
         }
         for (index, transform) in link.transforms.iter().enumerate() {
@@ -263,12 +268,15 @@ impl Run<'_> {
     ) -> Result<(), Paused> {
         let Comparison { number, link, parameter } = comparison;
         let bit = self.step.bit.filter(|_| *number == 0);
-        if bit.is_some_and(|bit| !self.state.texts.may_match(text, bit)) || self.is_excluded(link, candidate)
+        let value = self.state.texts.span(text);
+        // Comparing a short text is faster than looking for exceptions.
+        let is_long = value.len() >= LONG_BYTES_MIN;
+        if bit.is_some_and(|bit| !self.state.texts.may_match(text, bit))
+            || (is_long && self.is_excluded(link, candidate))
         {
             return Ok(());
         }
         self.state.texts.work.check()?;
-        let value = self.state.texts.span(text);
         let (bytes, work) = self.state.texts.bytes_and_work(value);
         let found = if let Some(Some(regex)) = self.step.regexes.get(*number) {
             let found = regex.find(bytes, &mut self.state.position.search, &mut self.scratch.tables, work)?;
@@ -276,7 +284,7 @@ impl Run<'_> {
             found
         } else {
             link.operator
-                .find_counting(bytes, parameter, work)
+                .advance(bytes, parameter, &mut self.state.position.operator, work)?
                 .map(|range| Found { range, groups: Groups::new() })
         };
         work.add(COMPARISON_COST);
@@ -285,6 +293,9 @@ impl Run<'_> {
             (None, true) => Found { range: 0..value.len(), groups: Groups::new() },
             _ => return Ok(()),
         };
+        if !is_long && self.is_excluded(link, candidate) {
+            return Ok(());
+        }
         let Candidate { variable, name, origin, .. } = candidate;
         let found = Match { variable, name, value, part: Texts::part(value, &range), origin };
         self.succeed(comparison, Some((found, &groups)));

@@ -1,6 +1,6 @@
 //! Memory for searches.
 
-use super::{filter, program::Program, recent::Recent, search::Tables};
+use super::{program::Program, recent::Recent, search::Tables};
 
 /// Memory for searches. Keep one for each thread and program: sharing it between threads would need locks,
 /// and another program begins with empty memory.
@@ -10,7 +10,6 @@ pub struct Scratch {
     program: u64,
     pub(super) tables: Tables,
     pub(super) recent: Recent,
-    pub(super) filter: filter::Scratch,
 }
 
 impl Scratch {

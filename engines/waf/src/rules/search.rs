@@ -13,12 +13,14 @@ use std::ops::Range;
 use regex_automata::nfa::thompson::{self, NFA, WhichCaptures};
 use regex_syntax::hir::Hir;
 
-use self::{automaton::Automaton, groups::GroupSearch, scan::Scan};
-pub(super) use self::{groups::Groups, table::Tables};
-use super::{
-    problem::Problem,
-    work::{Paused, Work},
+use self::{
+    automaton::Automaton,
+    groups::GroupSearch,
+    scan::{Scan, is_known_mismatch},
 };
+pub(super) use self::{groups::Groups, table::Tables};
+use super::problem::Problem;
+use crate::work::{Paused, Work};
 
 /// The most memory for the NFA of one regular expression, in bytes.
 const NFA_BYTES_MAX: usize = 10 << 20;
@@ -74,6 +76,7 @@ impl Regex {
     }
 
     /// Searches a text. If the search pauses, `paused` keeps it for the next call, which must have the same text.
+    #[inline]
     pub(super) fn find(
         &self,
         text: &[u8],
@@ -81,6 +84,9 @@ impl Regex {
         tables: &mut Tables,
         work: &mut Work,
     ) -> Result<Option<Found>, Paused> {
+        if paused.is_none() && is_known_mismatch(&self.forward, text, tables, work) {
+            return Ok(None);
+        }
         let begin = || Search::End(Scan::new(0, self.detail == Detail::Existence));
         let mut search = paused.take().unwrap_or_else(begin);
         let found = self.advance(&mut search, text, tables, work);

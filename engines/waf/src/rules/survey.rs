@@ -1,39 +1,78 @@
 //! Finds the conditions that each value meets, before the rules run. A rule then looks only at the values that
 //! meet its condition.
 
+use std::ops::Range;
+
 use super::{
-    filter::Bits,
+    filter::{Bits, Filter, LiteralSearch},
     program::Program,
     readers::Group,
-    recent::Key,
+    recent::{Key, Recent, is_shared},
     scratch::Scratch,
-    texts::{TextId, Texts},
+    texts::{Mark, TextId, Texts},
     values::Value,
-    work::Paused,
 };
+use crate::work::Paused;
+
+/// The fixed time for a value, for a sequence of transformations, and for checking a text, in nanoseconds.
+const VALUE_COST: usize = 120;
+const SEQUENCE_COST: usize = 6;
+const TEXT_COST: usize = 50;
+/// The length from which the transformations of a value are kept for the rules. Short values are many, and few of
+/// their transformations are needed again.
+const KEPT_BYTES_MIN: usize = 256;
+/// The number of values from which a request has a cache of its own.
+const CACHED_VALUES_MIN: usize = 256;
+/// The number of values that share a word.
+const WORD_VALUES: usize = u64::BITS as usize;
 
 /// The conditions that the values of a request meet.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
-    /// For each value that is done, the conditions that it or one of its transformations meets.
-    by_value: Vec<Bits>,
+    /// The number of values that are done.
+    len: usize,
+    /// The number of conditions.
+    width: usize,
+    /// For each 64 values and each condition, a bit for each value that meets it, or whose transformation does.
+    words: Vec<u64>,
     /// The conditions that some value meets.
     all: Bits,
-    /// Of the current value: the next sequence of transformations, the texts that are still to be checked, and
-    /// the conditions so far.
+    /// The recent values that the cache of the thread must not keep.
+    recent: Option<Recent>,
+    current: Current,
+}
+
+/// The progress with one value.
+#[derive(Debug, Default)]
+struct Current {
+    has_begun: bool,
+    /// Set if the transformations are dropped at the end.
+    mark: Option<Mark>,
+    /// The index of the next sequence of transformations.
     next_sequence: usize,
-    unchecked: Vec<TextId>,
+    /// The texts that are still to be checked, with their conditions.
+    unchecked: Vec<(TextId, Bits)>,
+    /// The text whose literals are searched, or were searched last.
+    searched: Option<TextId>,
+    search: LiteralSearch,
     met: Bits,
 }
 
 impl Survey {
     /// Returns the index of the value that is next.
     pub(super) fn next_value(&self) -> usize {
-        self.by_value.len()
+        self.len
     }
 
-    pub(super) fn reserve(&mut self, values: usize) {
-        self.by_value.reserve(values.saturating_sub(self.by_value.len()));
+    /// Prepares for the values that were added to the request. `values` is their total number.
+    pub(super) fn prepare(&mut self, values: usize, filter: &Filter) {
+        self.width = filter.len();
+        self.words.resize(values.div_ceil(WORD_VALUES) * self.width, 0);
+        if values >= CACHED_VALUES_MIN {
+            self.recent.get_or_insert_default();
+        }
+        // If a value has paused, the new texts are behind its transformations.
+        self.current.mark = None;
     }
 
     /// True if some value meets this condition.
@@ -41,10 +80,19 @@ impl Survey {
         self.all.contains(bit)
     }
 
-    /// True if this value or one of its transformations meets the condition.
+    /// Returns the first of these values that meets the condition, or has a transformation that does.
     #[inline]
-    pub(super) fn is_met_by(&self, value: usize, bit: usize) -> bool {
-        self.by_value.get(value).is_none_or(|met| met.contains(bit))
+    pub(super) fn first_meeting(&self, mut values: Range<usize>, bit: usize) -> Option<usize> {
+        while !values.is_empty() {
+            let (block, offset) = (values.start / WORD_VALUES, values.start % WORD_VALUES);
+            let word = self.words.get(block * self.width + bit)? >> offset;
+            if word != 0 {
+                return Some(values.start + word.trailing_zeros() as usize)
+                    .filter(|index| *index < values.end);
+            }
+            values.start += WORD_VALUES - offset;
+        }
+        None
     }
 
     /// Adds the next value. After a pause, call it again with the same value.
@@ -57,47 +105,135 @@ impl Survey {
     ) -> Result<(), Paused> {
         let readers = program.readers.get(value.list as usize);
         if let Some((number, group)) = readers.map(|readers| readers.group(texts.bytes(value.name))) {
-            if let Some(met) = key(value, number, texts).and_then(|key| scratch.recent.get(key)) {
-                self.met = met;
-                self.unchecked.clear();
-            } else {
-                self.transform(value.text, group, texts)?;
-                while let Some(text) = self.unchecked.last() {
-                    texts.work.check()?;
-                    self.met.add(&texts.check(*text, &program.filter, &mut scratch.filter));
-                    self.unchecked.pop();
+            let is_shared = is_shared(value.list, texts.bytes(value.name));
+            let recent = if is_shared { Some(&mut scratch.recent) } else { self.recent.as_mut() };
+            let met = match recent.as_ref().and_then(|recent| recent.get(key(value, number, texts)?)) {
+                Some(met) => met,
+                None => {
+                    let met = self.current.advance(value.text, group, texts, &program.filter)?;
+                    if let Some((recent, key)) = recent.zip(key(value, number, texts)) {
+                        recent.insert(key, met);
+                    }
+                    met
                 }
-                key(value, number, texts).into_iter().for_each(|key| scratch.recent.insert(key, self.met));
-            }
+            };
+            self.all.add(&met);
+            let (first, flag) = (self.len / WORD_VALUES * self.width, 1 << (self.len % WORD_VALUES));
+            met.for_each(|bit| self.words.get_mut(first + bit).into_iter().for_each(|word| *word |= flag));
         }
-        self.all.add(&self.met);
-        self.by_value.push(std::mem::take(&mut self.met));
-        self.next_sequence = 0;
-        Ok(())
-    }
-
-    /// Applies all sequences of transformations, and notes which conditions to check for their results.
-    fn transform(&mut self, value: TextId, group: &Group, texts: &mut Texts) -> Result<(), Paused> {
-        if self.next_sequence == 0 && group.len > 0 && texts.is_unchanged(value, group.transform_set) {
-            self.next_sequence = group.len;
-            self.unchecked.extend(texts.want(value, &group.conditions).then_some(value));
-        }
-        let len = texts.span(value).len();
-        while let Some(sequence) = group.sequences.get(self.next_sequence) {
-            if len >= sequence.shortest {
-                let is_unchanged = texts.is_unchanged(value, sequence.transform_set);
-                let text =
-                    if is_unchanged { value } else { texts.transform_all(value, &sequence.transforms)? };
-                if texts.want(text, &sequence.conditions) {
-                    self.unchecked.push(text);
-                }
-            }
-            self.next_sequence += 1;
-        }
+        self.current.finish(value.text, texts);
+        texts.work.add(VALUE_COST);
+        self.len += 1;
         Ok(())
     }
 }
 
+impl Current {
+    /// Returns the conditions that a value or one of its transformations meets.
+    fn advance(
+        &mut self,
+        value: TextId,
+        group: &Group,
+        texts: &mut Texts,
+        filter: &Filter,
+    ) -> Result<Bits, Paused> {
+        let is_kept = texts.span(value).len() >= KEPT_BYTES_MIN;
+        if !std::mem::replace(&mut self.has_begun, true) && !is_kept {
+            self.mark = Some(texts.mark());
+        }
+        self.transform(value, group, texts)?;
+        while let Some((text, wanted)) = self.unchecked.last() {
+            texts.work.check()?;
+            let (text, bytes, letters) = (*text, texts.byte_set(*text), texts.same_letters(*text));
+            let len = texts.span(text).len();
+            let by_bytes = (self.searched != Some(letters))
+                .then(|| filter.check_bytes(len, bytes, wanted, &mut texts.work))
+                .flatten();
+            let met = match by_bytes {
+                Some(met) => met,
+                None => {
+                    if self.searched.replace(letters) != Some(letters) {
+                        self.search.clear();
+                    }
+                    let (content, work) = texts.bytes_and_work(texts.span(letters));
+                    filter.search(content, &mut self.search, work)?;
+                    filter.check(&self.search, bytes, wanted, work)
+                }
+            };
+            texts.work.add(TEXT_COST);
+            if is_kept {
+                texts.set_conditions(text, met);
+            }
+            self.met.add(&met);
+            self.unchecked.pop();
+            // A text with the same letters comes next, so that it needs no search of its own.
+            if let Some(at) =
+                self.unchecked.iter().position(|(other, _)| texts.same_letters(*other) == letters)
+            {
+                let last = self.unchecked.len() - 1;
+                self.unchecked.swap(at, last);
+            }
+        }
+        Ok(self.met)
+    }
+
+    /// Applies all sequences of transformations, and notes which conditions to check for their results.
+    fn transform(&mut self, value: TextId, group: &Group, texts: &mut Texts) -> Result<(), Paused> {
+        if self.next_sequence == 0
+            && group.len > 0
+            && !texts.changed_by(value).intersects(group.transform_set)
+        {
+            self.next_sequence = group.len;
+            self.want(value, &group.conditions);
+        }
+        let (len, changed_by) = (texts.span(value).len(), texts.changed_by(value));
+        // Neighbours often have the same result, so its conditions are collected here.
+        let mut last = (value, Bits::default());
+        for (index, sequence) in group.sequences.iter().enumerate().skip(self.next_sequence) {
+            if len < sequence.shortest {
+                continue;
+            }
+            let mut text = value;
+            if changed_by.intersects(sequence.transform_set) {
+                text = texts.transform_all(value, &sequence.transforms).inspect_err(|_| {
+                    self.next_sequence = index;
+                    self.want(last.0, &last.1);
+                })?;
+                if texts.span(text).len() < sequence.shortest_result {
+                    continue;
+                }
+            }
+            if text != last.0 {
+                self.want(last.0, &last.1);
+                last = (text, Bits::default());
+            }
+            last.1.add(&sequence.conditions);
+        }
+        self.want(last.0, &last.1);
+        texts.work.add((group.sequences.len() - self.next_sequence) * SEQUENCE_COST);
+        self.next_sequence = group.sequences.len();
+        Ok(())
+    }
+
+    #[inline]
+    fn want(&mut self, text: TextId, conditions: &Bits) {
+        match self.unchecked.iter_mut().find(|(known, _)| *known == text) {
+            Some((_, wanted)) => wanted.add(conditions),
+            None if conditions.is_empty() => {}
+            None => self.unchecked.push((text, *conditions)),
+        }
+    }
+
+    /// Prepares for the next value.
+    fn finish(&mut self, value: TextId, texts: &mut Texts) {
+        if let Some(mark) = self.mark.take() {
+            texts.drop_transformations(value, mark);
+        }
+        self.unchecked.clear();
+        (self.has_begun, self.next_sequence, self.searched, self.met) = (false, 0, None, Bits::default());
+    }
+}
+
 fn key(value: Value, group: usize, texts: &Texts) -> Option<Key<'_>> {
-    Key::new(value.list, group, texts.bytes(value.name), texts.bytes(texts.span(value.text)))
+    Key::new(value.list, group, texts.bytes(texts.span(value.text)))
 }

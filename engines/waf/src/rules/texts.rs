@@ -3,23 +3,16 @@
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
-
 use super::{
     bytes::ByteSet,
-    filter::{Bits, Filter, Scratch},
+    filter::Bits,
     transform::{Transform, TransformSet},
-    work::{Paused, Work},
 };
+use crate::work::{Paused, Work};
 
-/// The time for transforming a byte.
-const TRANSFORM_COST: usize = 2;
-/// The time for searching all literals in a byte.
-const LITERALS_COST: usize = 6;
-/// The fixed time for each transformation or search, in addition to the time for the bytes.
-const TEXT_COST: usize = 100;
-/// The time for storing a text, and for finding its transformations and conditions.
-const STORING_COST: usize = 150;
+/// The time for storing a text, and for each of its bytes, in nanoseconds.
+const STORING_COST: usize = 40;
+const BYTE_COST: usize = 1;
 
 /// A part of the memory of [`Texts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -42,33 +35,55 @@ pub(super) struct TextId(u32);
 struct Text {
     span: Span,
     bytes: ByteSet,
-    /// The conditions to check, and then those that the text meets.
-    conditions: Bits,
-    is_checked: bool,
     /// A text that differs at most in the case of its letters, and so has the same literals.
     same_letters: TextId,
-    /// The literals of rules that it contains, once they were searched.
-    literals: Option<Vec<u32>>,
     /// The transformations that may change it.
     changed_by: TransformSet,
-    /// The results of the computed transformations.
-    results: SmallVec<[(Transform, TextId); 4]>,
+    /// The index of the latest computed transformation in [`Texts::results`].
+    latest_result: Option<u32>,
+    /// The index of its conditions in [`Texts::conditions`], if they were checked and kept.
+    conditions: Option<u32>,
+}
+
+/// A computed transformation of a text.
+#[derive(Debug, Clone, Copy)]
+struct Transformed {
+    transform: Transform,
+    text: TextId,
+    /// The index of the result before, of the same text.
+    earlier: Option<u32>,
+}
+
+/// The sizes of [`Texts`] at some time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Mark {
+    bytes: usize,
+    texts: usize,
+    results: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Texts {
     buffer: Vec<u8>,
     texts: Vec<Text>,
+    results: Vec<Transformed>,
+    conditions: Vec<Bits>,
     pub work: Work,
 }
 
 impl Texts {
     pub(super) fn new() -> Self {
-        Self { buffer: Vec::with_capacity(4096), texts: Vec::with_capacity(96), work: Work::default() }
+        Self { buffer: Vec::with_capacity(4096), texts: Vec::with_capacity(96), ..Self::default() }
     }
 
     pub(super) fn without_memory(work: Work) -> Self {
         Self { work, ..Self::default() }
+    }
+
+    /// Makes room for more bytes and texts. Growing would copy megabytes, and unused room costs no memory.
+    pub(super) fn reserve(&mut self, bytes: usize, texts: usize) {
+        self.buffer.reserve(bytes);
+        self.texts.reserve(texts);
     }
 
     pub(super) fn store(&mut self, bytes: &[u8]) -> Span {
@@ -97,8 +112,7 @@ impl Texts {
     }
 
     fn len(&self) -> u32 {
-        // The limit for work ends a request long before.
-        u32::try_from(self.buffer.len()).unwrap_or(u32::MAX)
+        index(self.buffer.len())
     }
 
     pub(super) fn bytes(&self, span: Span) -> &[u8] {
@@ -120,19 +134,28 @@ impl Texts {
 
     pub(super) fn add(&mut self, span: Span) -> TextId {
         let bytes = ByteSet::scan(self.bytes(span));
-        self.work.add(STORING_COST);
-        let id = TextId(u32::try_from(self.texts.len()).unwrap_or(u32::MAX));
+        self.work.add(STORING_COST + span.len() * BYTE_COST);
+        let id = TextId(index(self.texts.len()));
+        let changed_by = TransformSet::triggered_by(bytes);
         self.texts.push(Text {
             span,
             bytes,
-            conditions: Bits::default(),
-            is_checked: false,
             same_letters: id,
-            literals: None,
-            changed_by: TransformSet::triggered_by(bytes),
-            results: SmallVec::new(),
+            changed_by,
+            latest_result: None,
+            conditions: None,
         });
         id
+    }
+
+    /// Returns the bytes that occur in a text.
+    pub(super) fn byte_set(&self, id: TextId) -> ByteSet {
+        self.texts.get(id.0 as usize).map_or(ByteSet::EMPTY, |text| text.bytes)
+    }
+
+    /// Returns the first text that differs from this one at most in the case of its letters.
+    pub(super) fn same_letters(&self, id: TextId) -> TextId {
+        self.texts.get(id.0 as usize).map_or(id, |text| text.same_letters)
     }
 
     pub(super) fn span(&self, id: TextId) -> Span {
@@ -142,22 +165,27 @@ impl Texts {
     #[inline]
     pub(super) fn transform(&mut self, id: TextId, transform: Transform) -> TextId {
         let Some(text) = self.texts.get(id.0 as usize) else { return id };
-        if !text.changed_by.intersects(TransformSet::from_transforms(&[transform])) {
+        if !text.changed_by.contains(transform) {
             return id;
         }
-        if let Some((_, result)) = text.results.iter().find(|(known, _)| *known == transform) {
-            return *result;
+        let mut next = text.latest_result;
+        while let Some(result) = next.and_then(|index| self.results.get(index as usize)) {
+            if result.transform == transform {
+                return result.text;
+            }
+            next = result.earlier;
         }
         self.compute(id, transform)
     }
 
     /// Applies a transformation, and remembers the result.
+    #[inline(never)]
     fn compute(&mut self, id: TextId, transform: Transform) -> TextId {
         let Some(text) = self.texts.get_mut(id.0 as usize) else { return id };
         let before = self.buffer.get(text.span.start as usize..text.span.end as usize).unwrap_or_default();
         let mut after = None;
         if transform.may_change(before, text.bytes) {
-            self.work.add(before.len() * TRANSFORM_COST + TEXT_COST);
+            self.work.add(transform.cost(before));
             after = Some(transform.apply(before)).filter(|after| after != before);
         }
         let Some(after) = after else {
@@ -173,66 +201,65 @@ impl Texts {
             changed.same_letters = same_letters;
         }
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
-            text.results.push((transform, result));
+            let earlier = text.latest_result.replace(index(self.results.len()));
+            self.results.push(Transformed { transform, text: result, earlier });
         }
         result
     }
 
     /// Applies several transformations. After a pause, finished transformations cost nothing.
-    pub(super) fn transform_all(&mut self, id: TextId, transforms: &[Transform]) -> Result<TextId, Paused> {
-        transforms
-            .iter()
-            .try_fold(id, |id, transform| self.work.check().map(|()| self.transform(id, *transform)))
-    }
-
-    /// True if a text is known to be unchanged by all these transformations.
     #[inline]
-    pub(super) fn is_unchanged(&self, id: TextId, transforms: TransformSet) -> bool {
-        self.texts.get(id.0 as usize).is_none_or(|text| !text.changed_by.intersects(transforms))
+    pub(super) fn transform_all(
+        &mut self,
+        mut id: TextId,
+        transforms: &[Transform],
+    ) -> Result<TextId, Paused> {
+        let mut changed_by = self.changed_by(id);
+        for transform in transforms {
+            if changed_by.contains(*transform) {
+                self.work.check()?;
+                id = self.transform(id, *transform);
+                changed_by = self.changed_by(id);
+            }
+        }
+        Ok(id)
     }
 
-    /// Adds conditions to those that are checked for a text. Returns true if they are the first.
-    pub(super) fn want(&mut self, id: TextId, conditions: &Bits) -> bool {
-        let Some(text) = self.texts.get_mut(id.0 as usize) else { return false };
-        let is_first = text.conditions.is_empty();
-        text.conditions.add(conditions);
-        is_first
+    /// Returns the transformations that are not known to leave a text unchanged.
+    #[inline]
+    pub(super) fn changed_by(&self, id: TextId) -> TransformSet {
+        self.texts.get(id.0 as usize).map(|text| text.changed_by).unwrap_or_default()
     }
 
-    /// Checks the conditions of a text, and returns those that it meets.
-    pub(super) fn check(&mut self, id: TextId, filter: &Filter, scratch: &mut Scratch) -> Bits {
-        let Some(text) = self.texts.get(id.0 as usize) else { return Bits::default() };
-        let (bytes, wanted, same_letters) = (text.bytes, text.conditions, text.same_letters);
-        let is_searched = self.texts.get(same_letters.0 as usize).is_some_and(|text| text.literals.is_some());
-        if !is_searched && Filter::is_needless(text.span.len(), &wanted) {
-            return wanted;
-        }
-        let needs_literals = filter.needs_literals(bytes, &wanted);
-        if needs_literals {
-            self.find_literals(same_letters, filter, scratch);
-        }
-        let searched = self.texts.get(same_letters.0 as usize).filter(|_| needs_literals);
-        let literals = searched.and_then(|text| text.literals.as_deref()).unwrap_or_default();
-        let met = filter.check(literals, bytes, &wanted, scratch, &mut self.work);
+    pub(super) fn mark(&self) -> Mark {
+        Mark { bytes: self.buffer.len(), texts: self.texts.len(), results: self.results.len() }
+    }
+
+    /// Drops the transformations of a text. They must be all that was added since the mark.
+    pub(super) fn drop_transformations(&mut self, id: TextId, mark: Mark) {
+        self.buffer.truncate(mark.bytes);
+        self.texts.truncate(mark.texts);
+        self.results.truncate(mark.results);
+        self.texts.get_mut(id.0 as usize).into_iter().for_each(|text| text.latest_result = None);
+    }
+
+    /// Keeps the conditions that a text meets.
+    pub(super) fn set_conditions(&mut self, id: TextId, met: Bits) {
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
-            (text.conditions, text.is_checked) = (met, true);
+            text.conditions = Some(index(self.conditions.len()));
+            self.conditions.push(met);
         }
-        met
     }
 
-    /// Searches the literals of a text, once.
-    fn find_literals(&mut self, id: TextId, filter: &Filter, scratch: &mut Scratch) {
-        let Some(text) = self.texts.get_mut(id.0 as usize).filter(|text| text.literals.is_none()) else {
-            return;
-        };
-        let span = text.span;
-        let bytes = self.buffer.get(span.start as usize..span.end as usize).unwrap_or_default();
-        text.literals = Some(filter.literals(bytes, scratch));
-        self.work.add(span.len() * LITERALS_COST + TEXT_COST);
-    }
-
-    /// True if the text meets a condition, or was not checked.
+    /// True if the text meets a condition, or its conditions are not known.
     pub(super) fn may_match(&self, id: TextId, bit: usize) -> bool {
-        self.texts.get(id.0 as usize).is_none_or(|text| !text.is_checked || text.conditions.contains(bit))
+        let conditions =
+            self.texts.get(id.0 as usize).and_then(|text| self.conditions.get(text.conditions? as usize));
+        conditions.is_none_or(|met| met.contains(bit))
     }
+}
+
+/// Converts an index. The limit for work ends a request long before an index is too large.
+fn index(number: usize) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -13,6 +13,12 @@ use super::{bytes::ByteSet, problem::Problem};
 const SPACES: &[u8] = b" \t\n\x0b\x0c\r";
 const SPACES_AND_NBSP: &[u8] = b" \t\n\x0b\x0c\r\xa0";
 
+/// The time for a transformation, and for each sign that it must look at, in nanoseconds.
+const FIXED_COST: usize = 40;
+const SIGN_COST: usize = 16;
+/// The length from which it is worth counting the signs.
+const COUNTED_BYTES_MIN: usize = 64;
+
 macro_rules! transforms {
     ($($variant:ident $names:pat, $triggers:expr, $apply:expr;)*) => {
         /// One transformation.
@@ -67,9 +73,9 @@ transforms! {
     SqlHexDecode "sqlhexdecode", ByteSet::of(b"xX"), decode::sql_hex;
     Sha1 "sha1", ByteSet::ALL, decode::sha1;
     Length "length", ByteSet::ALL, |value| value.len().to_string().into_bytes();
-    RemoveNulls "removenulls", ByteSet::of(b"\0"), |value| text::remove(value, b"\0");
+    RemoveNulls "removenulls", ByteSet::of(b"\0"), text::remove_nulls;
     ReplaceNulls "replacenulls", ByteSet::of(b"\0"), text::replace_nulls;
-    RemoveWhitespace "removewhitespace", ByteSet::of(SPACES_AND_NBSP), |value| text::remove(value, SPACES_AND_NBSP);
+    RemoveWhitespace "removewhitespace", ByteSet::of(SPACES_AND_NBSP), text::remove_spaces;
     CompressWhitespace "compresswhitespace", ByteSet::of(SPACES_AND_NBSP), text::compress_spaces;
     Trim "trim", ByteSet::of(SPACES), |value| value.trim_ascii().to_vec();
     TrimLeft "trimleft", ByteSet::of(SPACES), |value| value.trim_ascii_start().to_vec();
@@ -102,6 +108,30 @@ impl Transform {
             Self::NormalizePathWin => has(b"/\\") || value == b".",
             _ => true,
         }
+    }
+
+    /// Estimates the time for transforming a value, in nanoseconds.
+    pub(super) fn cost(self, value: &[u8]) -> usize {
+        if value.len() < COUNTED_BYTES_MIN {
+            return FIXED_COST + value.len() * SIGN_COST / 4;
+        }
+        let signs: &[u8] = match self {
+            Self::UrlDecode | Self::UrlDecodeUni => b"%",
+            Self::HtmlEntityDecode => b"&",
+            Self::JsDecode | Self::CssDecode | Self::EscapeSeqDecode => b"\\",
+            Self::RemoveComments | Self::RemoveCommentsChar => b"/*<-#",
+            Self::NormalizePath | Self::ReplaceComments => b"/",
+            Self::NormalizePathWin => b"/\\",
+            _ => b"",
+        };
+        let count: usize = signs.iter().map(|sign| memchr::memchr_iter(*sign, value).count()).sum();
+        let byte_cost = match self {
+            Self::Utf8ToUnicode => 5,
+            Self::RemoveComments | Self::RemoveCommentsChar | Self::SqlHexDecode | Self::UrlEncode => 4,
+            Self::CommandLine | Self::CompressWhitespace => 2,
+            _ => 1,
+        };
+        FIXED_COST + value.len() * byte_cost + count * SIGN_COST
     }
 
     /// Returns the length of the shortest value whose result can have a length.

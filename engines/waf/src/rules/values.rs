@@ -1,6 +1,6 @@
 //! The values of a request that rules can inspect, in lists.
 
-use std::{borrow::Cow, ops::Range};
+use std::ops::Range;
 
 use ahash::AHashSet;
 
@@ -10,6 +10,10 @@ use super::{
     transform::Transform,
 };
 use crate::request::{Field, Request, Response, Syntax};
+
+/// The room for the transformations of a body, as a multiple of its size and in bytes.
+const ROOM_FACTOR: usize = 48;
+const ROOM_BYTES_MAX: usize = 16 << 20;
 
 /// One value, with its name if it has one.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +56,11 @@ impl Values {
             let value = texts.store(value);
             self.values.push(Value { list, name, text: texts.add(value) });
         }
+        self.end_list(list, start);
+    }
+
+    /// Notes that the values from `start` on are a list.
+    fn end_list(&mut self, list: List, start: u32) {
         let end = self.count();
         if let Some(range) = self.lists.get_mut(list as usize) {
             *range = start..end;
@@ -70,17 +79,22 @@ impl Values {
     /// lists are added once, since bulk requests have thousands of them.
     fn add_fields(&mut self, texts: &mut Texts, lists: [List; 2], fields: &[Field]) {
         let [values, names] = lists;
+        let first = self.len();
         self.add(texts, values, fields.iter().map(|field| (field.name.as_slice(), field.value.as_slice())));
-        let mut known = AHashSet::new();
-        let mut different = Vec::new();
-        for field in fields {
-            let name = without_indexes(&field.name);
-            let is_known = matches!(&name, Cow::Owned(name) if !known.insert(name.clone()));
-            if !is_known {
-                different.push((field.name.as_slice(), name));
-            }
+        let (start, mut known, mut short) = (self.count(), AHashSet::new(), Vec::new());
+        for (field, index) in fields.iter().zip(first..) {
+            let Some(Value { name, .. }) = self.get(index) else { continue };
+            let text = if !remove_indexes(&field.name, &mut short) {
+                name
+            } else if !known.contains(&short) {
+                known.insert(short.clone());
+                texts.store(&short)
+            } else {
+                continue;
+            };
+            self.values.push(Value { list: names, name, text: texts.add(text) });
         }
-        self.add(texts, names, different.iter().map(|(field, name)| (*field, &**name)));
+        self.end_list(names, start);
     }
 
     pub(super) fn add_head(&mut self, texts: &mut Texts, request: &Request) {
@@ -118,6 +132,9 @@ impl Values {
 
     pub(super) fn add_body(&mut self, texts: &mut Texts, request: &Request) {
         let body = &request.body;
+        let count = 2 * body.arguments.len() + body.xml_texts.len() + body.xml_attributes.len();
+        texts.reserve((body.raw.len() * ROOM_FACTOR).min(ROOM_BYTES_MAX), count + count / 4);
+        self.values.reserve(count + List::COUNT);
         self.add_fields(texts, [List::BodyArguments, List::BodyNames], &body.arguments);
         let arguments = request.query.iter().chain(&body.arguments);
         let size: usize = arguments.map(|field| field.name.len() + field.value.len()).sum();
@@ -172,14 +189,18 @@ fn segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     wanted.map(|(_, segment)| segment)
 }
 
-/// Returns `json.users.roles` for `json.users.7.roles.0`.
-fn without_indexes(name: &[u8]) -> Cow<'_, [u8]> {
-    let is_index = |part: &&[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
-    let parts = || name.split(|byte| *byte == b'.');
-    if !name.starts_with(b"json.") || !parts().any(|part| is_index(&part)) {
-        return name.into();
+/// Writes `json.users.roles` for `json.users.7.roles.0`. Returns false if the name has no index.
+fn remove_indexes(name: &[u8], output: &mut Vec<u8>) -> bool {
+    let Some(path) = name.strip_prefix(b"json.") else { return false };
+    output.clear();
+    output.extend(b"json");
+    for part in path.split(|byte| *byte == b'.') {
+        if part.is_empty() || !part.iter().all(u8::is_ascii_digit) {
+            output.push(b'.');
+            output.extend(part);
+        }
     }
-    parts().filter(|part| !is_index(part)).collect::<Vec<_>>().join(&b'.').into()
+    output.len() < name.len()
 }
 
 fn split_once(text: &[u8], separator: u8) -> (&[u8], &[u8]) {

@@ -8,7 +8,11 @@ use super::{
     token::{Kind, Token},
     words,
 };
+use crate::work::{Paused, Work};
 
+/// The time for reading and reducing a token, and for each of its bytes, in nanoseconds.
+const TOKEN_COST: usize = 50;
+const BYTE_COST: usize = 2;
 /// The most tokens of a fingerprint.
 pub(super) const TOKENS_MAX: usize = 5;
 
@@ -30,41 +34,11 @@ const FUNCTIONS: [&str; 11] = [
 /// The reduced tokens of a value.
 #[derive(Debug)]
 pub(super) struct Folded<'a> {
-    tokens: [Token<'a>; TOKENS_MAX + 3],
-    len: usize,
+    pub(super) tokens: &'a [Token<'a>],
     /// The number of tokens before they were reduced.
     pub(super) count: usize,
     /// True if MySQL would find other comments than other databases.
     pub(super) depends_on_database: bool,
-}
-
-impl<'a> Folded<'a> {
-    /// Reads and reduces a value.
-    pub(super) fn new(value: &'a [u8], context: Context) -> Self {
-        let mut fold = Fold {
-            lexer: Lexer::new(value, context),
-            tokens: [Token::default(); TOKENS_MAX + 3],
-            len: 0,
-            done: 0,
-            comment: None,
-            is_at_end: false,
-        };
-        fold.run();
-        let Fold { lexer, mut tokens, len, .. } = fold;
-        let len = len.min(TOKENS_MAX);
-        // PHP applications often have a backtick at the end, which begins nothing.
-        if let Some([_, _, .., last]) = tokens.get_mut(..len)
-            && (last.kind, last.opening, last.closing, last.text()) == (Kind::Word, b'`', 0, b"")
-        {
-            last.kind = Kind::Comment;
-        }
-        Self { tokens, len, count: lexer.count, depends_on_database: lexer.depends_on_database }
-    }
-
-    /// The reduced tokens.
-    pub(super) fn tokens(&self) -> &[Token<'a>] {
-        self.tokens.get(..self.len).unwrap_or_default()
-    }
 }
 
 /// What follows after a rule was tried.
@@ -78,8 +52,21 @@ enum Next {
     Stop,
 }
 
+/// The part of the reduction that comes next.
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    /// Skips the tokens that mean nothing at the beginning.
+    Beginning,
+    /// Decides whether to go on.
+    Round,
+    Pair,
+    Triple,
+}
+
+/// Reads and reduces a value. It can pause before any token.
 #[derive(Debug)]
-struct Fold<'a> {
+pub(super) struct Fold<'a> {
+    stage: Stage,
     lexer: Lexer<'a>,
     tokens: [Token<'a>; TOKENS_MAX + 3],
     /// The number of tokens in `tokens`.
@@ -91,41 +78,105 @@ struct Fold<'a> {
     is_at_end: bool,
 }
 
+/// A [`Fold`] that has paused. It does not borrow the value.
+#[derive(Debug)]
+pub(super) struct PausedFold {
+    fold: Fold<'static>,
+    /// The texts of the tokens, and then that of the comment.
+    texts: Vec<Vec<u8>>,
+}
+
+impl PausedFold {
+    /// Continues with the same value.
+    pub(super) fn resume<'a>(&'a self, value: &'a [u8]) -> Fold<'a> {
+        self.fold.with_memory(value, self.texts.iter().map(Vec::as_slice))
+    }
+}
+
 impl<'a> Fold<'a> {
-    fn run(&mut self) {
-        loop {
-            let Some(token) = self.lexer.next() else { return };
-            let is_ignored =
-                matches!(token.kind, Kind::Comment | Kind::Open | Kind::Type) || token.is_unary();
-            if !is_ignored {
-                self.put(0, token);
-                self.len = 1;
-                break;
-            }
+    pub(super) fn new(value: &'a [u8], context: Context) -> Self {
+        Self {
+            stage: Stage::Beginning,
+            lexer: Lexer::new(value, context),
+            tokens: [Token::default(); TOKENS_MAX + 3],
+            len: 0,
+            done: 0,
+            comment: None,
+            is_at_end: false,
         }
+    }
+
+    pub(super) fn pause(&self) -> PausedFold {
+        let texts = self.tokens.iter().chain(&self.comment).map(|token| token.text().to_vec()).collect();
+        PausedFold { fold: self.with_memory(&[], std::iter::empty()), texts }
+    }
+
+    /// Returns the same state, with the value and the texts of the tokens from other memory.
+    fn with_memory<'b>(&self, value: &'b [u8], mut texts: impl Iterator<Item = &'b [u8]>) -> Fold<'b> {
+        let mut moved = |token: Token<'_>| token.with_text(texts.next().unwrap_or_default());
+        let (tokens, comment) = (self.tokens.map(&mut moved), self.comment.map(&mut moved));
+        let Self { stage, len, done, is_at_end, .. } = *self;
+        Fold { stage, lexer: self.lexer.with_value(value), tokens, len, done, comment, is_at_end }
+    }
+
+    /// Continues until no further token can change the result.
+    pub(super) fn advance(&mut self, work: &mut Work) -> Result<(), Paused> {
+        self.run(work)?;
+        self.len = self.len.min(TOKENS_MAX);
+        // PHP applications often have a backtick at the end, which begins nothing.
+        if let Some([_, _, .., last]) = self.tokens.get_mut(..self.len)
+            && (last.kind, last.opening, last.closing, last.text()) == (Kind::Word, b'`', 0, b"")
+        {
+            last.kind = Kind::Comment;
+        }
+        Ok(())
+    }
+
+    /// Returns the result, once [`advance`](Self::advance) has succeeded.
+    pub(super) fn folded(&self) -> Folded<'_> {
+        let tokens = self.tokens.get(..self.len).unwrap_or_default();
+        Folded { tokens, count: self.lexer.count, depends_on_database: self.lexer.depends_on_database }
+    }
+
+    fn run(&mut self, work: &mut Work) -> Result<(), Paused> {
         loop {
-            if self.len >= TOKENS_MAX {
-                self.drop_expression();
-            }
-            if self.is_at_end || self.done >= TOKENS_MAX {
-                break;
-            }
-            if !self.fetch(2) {
-                self.done = self.len;
-                continue;
-            }
-            match self.fold_pair() {
-                Next::Again => continue,
-                Next::Stop => return,
-                Next::Continue => {}
-            }
-            if !self.fetch(3) {
-                self.done = self.len;
-                continue;
-            }
-            if self.fold_triple() == Next::Continue {
-                self.done += 1;
-            }
+            let stage = self.stage;
+            self.stage = match stage {
+                Stage::Beginning => {
+                    work.check()?;
+                    let Some(token) = self.read(work) else { return Ok(()) };
+                    if matches!(token.kind, Kind::Comment | Kind::Open | Kind::Type) || token.is_unary() {
+                        continue;
+                    }
+                    self.put(0, token);
+                    self.len = 1;
+                    Stage::Round
+                }
+                Stage::Round => {
+                    if self.len >= TOKENS_MAX {
+                        self.drop_expression();
+                    }
+                    if self.is_at_end || self.done >= TOKENS_MAX {
+                        break;
+                    }
+                    Stage::Pair
+                }
+                Stage::Pair if self.fetch(2, work)? => match self.fold_pair() {
+                    Next::Again => Stage::Round,
+                    Next::Stop => return Ok(()),
+                    Next::Continue => Stage::Triple,
+                },
+                Stage::Triple if self.fetch(3, work)? => {
+                    if self.fold_triple() == Next::Continue {
+                        self.done += 1;
+                    }
+                    Stage::Round
+                }
+                Stage::Pair | Stage::Triple => {
+                    self.done = self.len;
+                    Stage::Round
+                }
+            };
         }
         if let Some(comment) = self.comment
             && self.len < TOKENS_MAX
@@ -133,12 +184,22 @@ impl<'a> Fold<'a> {
             self.put(self.len, comment);
             self.len += 1;
         }
+        Ok(())
+    }
+
+    #[inline]
+    fn read(&mut self, work: &mut Work) -> Option<Token<'a>> {
+        let start = self.lexer.position();
+        let token = self.lexer.next();
+        work.add(TOKEN_COST + (self.lexer.position() - start) * BYTE_COST);
+        token
     }
 
     /// Reads tokens until this number can be reduced. Returns `false` if there are too few.
-    fn fetch(&mut self, wanted: usize) -> bool {
+    fn fetch(&mut self, wanted: usize, work: &mut Work) -> Result<bool, Paused> {
         while !self.is_at_end && self.len <= TOKENS_MAX && self.len < self.done + wanted {
-            match self.lexer.next() {
+            work.check()?;
+            match self.read(work) {
                 Some(token) if token.kind == Kind::Comment => self.comment = Some(token),
                 Some(token) => {
                     self.comment = None;
@@ -148,7 +209,7 @@ impl<'a> Fold<'a> {
                 None => self.is_at_end = true,
             }
         }
-        self.len >= self.done + wanted
+        Ok(self.len >= self.done + wanted)
     }
 
     /// Reduces five tokens of a harmless expression, so that what follows is seen.

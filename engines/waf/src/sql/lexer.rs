@@ -33,6 +33,17 @@ impl<'a> Lexer<'a> {
         Self { value, context, at: 0, depends_on_database: false, count: 0 }
     }
 
+    /// Returns a lexer that continues at the same place, with the value from other memory.
+    pub(super) fn with_value<'b>(&self, value: &'b [u8]) -> Lexer<'b> {
+        let Self { context, at, depends_on_database, count, .. } = *self;
+        Lexer { value, context, at, depends_on_database, count }
+    }
+
+    /// Returns the number of bytes that were read.
+    pub(super) fn position(&self) -> usize {
+        self.at
+    }
+
     /// Returns the next token.
     pub(super) fn next(&mut self) -> Option<Token<'a>> {
         let token = if self.at == 0 && self.context.quote != 0 {

@@ -57,6 +57,13 @@ proptest! {
     }
 
     #[test]
+    fn pauses_do_not_change_the_result(parts in vec(select(PARTS), 1..12)) {
+        let (value, mut search) = (parts.concat(), SqlSearch::default());
+        let found = Work::in_shortest_turns(|work| search.advance(value.as_bytes(), work));
+        prop_assert_eq!(found, find_sql(value.as_bytes()), "{:?}", value);
+    }
+
+    #[test]
     fn the_found_part_is_in_the_value(value in vec(any::<u8>(), 0..60)) {
         if let Some(found) = find_sql(&value) {
             prop_assert!(value.get(found).is_some_and(|part| !part.is_empty()));

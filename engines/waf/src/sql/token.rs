@@ -92,6 +92,12 @@ impl<'a> Token<'a> {
         Self { opening, closing, ..self }
     }
 
+    /// Returns the same token, with its text from other memory.
+    pub(super) fn with_text(self, text: &[u8]) -> Token<'_> {
+        let Self { kind, start, end, opening, closing, .. } = self;
+        Token { kind, start, end, opening, closing, text }
+    }
+
     /// The first bytes of the text.
     pub(super) fn text(&self) -> &'a [u8] {
         self.text

@@ -10,10 +10,8 @@ use regex_automata::{
 use smallvec::SmallVec;
 
 use super::{Found, automaton::follow};
-use crate::rules::{
-    names::CAPTURES,
-    work::{Paused, Work},
-};
+use crate::rules::names::CAPTURES;
+use crate::work::{Paused, Work};
 
 /// The longest match in which groups are searched, in bytes.
 const BYTES_MAX: usize = 16 << 10;

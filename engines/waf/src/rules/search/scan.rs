@@ -4,15 +4,22 @@ use super::{
     automaton::{Automaton, Before},
     table::{ENDS, MATCHES, Tables, UNKNOWN},
 };
-use crate::rules::work::{Paused, Work};
+use crate::work::{Paused, Work};
 
 /// The time for a byte whose transition is known, in nanoseconds.
 const BYTE_COST: usize = 2;
 /// The time for a transition that leads to a result.
 const STOP_COST: usize = 10;
-/// The number of bytes that are skipped at once, and that are followed one by one if skipping fails.
-const SKIPPED_BYTES: usize = 8;
-const FOLLOWED_BYTES: usize = 32;
+/// The number of parts of a text that are followed at the same time, and the limits for their length.
+const LANES: usize = 4;
+const LANE_BYTES_MIN: usize = 48;
+const LANE_BYTES_MAX: usize = 512;
+/// The number of bytes before a lane from which its first state is guessed.
+const GUESSING_BYTES: usize = 12;
+/// The number of bytes that a walk follows before it uses lanes, which are wasted if it stops soon.
+const FIRST_BYTES: usize = 32;
+/// The length from which a text is not tried without a [`Scan`].
+const SHORT_BYTES_MAX: usize = 128;
 
 /// A pass over a text. Its positions count the bytes in the direction of the automaton.
 #[derive(Debug)]
@@ -53,14 +60,14 @@ impl Scan {
         loop {
             let transitions = tables.transitions(automaton);
             let (rest, len) = (text.len() - self.position, work.left() / BYTE_COST);
-            let mut walk = Walk { automaton, transitions, state, read: 0, skipped: 0 };
+            let mut walk = Walk { automaton, transitions, state, read: 0, steps: 0 };
             if is_backward {
                 walk.follow(text.get(rest.saturating_sub(len)..rest).unwrap_or_default().iter().rev());
             } else {
                 walk.follow_fast(text.get(self.position..self.position + rest.min(len)).unwrap_or_default());
             }
-            (state, self.position) = (walk.state, self.position + walk.read + walk.skipped);
-            work.add(walk.read * BYTE_COST + walk.skipped * 2 / 3 + STOP_COST);
+            (state, self.position) = (walk.state, self.position + walk.read);
+            work.add(walk.steps * BYTE_COST + STOP_COST);
 
             let byte = byte_at(self.position);
             let class = byte.map_or(automaton.class_count, |byte| automaton.class(byte));
@@ -88,14 +95,41 @@ impl Scan {
     }
 }
 
+/// True if a text is short, and known transitions show that it has no match. This is the usual case, and needs less
+/// preparation than a [`Scan`].
+#[inline]
+pub(super) fn is_known_mismatch(
+    automaton: &Automaton,
+    text: &[u8],
+    tables: &Tables,
+    work: &mut Work,
+) -> bool {
+    let Some(mut state) =
+        tables.known_first(automaton, Before::Nothing).filter(|_| text.len() < SHORT_BYTES_MAX)
+    else {
+        return false;
+    };
+    let transitions = tables.transitions(automaton);
+    let next = |state: u32, class: usize| transitions.get(state as usize + class).copied().unwrap_or(UNKNOWN);
+    work.add(text.len() * BYTE_COST);
+    for byte in text {
+        state = next(state, automaton.class(*byte));
+        if state >= ENDS {
+            return state == ENDS;
+        }
+    }
+    next(state, automaton.class_count) == ENDS
+}
+
 /// Follows transitions while they are known and lead to no result.
 struct Walk<'a> {
     automaton: &'a Automaton,
     transitions: &'a [u32],
     state: u32,
-    /// The numbers of bytes that were followed one by one, and that were skipped.
+    /// The number of bytes that were followed.
     read: usize,
-    skipped: usize,
+    /// The number of steps that this has taken. A step in all lanes counts as one and a half.
+    steps: usize,
 }
 
 impl Walk<'_> {
@@ -112,27 +146,71 @@ impl Walk<'_> {
             if next >= ENDS {
                 return false;
             }
-            (self.state, self.read) = (next, self.read + 1);
+            (self.state, self.read, self.steps) = (next, self.read + 1, self.steps + 1);
         }
         true
     }
 
-    /// Skips bytes that don't change the state. That is three times as fast, since the processor can look up
-    /// several of them at once.
+    /// As [`follow`](Self::follow), but faster for long texts.
     #[inline]
     fn follow_fast(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            while let Some((block, rest)) = bytes.split_first_chunk::<SKIPPED_BYTES>()
-                && block.iter().fold(0, |changes, byte| changes | (self.next(self.state, *byte) ^ self.state))
-                    == 0
-            {
-                (bytes, self.skipped) = (rest, self.skipped + SKIPPED_BYTES);
-            }
-            let (block, rest) = bytes.split_at(bytes.len().min(FOLLOWED_BYTES));
-            if !self.follow(block.iter()) {
+            // The lanes grow with the walk, so that a stop wastes little.
+            let lane_len = (bytes.len() / LANES).min(self.read + LANE_BYTES_MIN).min(LANE_BYTES_MAX);
+            let uses_lanes = lane_len >= LANE_BYTES_MIN && self.read >= FIRST_BYTES;
+            let (block, rest) =
+                bytes.split_at(if uses_lanes { lane_len * LANES } else { bytes.len().min(LANE_BYTES_MIN) });
+            if !(if uses_lanes { self.follow_lanes(block, lane_len) } else { self.follow(block.iter()) }) {
                 return;
             }
             bytes = rest;
         }
+    }
+
+    /// Follows all lanes until one of them stops. Returns their states, and the number of steps.
+    #[inline(never)]
+    fn follow_all(&self, mut states: [u32; LANES], [a, b, c, d]: [&[u8]; LANES]) -> ([u32; LANES], usize) {
+        let len = a.len().min(b.len()).min(c.len()).min(d.len());
+        let (classes, transitions) = (&self.automaton.classes, self.transitions);
+        for done in 0..len {
+            let next = |state: u32, lane: &[u8]| {
+                let class = classes.get(usize::from(*lane.get(done)?))?;
+                transitions.get(state as usize + usize::from(*class)).copied()
+            };
+            let [e, f, g, h] = states;
+            match (|| Some([next(e, a)?, next(f, b)?, next(g, c)?, next(h, d)?]))() {
+                Some([e, f, g, h]) if e | f | g | h < ENDS => states = [e, f, g, h],
+                _ => return (states, done),
+            }
+        }
+        (states, len)
+    }
+
+    /// Follows four parts of a block at the same time. That is three times as fast, since a step mostly waits for
+    /// the step before.
+    ///
+    /// The first state of a later part is a guess. Most automata forget all but the last few bytes, so it is usually
+    /// right. If not, the part is followed again.
+    fn follow_lanes(&mut self, block: &[u8], len: usize) -> bool {
+        let lanes: [&[u8]; LANES] =
+            std::array::from_fn(|lane| block.get(lane * len..(lane + 1) * len).unwrap_or_default());
+        let [a, b, c, _] = lanes;
+        let mut guesses = [self.state; LANES];
+        for ((a, b), c) in a.iter().zip(b).zip(c).skip(len - GUESSING_BYTES) {
+            for (state, byte) in guesses.iter_mut().skip(1).zip([a, b, c]) {
+                // The real text never takes some of these transitions, so they are unknown.
+                let next = self.next(*state, *byte);
+                *state = if next < ENDS { next } else { *state };
+            }
+        }
+        let (states, done) = self.follow_all(guesses, lanes);
+        self.steps += (GUESSING_BYTES + done) * 3 / 2;
+        lanes.into_iter().zip(guesses).zip(states).all(|((lane, guess), state)| {
+            let known = if self.state == guess { done } else { 0 };
+            if known > 0 {
+                (self.state, self.read) = (state, self.read + known);
+            }
+            self.follow(lane.iter().skip(known))
+        })
     }
 }

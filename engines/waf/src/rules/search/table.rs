@@ -5,7 +5,7 @@
 use ahash::{AHashMap, RandomState};
 
 use super::automaton::{Automaton, Before, Step};
-use crate::rules::work::Work;
+use crate::work::Work;
 
 /// The most memory for all tables of a thread, in bytes. A table can exceed it by growing once.
 const BYTES_MAX: usize = 4 << 20;
@@ -76,10 +76,15 @@ impl Tables {
         self.tables.get(automaton.number).map(|table| table.key(automaton, state)).unwrap_or_default()
     }
 
+    /// Returns the state in which a scan begins, if the table has it.
+    #[inline]
+    pub(super) fn known_first(&self, automaton: &Automaton, before: Before) -> Option<u32> {
+        *self.tables.get(automaton.number)?.first.get(before as usize)?
+    }
+
     /// Returns the state in which a scan begins.
     pub(super) fn first(&mut self, automaton: &Automaton, before: Before, work: &mut Work) -> u32 {
-        let known = self.tables.get(automaton.number).and_then(|table| *table.first.get(before as usize)?);
-        known.unwrap_or_else(|| {
+        self.known_first(automaton, before).unwrap_or_else(|| {
             let key: &[u32] = if automaton.is_anchored {
                 &[before as u32, automaton.nfa.start_anchored().as_u32()]
             } else {

@@ -87,8 +87,13 @@ fn programs_agree_with_the_interpreter_for_crs() {
         let mut oracle = Oracle::new(&rules, &settings);
         for first in ATTACKS {
             for second in ATTACKS {
-                let query =
-                    vec![field("q", first), field(second, "1"), field("r", &format!("{second} {first}"))];
+                let long = format!("{} {second} {first}", "Lorem ipsum. ".repeat(400));
+                let query = vec![
+                    field("q", first),
+                    field(second, "1"),
+                    field("r", &format!("{second} {first}")),
+                    field("s", &long),
+                ];
                 let headers =
                     vec![field("user-agent", first), field("referer", second), field("accept", "*/*")];
                 let cookies = vec![field("c", second)];
@@ -109,6 +114,8 @@ proptest! {
     #[test]
     fn programs_agree_with_the_interpreter(
         fields in vec(("[qx]", VALUE), 0..4),
+        // Long values are checked in other ways.
+        padding in proptest::sample::select(&[0, 0, 0, 300, 5_000]),
         referer in VALUE,
         method in "POST|PUT",
         header in "proxy|accept|other",
@@ -118,7 +125,7 @@ proptest! {
         let rules = rule_set(RULES);
         let settings = Settings::new(level);
         let program = Arc::new(Program::compile(&rules, &settings).unwrap());
-        let query = fields.iter().map(|(name, value)| field(name, value)).collect();
+        let query = fields.iter().map(|(name, value)| field(name, &format!("{value}{}", "z".repeat(padding)))).collect();
         let headers = vec![field("referer", &referer), field(&header, "1")];
         let request = Request { method: method.into(), query, headers, ..Request::default() };
         let expected = Oracle::new(&rules, &settings).inspect(&request);

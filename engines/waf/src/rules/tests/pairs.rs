@@ -13,7 +13,7 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 use super::{agreement::crs, patterns::meets, searches::find};
 use crate::rules::{
     condition::Condition,
-    filter::{Filter, Scratch},
+    filter::Filter,
     operator::Operator,
     rule_set::Item,
     search::{Detail, Regex},
@@ -67,14 +67,14 @@ fn no_match_of_a_regex_of_crs_is_lost() {
         let regex = Regex::new(&tree, Detail::Range, 0).unwrap();
         let filter = Filter::new(&[Condition::of_pattern(&tree)]).unwrap();
         let is_filtered = Condition::of_pattern(&tree) != Condition::Always;
-        let (mut tables, mut scratch, mut text) = (Default::default(), Scratch::default(), Vec::new());
+        let (mut tables, mut text) = (Default::default(), Vec::new());
         for _ in 0..rounds {
             text.clear();
             build(&tree, &mut dice, &mut text);
             damage(&mut text, &mut dice);
             let expected = other.find(&text).map(|found| found.range());
             let found = find(&regex, &text, usize::MAX, &mut tables).map(|found| found.range);
-            let is_dropped = found.is_some() && is_filtered && !meets(&filter, &text, &mut scratch);
+            let is_dropped = found.is_some() && is_filtered && !meets(&filter, &text);
             assert!(found == expected && !is_dropped, "{pattern:?} on {}", text.escape_ascii());
             matches += usize::from(found.is_some());
         }

@@ -6,10 +6,11 @@ use super::searches::find;
 use crate::rules::{
     bytes::ByteSet,
     condition::Condition,
-    filter::{Bits, Filter, Scratch},
+    filter::{Bits, Filter, LiteralSearch},
     pattern::Pattern,
     search::{Detail, Regex},
 };
+use crate::work::Work;
 
 fn is_match(pattern: &str, value: &[u8]) -> bool {
     let regex = Regex::new(&Pattern::parse(pattern).unwrap().tree().unwrap(), Detail::Existence, 0).unwrap();
@@ -64,18 +65,20 @@ fn patterns_that_need_backtracking_are_refused() {
 /// Returns true if the text meets the condition of the pattern.
 fn may_match(pattern: &Pattern, value: &[u8]) -> bool {
     let condition = Condition::of_pattern(&pattern.tree().unwrap());
-    condition == Condition::Always
-        || meets(&Filter::new(&[condition]).unwrap(), value, &mut Scratch::default())
+    condition == Condition::Always || meets(&Filter::new(&[condition]).unwrap(), value)
 }
 
 /// Returns true if the text meets the first condition of the filter.
-pub(super) fn meets(filter: &Filter, value: &[u8], scratch: &mut Scratch) -> bool {
+pub(super) fn meets(filter: &Filter, value: &[u8]) -> bool {
     let mut wanted = Bits::default();
     wanted.insert(0);
-    let bytes = ByteSet::scan(value);
-    let is_needed = filter.needs_literals(bytes, &wanted);
-    let literals = if is_needed { filter.literals(value, scratch) } else { Vec::new() };
-    filter.check(&literals, bytes, &wanted, scratch, &mut Default::default()).contains(0)
+    let (bytes, mut work) = (ByteSet::scan(value), Work::unlimited());
+    let met = filter.check_bytes(value.len(), bytes, &wanted, &mut work).unwrap_or_else(|| {
+        let mut search = LiteralSearch::default();
+        filter.search(value, &mut search, &mut work).unwrap();
+        filter.check(&search, bytes, &wanted, &mut work)
+    });
+    met.contains(0)
 }
 
 #[test]

@@ -6,13 +6,12 @@ use super::*;
 use crate::rules::{
     pattern::Pattern,
     search::{Detail, Found, Regex, Tables},
-    work::Work,
 };
+use crate::work::Work;
 
 /// Searches in turns of this work. Every second turn has other tables, as on another thread.
 pub(super) fn find(regex: &Regex, text: &[u8], turn: usize, tables: &mut [Tables; 2]) -> Option<Found> {
-    let (mut paused, mut work) = (None, Work::for_level(1));
-    work.multiply_max(usize::MAX);
+    let (mut paused, mut work) = (None, Work::unlimited());
     loop {
         work.begin_turn(turn);
         if let Ok(found) = regex.find(text, &mut paused, &mut tables[0], &mut work) {
@@ -107,7 +106,76 @@ fn groups_of_a_long_match_are_only_an_obstacle_if_a_rule_reads_them() {
     }
 }
 
+#[test]
+fn all_operators_pause_in_a_long_value() {
+    for (operator, part, attack) in [
+        ("@detectSQLi", "1+", "1 union select 1"),
+        ("@detectSQLi", "/**/", "1 union select 1"),
+        ("@detectXSS", "<a b=c>", "<script>"),
+        ("@pm select union", "selec ", "union"),
+    ] {
+        // The first link keeps the search for the literals of all rules out of the test.
+        let rules = format!("SecRule &ARGS \"@eq 1\" \"id:1,phase:1,chain\"\nSecRule ARGS \"{operator}\"");
+        let (progress, findings, longest) =
+            take_turns(&rules, &arguments(&[&(part.repeat(20_000) + attack)]), 1);
+        assert_eq!((progress, findings), (Progress::Done, 1), "{operator}");
+        assert!(longest < 60_000, "{operator}: {longest}");
+    }
+}
+
+#[test]
+fn the_search_for_the_literals_of_all_rules_pauses_in_a_long_value() {
+    let rule = |id| format!("SecRule ARGS \"@rx word{id}\" \"id:{id},phase:1\"\n");
+    let value = format!("word1 {} word4", "word ".repeat(30_000));
+    let (progress, findings, longest) =
+        take_turns(&(1..=4).map(rule).collect::<String>(), &arguments(&[&value]), 1);
+    assert_eq!((progress, findings), (Progress::Done, 2));
+    assert!(longest < 60_000, "{longest}");
+}
+
+#[test]
+fn each_of_many_equal_values_is_found() {
+    let rule = r#"SecRule ARGS "@rx attack" "id:1,phase:1,t:lowercase,setvar:tx.anomaly_score_pl1=+1""#;
+    let values: Vec<_> = (0..1_000).map(|index| if index % 63 == 0 { "ATTACK" } else { "ATTIC" }).collect();
+    assert_eq!(inspect(rule, &arguments(&values)).score(), 16);
+}
+
+#[test]
+fn a_phase_that_begins_during_a_pause_keeps_its_values() {
+    let rules = r#"SecRule ARGS "@rx attack" "id:1,phase:2,t:urlDecode,t:lowercase,t:removeWhitespace""#;
+    let (program, mut scratch) = (Arc::new(compile(rules).unwrap()), Scratch::default());
+    let body = Body { arguments: vec![field("b", "AT+TACK")], ..Body::default() };
+    let request = Request { body, ..arguments(&["NO+THING+HERE"]) };
+    for turns in 0..40 {
+        let mut inspection = Inspection::new(program.clone(), [].into(), 5);
+        inspection.begin_head(&request);
+        (0..turns).for_each(|_| _ = inspection.advance(&mut scratch, 1));
+        inspection.begin_body(&request);
+        while inspection.advance(&mut scratch, 1) == Progress::More {}
+        assert_eq!(inspection.findings().len(), 1, "after {turns} turns");
+    }
+}
+
 proptest! {
+    /// Long texts are followed in lanes whose first states are guessed. These patterns remember much, so that guesses
+    /// fail.
+    #[test]
+    fn searches_in_long_texts_agree_with_the_crate_regex(
+        pattern in proptest::sample::select(&[
+            "abba c", "c.*c.*cab", "^(?:[^c]*c[^c]*c)*[^c]*cbb", "c[ab ]{40}c", r"\bcab\b.*c", "(?:a[ab ]{14})+c$",
+        ]),
+        texts in proptest::collection::vec("(?:[ab ]{0,120}c?){0,40}", 4),
+        turn in proptest::sample::select(&[900, usize::MAX]),
+    ) {
+        let pattern = Pattern::parse(pattern).unwrap();
+        let (regex, other) = (Regex::new(&pattern.tree().unwrap(), Detail::Range, 0).unwrap(), pattern.for_values().unwrap());
+        let mut tables = Default::default();
+        // The second time, most transitions are known.
+        for text in texts.iter().chain(&texts).map(String::as_bytes) {
+            prop_assert_eq!(find(&regex, text, turn, &mut tables), expected(&other, text));
+        }
+    }
+
     #[test]
     fn searches_agree_with_the_crate_regex(
         pattern in r"(?:(?:[abA ]|\[a \]|\[\^a\]|\.|\((?:a|b\*|ab|\\b|)\|(?:b|a\+\?|\.|\$)\)|\(\?i:ab\))(?:[?*+]\??|\{2\})?\|?|\^|\$|\\[bB]|\(\?m:[$^]\)){1,6}",

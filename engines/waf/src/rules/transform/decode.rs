@@ -3,20 +3,41 @@
 use base64::{Engine, alphabet, engine};
 use sha1::Digest;
 
+use crate::rules::bytes::byte_table;
+
 /// Copies a text up to a sign, and returns the text after the sign. Copies all of it if the sign is missing.
 #[inline]
 pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> Option<&'t [u8]> {
-    if let Some(after) = text.strip_prefix(&[sign]) {
-        return Some(after);
+    // If signs are near each other, calling `memchr` and `memcpy` would take most of the time.
+    let mut rest = text;
+    if let Some((block, after)) = text.split_first_chunk::<8>() {
+        let differences = u64::from_le_bytes(*block) ^ u64::from_le_bytes([sign; 8]);
+        // The lowest bit is in the first byte that is zero.
+        let zeros = differences.wrapping_sub(0x0101_0101_0101_0101) & !differences & 0x8080_8080_8080_8080;
+        let len = zeros.trailing_zeros() as usize / 8;
+        output.extend(block);
+        if zeros != 0 {
+            output.truncate(output.len() - block.len() + len);
+            return text.get(len + 1..);
+        }
+        rest = after;
     }
-    let (before, rest) = text.split_at(memchr::memchr(sign, text).unwrap_or(text.len()));
+    let (before, rest) = rest.split_at(memchr::memchr(sign, rest).unwrap_or(rest.len()));
     output.extend(before);
     rest.get(1..)
 }
 
+/// The value of each byte as a hexadecimal digit.
+const DIGITS: [Option<u8>; 256] = byte_table!(|byte| match byte {
+    b'0'..=b'9' => Some(byte - b'0'),
+    b'a'..=b'f' | b'A'..=b'F' => Some(byte.to_ascii_lowercase() - b'a' + 10),
+    _ => None,
+});
+
 /// Returns the value of a hexadecimal digit.
+#[inline]
 pub(super) fn digit(byte: Option<&u8>) -> Option<u8> {
-    byte.and_then(|byte| char::from(*byte).to_digit(16)).and_then(|digit| u8::try_from(digit).ok())
+    *DIGITS.get(usize::from(*byte?))?
 }
 
 /// Returns the value of the two digits at the start of a text.
@@ -90,15 +111,12 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
         [b'#', ..] => (1, 10),
         _ => {
             let len = text.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
-            let byte = match text.get(..len)?.to_ascii_lowercase().as_slice() {
-                b"quot" => b'"',
-                b"amp" => b'&',
-                b"lt" => b'<',
-                b"gt" => b'>',
-                b"nbsp" => 0xa0,
-                _ => return None,
-            };
-            return Some((byte, len));
+            let name = text.get(..len)?;
+            let known = [(&b"quot"[..], b'"'), (b"amp", b'&'), (b"lt", b'<'), (b"gt", b'>'), (b"nbsp", 0xa0)];
+            return known
+                .iter()
+                .find(|(known, _)| name.eq_ignore_ascii_case(known))
+                .map(|(_, byte)| (*byte, len));
         }
     };
     let digits = text.get(start..)?.iter().map_while(|byte| char::from(*byte).to_digit(radix));
@@ -110,26 +128,27 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
     (len > 0).then_some((number.to_le_bytes()[0], start + len))
 }
 
-/// Appends a hexadecimal number with four digits or more.
-fn push_number(number: u32, output: &mut Vec<u8>) {
-    let digits = (32 - number.leading_zeros()).div_ceil(4).max(4);
-    for place in (0..digits).rev() {
-        output.extend(
-            char::from_digit(number >> (place * 4) & 15, 16).and_then(|digit| u8::try_from(digit).ok()),
-        );
+/// Appends `%u` and a hexadecimal number with four digits or more.
+#[inline]
+fn push_escape(character: char, output: &mut Vec<u8>) {
+    let [low, high, plane, _] = u32::from(character).to_le_bytes();
+    let ([a, b], [c, d]) = (to_digits(high), to_digits(low));
+    match (plane, to_digits(plane)) {
+        (0, _) => output.extend(&[b'%', b'u', a, b, c, d]),
+        (..16, [_, e]) => output.extend(&[b'%', b'u', e, a, b, c, d]),
+        (_, [e, f]) => output.extend(&[b'%', b'u', e, f, a, b, c, d]),
     }
 }
 
 /// Replaces characters that are not ASCII by `%u00e9`. Leaves wrong UTF-8 unchanged.
 pub(super) fn utf8(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len() + 8);
+    let mut output = Vec::with_capacity(value.len() * 3);
     for chunk in value.utf8_chunks() {
         for character in chunk.valid().chars() {
             if character.is_ascii() {
                 output.extend(u8::try_from(character));
             } else {
-                output.extend(b"%u");
-                push_number(u32::from(character), &mut output);
+                push_escape(character, &mut output);
             }
         }
         output.extend(chunk.invalid());
@@ -146,16 +165,19 @@ const BASE64: engine::GeneralPurpose = engine::GeneralPurpose::new(
 
 /// Decodes base64 up to the first other character, or skips other characters.
 pub(super) fn base64(value: &[u8], skip: bool) -> Vec<u8> {
-    let is_digit = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/');
-    let mut digits: Vec<u8> = if skip {
-        value.iter().copied().filter(is_digit).collect()
+    const IS_DIGIT: [bool; 256] =
+        byte_table!(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/'));
+    let is_digit = |byte: &u8| IS_DIGIT.get(usize::from(*byte)) == Some(&true);
+    let without_others: Vec<u8>;
+    let digits = if skip {
+        without_others = value.iter().copied().filter(is_digit).collect();
+        &without_others
     } else {
-        value.iter().copied().take_while(is_digit).collect()
+        value.split(|byte| !is_digit(byte)).next().unwrap_or_default()
     };
-    if digits.len() % 4 == 1 {
-        digits.pop();
-    }
-    BASE64.decode(digits).unwrap_or_default()
+    // A single digit at the end is no byte.
+    let len = digits.len() - usize::from(digits.len() % 4 == 1);
+    BASE64.decode(digits.get(..len).unwrap_or_default()).unwrap_or_default()
 }
 
 pub(super) fn base64_encode(value: &[u8]) -> Vec<u8> {
@@ -177,7 +199,8 @@ pub(super) fn hex_encode(value: &[u8]) -> Vec<u8> {
 
 /// Returns the two hexadecimal digits of a byte.
 fn to_digits(byte: u8) -> [u8; 2] {
-    [byte >> 4, byte & 15].map(|digit| if digit < 10 { b'0' + digit } else { b'a' + digit - 10 })
+    [byte >> 4, byte & 15]
+        .map(|digit| b"0123456789abcdef".get(usize::from(digit)).copied().unwrap_or_default())
 }
 
 /// Decodes `0x414243`, as SQL writes texts.

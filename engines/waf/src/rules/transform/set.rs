@@ -42,6 +42,11 @@ impl TransformSet {
     }
 
     #[inline]
+    pub(in crate::rules) fn contains(self, transform: Transform) -> bool {
+        self.intersects(Self::from_transforms(&[transform]))
+    }
+
+    #[inline]
     pub(in crate::rules) fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }

@@ -33,6 +33,8 @@ fn each_transformation_changes_values() {
         ("removeComments", b"a/*b*/c<!--d-->e--f", b"ace"),
         ("removeCommentsChar", b"a/*b*/c<!--d-->e--f#g", b"abcdefg"),
         ("cmdLine", b"C^M'D' ,;/C \"dir\" (a", b"cmd/c dir(a"),
+        ("cmdLine", b" /a '/ \"(;", b"/a/( "),
+        ("utf8toUnicode", "\u{10fffd}".as_bytes(), b"%u10fffd"),
         ("normalizePath", b"/a//b/./c/../d/", b"/a/b/d/"),
         ("normalisePath", b"../a/../../b", b"../../b"),
         ("normalizePath", b"/../a", b"/a"),
@@ -58,6 +60,14 @@ proptest::proptest! {
                 proptest::prop_assert!((is_triggered && transform.may_change(value, bytes)) || !is_changed);
             }
         }
+    }
+
+    #[test]
+    fn a_text_is_copied_up_to_the_first_sign(text in proptest::collection::vec(proptest::sample::select(&b"aaaa$$&&%\xa5"[..]), 0..30)) {
+        let mut output = b"-".to_vec();
+        let rest = decode::copy_until(b'%', &text, &mut output);
+        let mut parts = text.splitn(2, |byte| *byte == b'%');
+        proptest::prop_assert_eq!((output.strip_prefix(b"-"), rest), (parts.next(), parts.next()));
     }
 
     #[test]

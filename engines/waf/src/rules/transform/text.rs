@@ -2,11 +2,22 @@
 
 use memchr::memmem;
 
-use super::{ByteSet, SPACES_AND_NBSP};
+use super::ByteSet;
+use crate::rules::bytes::byte_table;
 
-pub(super) fn remove(value: &[u8], bytes: &[u8]) -> Vec<u8> {
-    let removed = ByteSet::of(bytes);
-    keep_changed(value, |byte| (byte, !removed.contains(byte)))
+/// True for white space, including the no-break space of Latin-1.
+#[inline]
+fn is_space(byte: u8) -> bool {
+    const IS_SPACE: [bool; 256] = byte_table!(|byte| matches!(byte, b' ' | b'\t'..=b'\r' | 0xa0));
+    IS_SPACE.get(usize::from(byte)) == Some(&true)
+}
+
+pub(super) fn remove_nulls(value: &[u8]) -> Vec<u8> {
+    keep_changed(value, |byte| (byte, byte != 0))
+}
+
+pub(super) fn remove_spaces(value: &[u8]) -> Vec<u8> {
+    keep_changed(value, |byte| (byte, !is_space(byte)))
 }
 
 /// Changes each byte, and keeps those for which `change` also returns true. It doesn't branch on that, since the
@@ -30,10 +41,9 @@ pub(super) fn replace_nulls(value: &[u8]) -> Vec<u8> {
 
 /// Replaces white space by one space.
 pub(super) fn compress_spaces(value: &[u8]) -> Vec<u8> {
-    let spaces = ByteSet::of(SPACES_AND_NBSP);
     let mut after_space = false;
     keep_changed(value, |byte| {
-        let is_space = spaces.contains(byte);
+        let is_space = is_space(byte);
         let is_repeated = std::mem::replace(&mut after_space, is_space) & is_space;
         (if is_space { b' ' } else { byte }, !is_repeated)
     })
@@ -101,23 +111,33 @@ pub(super) const COMMAND_LINE_TRIGGERS: ByteSet =
 
 /// Removes signs that shells ignore: `c^m'd' , /C` becomes `cmd/c`.
 pub(super) fn command_line(value: &[u8]) -> Vec<u8> {
-    const IGNORED: ByteSet = ByteSet::of(b"\"'\\^");
-    const SEPARATORS: ByteSet = ByteSet::of(b" ,;\t\r\n");
-    let mut after_space = false;
-    let words = keep_changed(value, |byte| {
-        let (is_ignored, is_space) = (IGNORED.contains(byte), SEPARATORS.contains(byte));
-        let is_dropped = is_ignored | (is_space & after_space);
-        after_space = is_space | (is_ignored & after_space);
-        (if is_space { b' ' } else { byte.to_ascii_lowercase() }, !is_dropped)
-    });
-    let mut output = Vec::with_capacity(words.len());
-    let mut start = 0;
-    for at in memchr::memchr2_iter(b'/', b'(', &words) {
-        let before = words.get(start..at).unwrap_or_default();
-        output.extend(before.strip_suffix(b" ").unwrap_or(before));
-        start = at;
+    #[derive(Clone, Copy, Default)]
+    struct Sign {
+        replacement: u8,
+        is_ignored: bool,
+        is_space: bool,
+        /// True if a space before it is removed.
+        is_attached: bool,
     }
-    output.extend(words.get(start..).unwrap_or_default());
+    const SIGNS: [Sign; 256] = byte_table!(|byte| {
+        let is_space = matches!(byte, b' ' | b',' | b';' | b'\t' | b'\r' | b'\n');
+        Sign {
+            replacement: if is_space { b' ' } else { byte.to_ascii_lowercase() },
+            is_ignored: matches!(byte, b'"' | b'\'' | b'\\' | b'^'),
+            is_space,
+            is_attached: matches!(byte, b'/' | b'('),
+        }
+    });
+    // As in `keep_changed`, nothing here branches on the text.
+    let (mut output, mut len, mut after_space) = (value.to_vec(), 0, false);
+    for byte in value {
+        let sign = SIGNS.get(usize::from(*byte)).copied().unwrap_or_default();
+        len -= usize::from(sign.is_attached & after_space);
+        output.get_mut(len).into_iter().for_each(|place| *place = sign.replacement);
+        len += usize::from(!(sign.is_ignored | (sign.is_space & after_space)));
+        after_space = sign.is_space | (sign.is_ignored & after_space);
+    }
+    output.truncate(len);
     output
 }
 
@@ -135,13 +155,16 @@ pub(super) fn normalize_path(value: &[u8]) -> Vec<u8> {
             _ => segments.push(segment),
         }
     }
-    let mut output = Vec::with_capacity(value.len());
+    let mut output = Vec::with_capacity(value.len() + 1);
     if is_absolute {
         output.push(b'/');
     }
-    output.extend(segments.join(&b'/'));
-    if value.ends_with(b"/") && !segments.is_empty() {
+    for segment in &segments {
+        output.extend_from_slice(segment);
         output.push(b'/');
+    }
+    if !value.ends_with(b"/") && !segments.is_empty() {
+        output.pop();
     }
     output
 }

@@ -2,16 +2,16 @@
 
 /// The most work for a request at level 1 of paranoia, in nanoseconds. Harmless texts of 256 KiB need up to
 /// three quarters of it, if no transition is known yet.
-const WORK_MAX: usize = 40_000_000;
+const WORK_MAX: usize = 25_000_000;
 
 /// The inspection has used up its turn, or all of its work. Whatever returns this has saved its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Paused;
+pub(crate) struct Paused;
 
 /// Counts work in nanoseconds on a usual processor. These are estimates from the numbers of bytes and states,
 /// so they don't depend on the machine or on its load.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Work {
+pub(crate) struct Work {
     done: usize,
     turn_end: usize,
     max: usize,
@@ -19,44 +19,61 @@ pub(super) struct Work {
 
 impl Work {
     /// Returns the counter for a request. Each further level of paranoia allows half as much again.
-    pub(super) fn for_level(paranoia: u8) -> Self {
+    pub(crate) fn for_level(paranoia: u8) -> Self {
         Self { max: WORK_MAX / 2 * (usize::from(paranoia) + 1), ..Self::default() }
     }
 
-    pub(super) fn multiply_max(&mut self, factor: usize) {
+    /// Returns a counter that never pauses.
+    pub(crate) fn unlimited() -> Self {
+        Self { done: 0, turn_end: usize::MAX, max: usize::MAX }
+    }
+
+    /// Runs a search that pauses as often as it can.
+    #[cfg(test)]
+    pub(crate) fn in_shortest_turns<T>(mut advance: impl FnMut(&mut Self) -> Result<T, Paused>) -> T {
+        let mut work = Self::unlimited();
+        loop {
+            work.begin_turn(1);
+            if let Ok(result) = advance(&mut work) {
+                return result;
+            }
+        }
+    }
+
+    pub(crate) fn multiply_max(&mut self, factor: usize) {
         self.max = self.max.saturating_mul(factor);
     }
 
-    pub(super) fn done(&self) -> usize {
+    pub(crate) fn done(&self) -> usize {
         self.done
     }
 
-    pub(super) fn add(&mut self, work: usize) {
+    pub(crate) fn add(&mut self, work: usize) {
         self.done = self.done.saturating_add(work);
     }
 
     /// Allows this much work before the next pause.
-    pub(super) fn begin_turn(&mut self, work: usize) {
+    pub(crate) fn begin_turn(&mut self, work: usize) {
         self.turn_end = self.done.saturating_add(work).min(self.max);
     }
 
     /// Returns the work that is left for this turn.
-    pub(super) fn left(&self) -> usize {
+    pub(crate) fn left(&self) -> usize {
         self.turn_end.saturating_sub(self.done)
     }
 
     /// Fails if the turn is over.
-    pub(super) fn check(&self) -> Result<(), Paused> {
+    pub(crate) fn check(&self) -> Result<(), Paused> {
         if self.done < self.turn_end { Ok(()) } else { Err(Paused) }
     }
 
     /// Ends the inspection, because its next step would need too much.
-    pub(super) fn exhaust(&mut self) {
+    pub(crate) fn exhaust(&mut self) {
         (self.turn_end, self.max) = (0, 0);
     }
 
     /// True if the request needs more work than it may have.
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.done >= self.max
     }
 }

@@ -1,0 +1,232 @@
+//! Searches thousands of literals at once. Their case is ignored.
+//!
+//! Two tables of hashes tell at which few places of a text a literal may begin. A trie then finds the literals that
+//! begin there. An Aho-Corasick automaton would look at each byte only once, but with so many literals it
+//! needs 6 to 15 ns for a byte, and the hashes less than 2.
+
+use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::NFA};
+
+use super::bytes::{ByteSet, bits};
+use crate::work::{Paused, Work};
+
+/// The time for a place in each of the two tables, for entering the trie, and for a byte in the trie, in nanoseconds.
+const PLACE_COST: usize = 1;
+const CANDIDATE_COST: usize = 6;
+const TRIE_COST: usize = 20;
+const STEP_COST: usize = 4;
+/// The lengths of the beginnings in the second table. A literal is known by the longest one that it has.
+const PREFIXES: [usize; 3] = [3, 4, 6];
+/// The bits of an index into a table.
+const HASH_BITS: u32 = 15;
+const TABLE_BYTES: usize = 1 << HASH_BITS;
+/// The number of places that are hashed before any of them is looked up in the trie.
+const BLOCK: usize = 32;
+/// The number of bytes that are read at each place.
+const WINDOW: usize = size_of::<u64>();
+
+/// A compiled list of literals.
+#[derive(Debug)]
+pub(super) struct Literals {
+    /// Only its anchored searches are used.
+    trie: NFA,
+    /// For the hash of three bytes, a bit for each fourth byte that can follow, by its lowest bits.
+    first: Box<[u8; TABLE_BYTES]>,
+    /// A bit for the hash of each beginning with a length from [`PREFIXES`].
+    second: Box<[u8; TABLE_BYTES]>,
+    /// The first bytes of the literals that are too short for a hash, in both cases.
+    short: ByteSet,
+}
+
+/// A literal in a text.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Occurrence {
+    /// Its index in the list.
+    pub literal: usize,
+    pub start: usize,
+    pub end: usize,
+}
+
+impl Literals {
+    /// Compiles literals, none of which may be empty.
+    pub(super) fn new(literals: &[impl AsRef<[u8]>]) -> Result<Self, BuildError> {
+        let trie =
+            NFA::builder().ascii_case_insensitive(true).prefilter(false).dense_depth(3).build(literals)?;
+        let (mut first, mut second) = (Box::new([0; TABLE_BYTES]), Box::new([0; TABLE_BYTES]));
+        let mut short = ByteSet::EMPTY;
+        for literal in literals.iter().map(AsRef::as_ref) {
+            let Some(len) = PREFIXES.into_iter().rfind(|len| *len <= literal.len()) else {
+                let byte = literal.first().copied().unwrap_or_default();
+                short = short.with(byte.to_ascii_lowercase()).with(byte.to_ascii_uppercase());
+                continue;
+            };
+            let window = window(&padded::<WINDOW>(literal));
+            let (index, bit) = first_hash(window);
+            first
+                .get_mut(index)
+                .into_iter()
+                .for_each(|flags| *flags |= if len > 3 { 1 << bit } else { u8::MAX });
+            let (index, bit) = second_hash(window, len);
+            second.get_mut(index).into_iter().for_each(|flags| *flags |= 1 << bit);
+        }
+        Ok(Self { trie, first, second, short })
+    }
+
+    /// Calls `visit` for the literals that begin at `position` or later, in the order of their starts, until it
+    /// returns true. After a pause, `position` is the place at which the search must continue.
+    #[inline]
+    pub(super) fn search(
+        &self,
+        text: &[u8],
+        position: &mut usize,
+        work: &mut Work,
+        mut visit: impl FnMut(Occurrence) -> bool,
+    ) -> Result<(), Paused> {
+        while let Some(rest) = text.get(*position..).filter(|rest| !rest.is_empty()) {
+            work.check()?;
+            let len = rest.len().min(BLOCK);
+            work.add(len * PLACE_COST);
+            for offset in bits(self.places(rest, work)) {
+                if self.follow(text, *position + usize::from(offset), work, &mut visit) {
+                    return Ok(());
+                }
+            }
+            *position += len;
+        }
+        Ok(())
+    }
+
+    /// Returns a bit for each of the first [`BLOCK`] places at which a literal may begin.
+    fn places(&self, text: &[u8], work: &mut Work) -> u64 {
+        let copy;
+        let block = match text.first_chunk() {
+            Some(block) => block,
+            None => {
+                copy = padded::<{ BLOCK + WINDOW }>(text);
+                &copy
+            }
+        };
+        let window_at = |place: usize| block.get(place..).and_then(<[u8]>::first_chunk).map_or(0, window);
+        let look_up = |table: &[u8; TABLE_BYTES], (index, bit): (usize, u32)| {
+            table.get(index).map_or(0, |flags| u64::from(*flags) >> bit & 1)
+        };
+        let add = |places: u64, place| places << 1 | look_up(&self.first, first_hash(window_at(place)));
+        // The compiler unrolls the loop for a whole block.
+        let len = text.len().min(BLOCK);
+        let candidates =
+            if len == BLOCK { (0..BLOCK).rev().fold(0, add) } else { (0..len).rev().fold(0, add) };
+        let mut places = 0;
+        for place in bits(candidates) {
+            let window = window_at(place.into());
+            places |= PREFIXES
+                .iter()
+                .fold(0, |found, len| found | look_up(&self.second, second_hash(window, *len)))
+                << place;
+            work.add(CANDIDATE_COST);
+        }
+        if self.short.intersects(ByteSet::ALL) {
+            places |= block
+                .iter()
+                .take(len)
+                .rev()
+                .fold(0, |places, byte| places << 1 | u64::from(self.short.contains(*byte)));
+        }
+        places
+    }
+
+    /// Visits the literals that begin at this place. Returns true if `visit` has ended the search.
+    fn follow(
+        &self,
+        text: &[u8],
+        start: usize,
+        work: &mut Work,
+        visit: &mut impl FnMut(Occurrence) -> bool,
+    ) -> bool {
+        let Ok(mut state) = self.trie.start_state(Anchored::Yes) else { return false };
+        work.add(TRIE_COST);
+        for (byte, len) in text.get(start..).unwrap_or_default().iter().zip(1..) {
+            work.add(STEP_COST);
+            state = self.trie.next_state(Anchored::Yes, state, *byte);
+            if self.trie.is_dead(state) {
+                break;
+            }
+            let count = if self.trie.is_match(state) { self.trie.match_len(state) } else { 0 };
+            for literal in (0..count).map(|index| self.trie.match_pattern(state, index)) {
+                work.add(STEP_COST);
+                // A state also lists the literals that only end here.
+                let found = Occurrence { literal: literal.as_usize(), start, end: start + len };
+                if self.trie.pattern_len(literal) == len && visit(found) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}
+
+/// Returns the beginning of a text, filled up with zeros.
+fn padded<const LEN: usize>(text: &[u8]) -> [u8; LEN] {
+    let mut bytes = [0; LEN];
+    bytes.iter_mut().zip(text).for_each(|(to, from)| *to = *from);
+    bytes
+}
+
+/// Returns bytes as a number in which capital and small letters are the same. Some signs become the same too, which
+/// only costs time.
+#[inline]
+fn window(bytes: &[u8; WINDOW]) -> u64 {
+    u64::from_le_bytes(*bytes) | u64::from_le_bytes([0x20; WINDOW])
+}
+
+/// Returns the index and the bit of a window in the first table.
+#[inline]
+fn first_hash(window: u64) -> (usize, u32) {
+    (second_hash(window, 3).0, u32::from(window.to_le_bytes()[3] % 8))
+}
+
+/// Returns the index and the bit for the first bytes of a window. The factor is shifted so that the other bytes
+/// overflow.
+#[inline]
+fn second_hash(window: u64, len: usize) -> (usize, u32) {
+    let hash = window.wrapping_mul(0x9e37_79b9_7f4a_7c15_u64 << (64 - 8 * len));
+    ((hash >> (64 - HASH_BITS)) as usize, (hash >> (61 - HASH_BITS)) as u32 % 8)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prop_assert_eq, proptest};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn all_occurrences_are_found_wherever_the_search_pauses(
+            literals in vec("[abB@`\0]{1,4}|[ab]{5,9}", 1..12),
+            text in "(?:[aAbB@` \0]|ab|bba){0,90}",
+            turn in proptest::sample::select(&[1, usize::MAX]),
+        ) {
+            let (text, searcher) = (text.as_bytes(), Literals::new(&literals).unwrap());
+            let (mut position, mut work, mut found) = (0, Work::unlimited(), Vec::new());
+            let mut visit = |one| {
+                found.push(one);
+                false
+            };
+            loop {
+                work.begin_turn(turn);
+                if searcher.search(text, &mut position, &mut work, &mut visit).is_ok() {
+                    break;
+                }
+            }
+            let mut expected = Vec::new();
+            for start in 0..text.len() {
+                for (literal, bytes) in literals.iter().enumerate() {
+                    let end = start + bytes.len();
+                    if text.get(start..end).is_some_and(|part| part.eq_ignore_ascii_case(bytes.as_bytes())) {
+                        expected.push(Occurrence { literal, start, end });
+                    }
+                }
+            }
+            found.sort_by_key(|one| (one.start, one.literal));
+            prop_assert_eq!(found, expected);
+        }
+    }
+}
