@@ -2,15 +2,31 @@
 //! with a query. The rest is the body.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-use waf::{Head, find_script, find_sql, inspect_body, inspect_head, request::Request};
+use waf::{Detection, Finding, Head, Progress, find_script, find_sql, request::Request};
 
 const ATTACK: &str = "1' or 1=1 --<script>";
+
+/// Inspects the head or the body, with and without pauses.
+fn inspect(request: &Request, is_head: bool) -> Vec<Finding> {
+    let [paused, whole] = [70, usize::MAX].map(|turn| {
+        let mut detection = Detection::new(usize::MAX);
+        if is_head {
+            detection.begin_head(request)
+        } else {
+            detection.begin_body()
+        }
+        while detection.advance(request, &[], turn) == Progress::More {}
+        detection.findings().to_vec()
+    });
+    assert_eq!(paused, whole, "pauses change the findings");
+    whole
+}
 
 fn read(content_type: &[u8], target: &str, body: &[u8]) -> Option<Request> {
     let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
     let head = Head { path, query, ..Head::default() };
     let mut request = Request::from_head(head, [("content-type", content_type)].into_iter());
-    let findings = inspect_head(&request, &[]);
+    let findings = inspect(&request, true);
     assert!(findings.iter().all(|finding| !finding.target.is_empty() && finding.score > 0));
     // The gateway reads bodies of other types in this way.
     let _ = request.clone().read_hidden_body(body.to_vec());
@@ -19,7 +35,7 @@ fn read(content_type: &[u8], target: &str, body: &[u8]) -> Option<Request> {
 }
 
 fn is_attack(content_type: &[u8], body: &[u8]) -> bool {
-    read(content_type, "/", body).is_none_or(|request| !inspect_body(&request, &[]).is_empty())
+    read(content_type, "/", body).is_none_or(|request| !inspect(&request, false).is_empty())
 }
 
 phalanx_fuzz::target!(|data| {
@@ -31,7 +47,7 @@ phalanx_fuzz::target!(|data| {
         return;
     };
     let Some(request) = read(content_type, &String::from_utf8_lossy(target), body) else { return };
-    inspect_body(&request, &[]);
+    inspect(&request, false);
     // What stands before and after an attack in the same document does not hide it.
     match request.body.syntax {
         waf::request::Syntax::Json if request.body.arguments.len() < 900 => {

@@ -14,8 +14,9 @@ use std::{
 };
 
 use waf::{
+    Progress,
     request::{Body, Field, Request, Syntax},
-    rules::{Files, Inspection, Program, Progress, RuleSet, Scratch, Settings},
+    rules::{Files, Inspection, Program, RuleSet, Scratch, Settings},
 };
 
 fn field(name: &str, value: &str) -> Field {

@@ -9,8 +9,9 @@
 use std::{sync::Arc, time::Duration};
 
 use waf::{
+    Progress,
     request::{Body, Field, Request, Syntax},
-    rules::{Files, Inspection, Program, Progress, RuleSet, Scratch, Settings},
+    rules::{Files, Inspection, Program, RuleSet, Scratch, Settings},
 };
 
 const BYTES: usize = 64 * 1024;

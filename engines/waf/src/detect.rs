@@ -1,14 +1,16 @@
 //! Inspects requests without a rule set, for SQL injection and cross-site scripting.
 
-use std::ops::Range;
+use std::{mem::take, ops::Range};
 
 use crate::{
     escapes::{decode_again, decode_path},
     exception::Exception,
-    find_script, find_sql,
+    html::ScriptSearch,
     request::{Field, Request},
+    sql::SqlSearch,
     target::Variable,
     unclear::Unclear,
+    work::{Paused, Progress, Work},
 };
 
 /// The most findings of a request. The rest is then not inspected.
@@ -17,6 +19,9 @@ pub const FINDINGS_MAX: usize = 100;
 pub const CRITICAL: u32 = 5;
 /// The most bytes that are kept of a value.
 const VALUE_MAX: usize = 100;
+/// The time for looking at a value, and for each of its bytes, in nanoseconds.
+const VALUE_COST: usize = 20;
+const BYTE_COST: usize = 1;
 
 /// A rule that works without a rule set. The ids and tags are those of CRS and of ModSecurity, so that
 /// exceptions remain valid when a rule set is added.
@@ -79,82 +84,211 @@ fn unclear(variable: Variable, reason: Unclear, exceptions: &[Exception]) -> Opt
     })
 }
 
-/// Inspects the path, the query, the cookies, and the headers that applications often store.
-pub fn inspect_head(request: &Request, exceptions: &[Exception]) -> Vec<Finding> {
-    let mut inspection = Inspection { exceptions, findings: Vec::new() };
-    let path = decode_path(request.path());
-    inspection.value(Variable::Path, b"", &path);
-    // A segment is a value of its own in most applications.
-    for segment in path.split(|byte| *byte == b'/') {
-        inspection.find(SQL, find_sql, Variable::Path, b"", segment);
-    }
-    for header in request.headers.iter().filter(|header| matches!(&*header.name, b"user-agent" | b"referer"))
-    {
-        inspection.value(Variable::Header, &header.name, &header.value);
-    }
-    inspection.fields(&request.cookies, Variable::Cookie, Variable::CookieName);
-    inspection.fields(&request.query, Variable::QueryArgument, Variable::QueryName);
-    inspection.findings
-}
-
-/// Inspects the values of the body, and the names of its files.
-pub fn inspect_body(request: &Request, exceptions: &[Exception]) -> Vec<Finding> {
-    let mut inspection = Inspection { exceptions, findings: Vec::new() };
-    let body = &request.body;
-    inspection.fields(&body.arguments, Variable::BodyArgument, Variable::BodyName);
-    body.files.iter().for_each(|file| inspection.value(Variable::File, &file.field, &file.name));
-    body.xml_texts.iter().for_each(|text| inspection.value(Variable::XmlText, b"", text));
-    body.xml_attributes.iter().for_each(|text| inspection.value(Variable::XmlAttribute, b"", text));
-    inspection.findings
-}
-
-#[derive(Debug)]
-struct Inspection<'a> {
-    exceptions: &'a [Exception],
+/// The inspection of one request. Begin a part, and then call [`advance`](Self::advance) until the part is done.
+#[derive(Debug, Default)]
+pub struct Detection {
+    /// The sections that are left of the part.
+    sections: &'static [Section],
+    /// The next value of the first section. For segments, it is an offset in the path.
+    index: usize,
+    /// The decoded path.
+    path: Vec<u8>,
+    /// `None` between two values.
+    current: Option<Searches>,
     findings: Vec<Finding>,
+    work: Work,
 }
 
-impl Inspection<'_> {
-    fn fields(&mut self, fields: &[Field], value: Variable, name: Variable) {
-        for field in fields {
-            self.value(name, &field.name, &field.name);
-            self.value(value, &field.name, &field.value);
+/// Some values of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Section {
+    Path,
+    /// A segment of the path is a value of its own in most applications.
+    Segments,
+    /// The headers that applications often store.
+    Headers,
+    Cookies,
+    Query,
+    Arguments,
+    FileNames,
+    XmlTexts,
+    XmlAttributes,
+}
+
+/// A value, with the name that exceptions use for it.
+#[derive(Debug, Clone, Copy)]
+struct Value<'a> {
+    variable: Variable,
+    name: &'a [u8],
+    bytes: &'a [u8],
+}
+
+/// The searches in one value.
+#[derive(Debug)]
+struct Searches {
+    /// The rules that are left.
+    rules: &'static [Rule],
+    /// The value as applications see it that decode it again, if that differs.
+    decoded: Option<Vec<u8>>,
+    /// True if the first rule has found nothing in the value itself.
+    reads_decoded: bool,
+    sql: SqlSearch,
+    script: ScriptSearch,
+}
+
+impl Detection {
+    /// Begins an inspection that may need this multiple of the work for a body of 256 KiB.
+    pub fn new(work_factor: usize) -> Self {
+        let mut work = Work::for_level(1);
+        work.multiply_max(work_factor);
+        Self { work, ..Self::default() }
+    }
+
+    /// Begins with the path, the query, the cookies, and the headers that applications often store.
+    pub fn begin_head(&mut self, request: &Request) {
+        self.path = decode_path(request.path());
+        self.begin(&[Section::Path, Section::Segments, Section::Headers, Section::Cookies, Section::Query]);
+    }
+
+    /// Begins with the values of the body, and the names of its files.
+    pub fn begin_body(&mut self) {
+        self.begin(&[Section::Arguments, Section::FileNames, Section::XmlTexts, Section::XmlAttributes]);
+    }
+
+    fn begin(&mut self, sections: &'static [Section]) {
+        (self.sections, self.index, self.current) = (sections, 0, None);
+    }
+
+    /// Continues the part, and returns after about this work, in nanoseconds.
+    pub fn advance(&mut self, request: &Request, exceptions: &[Exception], work: usize) -> Progress {
+        self.work.begin_turn(work);
+        let path = take(&mut self.path);
+        let inspected = self.inspect(request, &path, exceptions);
+        self.path = path;
+        match inspected {
+            Ok(()) => Progress::Done,
+            Err(Paused) if self.work.is_exhausted() => Progress::TooMuch,
+            Err(Paused) => Progress::More,
         }
     }
 
-    /// Inspects a value with the name that exceptions use for it.
-    fn value(&mut self, variable: Variable, name: &[u8], value: &[u8]) {
-        // Most values are harmless because of their bytes alone.
-        if value.iter().all(u8::is_ascii_alphanumeric) {
-            return;
-        }
-        // A random session id such as `9--rrsH8…` is no comment of SQL. It would lock out its user.
-        if !(variable == Variable::Cookie && is_token(value) || is_password(value)) {
-            self.find(SQL, find_sql, variable, name, value);
-        }
-        self.find(SCRIPT, find_script, variable, name, value);
+    /// Returns the findings so far.
+    pub fn findings(&self) -> &[Finding] {
+        &self.findings
     }
 
-    fn find(
-        &mut self,
-        rule: Rule,
-        find: fn(&[u8]) -> Option<Range<usize>>,
-        variable: Variable,
-        name: &[u8],
-        value: &[u8],
-    ) {
-        let is_ignored = || self.exceptions.iter().any(|exception| exception.covers(rule, variable, name));
-        if self.findings.len() >= FINDINGS_MAX || is_ignored() {
-            return;
-        }
-        let finding =
-            |value: &[u8]| find(value).map(|found| self::finding(rule, variable, name, value, found));
-        let found = finding(value).or_else(|| finding(&decode_again(value)?));
-        // The path is inspected as a whole, and in segments.
-        if let Some(finding) = found
-            && !(variable == Variable::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id))
+    fn inspect(&mut self, request: &Request, path: &[u8], exceptions: &[Exception]) -> Result<(), Paused> {
+        while let Some((section, rest)) = self.sections.split_first()
+            && self.findings.len() < FINDINGS_MAX
         {
-            self.findings.push(finding);
+            let Some(value) = section.value(self.index, request, path) else {
+                self.begin(rest);
+                continue;
+            };
+            self.work.check()?;
+            self.inspect_value(value, *section, exceptions)?;
+            self.index += if *section == Section::Segments { value.bytes.len() + 1 } else { 1 };
+        }
+        Ok(())
+    }
+
+    fn inspect_value(
+        &mut self,
+        value: Value<'_>,
+        section: Section,
+        exceptions: &[Exception],
+    ) -> Result<(), Paused> {
+        let Value { variable, name, bytes } = value;
+        let searches = match &mut self.current {
+            Some(searches) => searches,
+            None => {
+                self.work.add(VALUE_COST + bytes.len() * BYTE_COST);
+                let rules = section.rules(value);
+                if rules.is_empty() {
+                    return Ok(());
+                }
+                let (sql, script) = Default::default();
+                self.current.insert(Searches {
+                    rules,
+                    decoded: decode_again(bytes),
+                    reads_decoded: false,
+                    sql,
+                    script,
+                })
+            }
+        };
+        while let Some((rule, rest)) = searches.rules.split_first() {
+            // The path is inspected as a whole, and in segments.
+            let is_known =
+                variable == Variable::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id);
+            let is_ignored = exceptions.iter().any(|exception| exception.covers(*rule, variable, name));
+            if !is_known && !is_ignored && self.findings.len() < FINDINGS_MAX {
+                self.findings.extend(searches.find(*rule, value, &mut self.work)?);
+            }
+            (searches.rules, searches.reads_decoded) = (rest, false);
+        }
+        self.current = None;
+        Ok(())
+    }
+}
+
+impl Section {
+    fn value<'a>(self, index: usize, request: &'a Request, path: &'a [u8]) -> Option<Value<'a>> {
+        let unnamed = |variable, bytes| Value { variable, name: b"", bytes };
+        // A field has two values: its name, and then its value.
+        let of_fields = |fields: &'a [Field], names, values| {
+            let Field { name, value } = fields.get(index / 2)?;
+            let (variable, bytes) = if index.is_multiple_of(2) { (names, name) } else { (values, value) };
+            Some(Value { variable, name, bytes })
+        };
+        let body = &request.body;
+        match self {
+            Self::Path => (index == 0).then(|| unnamed(Variable::Path, path)),
+            Self::Segments => {
+                Some(unnamed(Variable::Path, path.get(index..)?.split(|byte| *byte == b'/').next()?))
+            }
+            Self::Headers => {
+                let Field { name, value } = request.headers.get(index)?;
+                Some(Value { variable: Variable::Header, name, bytes: value })
+            }
+            Self::Cookies => of_fields(&request.cookies, Variable::CookieName, Variable::Cookie),
+            Self::Query => of_fields(&request.query, Variable::QueryName, Variable::QueryArgument),
+            Self::Arguments => of_fields(&body.arguments, Variable::BodyName, Variable::BodyArgument),
+            Self::FileNames => {
+                let file = body.files.get(index)?;
+                Some(Value { variable: Variable::File, name: &file.field, bytes: &file.name })
+            }
+            Self::XmlTexts => Some(unnamed(Variable::XmlText, body.xml_texts.get(index)?)),
+            Self::XmlAttributes => Some(unnamed(Variable::XmlAttribute, body.xml_attributes.get(index)?)),
+        }
+    }
+
+    /// Returns the rules for one of its values.
+    fn rules(self, Value { variable, name, bytes }: Value<'_>) -> &'static [Rule] {
+        match self {
+            Self::Headers if !matches!(name, b"user-agent" | b"referer") => &[],
+            // Most values are harmless because of their bytes alone.
+            _ if bytes.iter().all(u8::is_ascii_alphanumeric) => &[],
+            Self::Segments => &[SQL],
+            // A random session id such as `9--rrsH8…` is no comment of SQL. It would lock out its user.
+            _ if (variable == Variable::Cookie && is_token(bytes)) || is_password(bytes) => &[SCRIPT],
+            _ => &[SQL, SCRIPT],
+        }
+    }
+}
+
+impl Searches {
+    /// Continues the search of a rule in the value, and then in its decoded form.
+    fn find(&mut self, rule: Rule, value: Value<'_>, work: &mut Work) -> Result<Option<Finding>, Paused> {
+        loop {
+            let bytes = if self.reads_decoded { self.decoded.as_deref() } else { Some(value.bytes) };
+            let Some(bytes) = bytes else { return Ok(None) };
+            let found =
+                if rule == SQL { self.sql.advance(bytes, work) } else { self.script.advance(bytes, work) }?;
+            (self.sql, self.script) = Default::default();
+            if found.is_some() || std::mem::replace(&mut self.reads_decoded, true) {
+                return Ok(found.map(|found| finding(rule, value.variable, value.name, bytes, found)));
+            }
         }
     }
 }
@@ -167,7 +301,8 @@ fn is_token(value: &[u8]) -> bool {
 /// True for texts such as `Secret!@#`, with which many passwords end. No database accepts `!@#` after a name or
 /// number, unless a quote before makes it a text.
 fn is_password(value: &[u8]) -> bool {
-    let before = memchr::memmem::find(value, b"!@#").and_then(|at| value.get(..at));
+    let mut rests = memchr::memchr_iter(b'!', value).filter_map(|at| value.split_at_checked(at));
+    let before = rests.find(|(_, rest)| rest.starts_with(b"!@#")).map(|(before, _)| before);
     before.is_some_and(|before| {
         before.last().is_some_and(u8::is_ascii_alphanumeric)
             && !before.iter().any(|byte| matches!(byte, b'\'' | b'"' | b'`'))
@@ -205,8 +340,38 @@ mod tests {
         request
     }
 
+    /// Inspects a request in turns of this work.
+    fn inspect_in_turns(request: &Request, exceptions: &[Exception], turn: usize) -> Vec<Finding> {
+        let mut detection = Detection::new(1);
+        detection.begin_head(request);
+        while detection.advance(request, exceptions, turn) == Progress::More {}
+        detection.begin_body();
+        while detection.advance(request, exceptions, turn) == Progress::More {}
+        detection.findings
+    }
+
+    fn inspect(request: &Request, exceptions: &[Exception]) -> Vec<Finding> {
+        let findings = inspect_in_turns(request, exceptions, usize::MAX);
+        assert_eq!(inspect_in_turns(request, exceptions, 1), findings, "pauses change the findings");
+        findings
+    }
+
+    #[test]
+    fn a_value_that_is_read_again_and_again_takes_short_turns_until_it_is_too_much() {
+        let request = request("/", "", &[], &format!("a='\"{}%2525", "1*".repeat(125_000)));
+        for (factor, expected) in [(1, Progress::TooMuch), (8, Progress::Done)] {
+            let mut detection = Detection::new(factor);
+            detection.begin_body();
+            let turns = std::iter::repeat_with(|| detection.advance(&request, &[], 100_000));
+            let (count, progress) =
+                turns.enumerate().find(|(_, progress)| *progress != Progress::More).unwrap();
+            assert_eq!(progress, expected);
+            assert!(count > 200, "{count}");
+        }
+    }
+
     fn found(request: &Request, exceptions: &[Exception]) -> Vec<String> {
-        let findings = [inspect_head(request, exceptions), inspect_body(request, exceptions)].concat();
+        let findings = inspect(request, exceptions);
         findings.iter().map(|finding| format!("{} {}", finding.rule, finding.target)).collect()
     }
 
@@ -297,7 +462,7 @@ mod tests {
     #[test]
     fn findings_show_the_part_that_matches() {
         let value = format!("{}<script>{}", "a ".repeat(200), "b ".repeat(200));
-        let findings = inspect_head(&request("/", &format!("q={value}"), &[], ""), &[]);
+        let findings = inspect(&request("/", &format!("q={value}"), &[], ""), &[]);
         let [finding] = &*findings else { panic!("{findings:?}") };
         assert!(finding.value.contains("a <script>b"), "{finding:?}");
         assert_eq!((finding.value.len(), &*finding.matched), (VALUE_MAX, "<script"));
@@ -318,6 +483,6 @@ mod tests {
     #[test]
     fn the_number_of_findings_is_limited() {
         let query = vec!["a=<script>"; 1000].join("&");
-        assert_eq!(inspect_head(&request("/", &query, &[], ""), &[]).len(), FINDINGS_MAX);
+        assert_eq!(inspect(&request("/", &query, &[], ""), &[]).len(), FINDINGS_MAX);
     }
 }

@@ -20,11 +20,11 @@ mod work;
 
 pub use arguments::ARGUMENTS_MAX;
 pub use detect::{
-    CRITICAL, FINDINGS_MAX, Finding, RULES, Rule, TOO_LARGE_RULE, inspect_body, inspect_head, unclear_body,
-    unclear_head,
+    CRITICAL, Detection, FINDINGS_MAX, Finding, RULES, Rule, TOO_LARGE_RULE, unclear_body, unclear_head,
 };
 pub use exception::Exception;
 pub use head::Head;
 pub use html::find_script;
 pub use sql::find_sql;
 pub use unclear::Unclear;
+pub use work::Progress;

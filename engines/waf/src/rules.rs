@@ -3,8 +3,9 @@
 //! ```
 //! use std::sync::Arc;
 //! use waf::{
+//!     Progress,
 //!     request::{Field, Request},
-//!     rules::{Files, Inspection, Program, Progress, RuleSet, Scratch, Settings},
+//!     rules::{Files, Inspection, Program, RuleSet, Scratch, Settings},
 //! };
 //!
 //! let mut files = Files::default();
@@ -65,7 +66,7 @@ mod variables;
 pub use archive::{Files, UNPACKED_MAX};
 pub use exception::Exception;
 pub use finding::{FINDINGS_MAX, Finding, VALUE_MAX};
-pub use inspection::{Inspection, Progress};
+pub use inspection::Inspection;
 pub use problem::{Place, Problem};
 pub use program::{Program, Settings};
 pub use rule::Phase;

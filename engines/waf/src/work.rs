@@ -4,6 +4,18 @@
 /// three quarters of it, if no transition is known yet.
 const WORK_MAX: usize = 25_000_000;
 
+/// Whether an inspection has more to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// The phase or part is complete.
+    Done,
+    /// Let other requests run, and then call `advance` again.
+    More,
+    /// The request needs more work than it may have. Refuse it: attackers send such requests to get past
+    /// rules, or to keep the gateway busy.
+    TooMuch,
+}
+
 /// The inspection has used up its turn, or all of its work. Whatever returns this has saved its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Paused;

@@ -78,6 +78,20 @@ async fn bodies_are_inspected_before_the_target_gets_them() {
 }
 
 #[tokio::test]
+async fn a_body_that_takes_too_long_is_refused_unless_max_allows_more() {
+    let origin = Origin::with_body("hello").await;
+    // Each quote and the second encoding make the search for SQL read all of it again.
+    let body = format!("a='\"{}%2525", "1*".repeat(125_000));
+    for (max, status) in [("256KiB", 400), ("2MiB", 200)] {
+        let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false, "max": max}));
+        let answer =
+            post(&mut gateway.client().await, "application/x-www-form-urlencoded", body.as_bytes()).await;
+        assert_eq!(answer.status, status, "{}", answer.body);
+        assert_eq!(answer.body.contains("would take too long"), status == 400);
+    }
+}
+
+#[tokio::test]
 async fn compressed_bodies_are_inspected() {
     let origin = Origin::with_body("hello").await;
     let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false, "max": "10KiB"}));

@@ -12,19 +12,7 @@ use super::{
     texts::Texts,
 };
 use crate::request::{Request, Response};
-use crate::work::Paused;
-
-/// Whether an inspection has more to do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
-    /// The phase is complete.
-    Done,
-    /// Let other requests run, and then call [`Inspection::advance`] again.
-    More,
-    /// The request needs more work than it may have. Refuse it: attackers send such requests to get past
-    /// rules, or to keep the gateway busy.
-    TooMuch,
-}
+use crate::work::{Paused, Progress};
 
 /// The inspection of one request. Begin a phase, and then call [`advance`](Self::advance) until the phase
 /// is done.

@@ -9,8 +9,11 @@ mod values;
 
 use std::sync::Arc;
 
-use super::{Files, Finding, Inspection, Problem, Program, Progress, RuleSet, Scratch, Settings};
-use crate::request::{Body, Field, File, Request, Syntax};
+use super::{Files, Finding, Inspection, Problem, Program, RuleSet, Scratch, Settings};
+use crate::{
+    Progress,
+    request::{Body, Field, File, Request, Syntax},
+};
 
 fn field(name: &str, value: &str) -> Field {
     Field { name: name.into(), value: value.into() }

@@ -17,7 +17,10 @@ use std::{
     sync::Arc,
 };
 
-use waf::rules::{Exception, Files, Inspection, Phase, Program, Progress, RuleSet, Scratch, Settings};
+use waf::{
+    Progress,
+    rules::{Exception, Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
+};
 
 use crate::case::{Case, Expectation};
 

@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use ::waf::{
-    Unclear,
+    Detection, Progress, Unclear,
     request::Request,
-    rules::{self, Program, Progress},
+    rules::{self, Program},
 };
 use bytes::Bytes;
 
@@ -71,13 +71,19 @@ pub(super) enum Part {
 #[derive(Debug)]
 pub(super) struct Inspection {
     pub request: Request,
-    /// `None` for the rules that need no rule set.
-    rules: Option<Box<rules::Inspection>>,
-    program: Option<Arc<Program>>,
+    search: Search,
+    /// The findings of the gateway itself, about requests that can't be inspected.
     findings: Vec<Finding>,
     pub obstacle: Option<Obstacle>,
     /// True if the body was not inspected, and the request may pass nevertheless.
     pub is_partial: bool,
+}
+
+/// The state of the [`Engine`] for one request.
+#[derive(Debug)]
+enum Search {
+    BuiltIn(Box<Detection>),
+    Rules(Box<rules::Inspection>, Arc<Program>),
 }
 
 impl Part {
@@ -85,7 +91,7 @@ impl Part {
     pub(super) fn is_long(&self, request: &Request) -> bool {
         match self {
             Self::Head | Self::Rest => {
-                let headers = request.headers.iter().map(|header| header.value.len());
+                let headers = request.headers.iter().map(|header| header.name.len() + header.value.len());
                 request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
             }
             Self::Body { encoding, bytes, .. } => {
@@ -102,14 +108,17 @@ impl Part {
 
 impl Inspection {
     pub(super) fn new(policy: &Waf, request: Request) -> Self {
-        let program = if let Engine::Rules(program) = &policy.engine { Some(program.clone()) } else { None };
-        let rules = program.as_ref().map(|program| {
-            let exceptions = policy.exceptions.of_rules.clone();
-            let inspection = rules::Inspection::new(program.clone(), exceptions, policy.threshold.into());
-            // A policy for larger bodies has more time.
-            Box::new(inspection.with_work_factor(policy.bytes_max.div_ceil(USUAL_BYTES_MAX).max(1)))
-        });
-        Self { request, rules, program, findings: Vec::new(), obstacle: None, is_partial: false }
+        // A policy for larger bodies has more time.
+        let factor = policy.bytes_max.div_ceil(USUAL_BYTES_MAX).max(1);
+        let search = match &policy.engine {
+            Engine::BuiltIn => Search::BuiltIn(Box::new(Detection::new(factor))),
+            Engine::Rules(program) => {
+                let exceptions = policy.exceptions.of_rules.clone();
+                let inspection = rules::Inspection::new(program.clone(), exceptions, policy.threshold.into());
+                Search::Rules(Box::new(inspection.with_work_factor(factor)), program.clone())
+            }
+        };
+        Self { request, search, findings: Vec::new(), obstacle: None, is_partial: false }
     }
 
     /// Completes a part on helper threads, and returns the time that this has taken. `part` is `None` if the part has
@@ -130,7 +139,9 @@ impl Inspection {
             if is_complete && *is_large {
                 // Freeing the values of a large body would take too long for the worker thread.
                 inspection.request = Request::default();
-                inspection.rules.as_deref_mut().into_iter().for_each(rules::Inspection::release);
+                if let Search::Rules(rules, _) = &mut inspection.search {
+                    rules.release();
+                }
             }
             is_complete
         });
@@ -144,27 +155,31 @@ impl Inspection {
                 if let Some(excess) = self.request.excess {
                     self.note_unclear(excess, ::waf::unclear_head(excess, &policy.exceptions.built_in));
                 }
-                match &mut self.rules {
-                    Some(rules) => rules.begin_head(&self.request),
-                    None => self.add(::waf::inspect_head(&self.request, &policy.exceptions.built_in)),
+                match &mut self.search {
+                    Search::BuiltIn(detection) => detection.begin_head(&self.request),
+                    Search::Rules(rules, _) => rules.begin_head(&self.request),
                 }
                 return;
             }
             Part::Rest => false,
             Part::Body { encoding, bytes, is_hidden } => self.read_body(policy, &encoding, bytes, is_hidden),
         };
-        match &mut self.rules {
-            Some(rules) => rules.begin_body(&self.request),
-            None if has_body => self.add(::waf::inspect_body(&self.request, &policy.exceptions.built_in)),
-            None => {}
+        match &mut self.search {
+            Search::BuiltIn(detection) if has_body => detection.begin_body(),
+            Search::BuiltIn(_) => {}
+            Search::Rules(rules, _) => rules.begin_body(&self.request),
         }
     }
 
     /// Continues with the part, until it is complete or its turn is over. Returns true if it is complete.
     pub(super) fn advance(&mut self, policy: &Waf) -> bool {
-        let (Some(rules), Some(program)) = (&mut self.rules, &self.program) else { return true };
-        let progress = turns::advance(rules, program);
-        if progress == Progress::TooMuch && !rules.is_denied() {
+        let progress = match &mut self.search {
+            Search::BuiltIn(detection) => {
+                turns::advance(|work| detection.advance(&self.request, &policy.exceptions.built_in, work))
+            }
+            Search::Rules(rules, program) => turns::advance_rules(rules, program),
+        };
+        if progress == Progress::TooMuch && !self.is_denied(policy) {
             self.fail(policy, Unclear::Malformed("inspecting it would take too long"));
         }
         progress != Progress::More
@@ -197,7 +212,7 @@ impl Inspection {
             Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
             Some(finding) => {
                 self.obstacle = Some(Obstacle::Unclear(unclear));
-                self.add(vec![finding]);
+                self.findings.push(Finding::from(&finding));
             }
             None => self.is_partial = true,
         }
@@ -220,31 +235,39 @@ impl Inspection {
         }
     }
 
-    fn add(&mut self, findings: Vec<::waf::Finding>) {
-        self.findings.extend(findings.into_iter().map(Finding::from));
-    }
-
     /// True if the findings so far are enough to refuse the request.
     pub(super) fn is_denied(&self, policy: &Waf) -> bool {
-        match &self.rules {
-            Some(rules) => rules.is_denied(),
-            None => self.findings.iter().map(|finding| finding.score).sum::<u32>() >= policy.threshold,
+        match &self.search {
+            Search::BuiltIn(detection) => self.own_score() + score_of(detection) >= policy.threshold,
+            Search::Rules(rules, _) => rules.is_denied(),
         }
+    }
+
+    fn own_score(&self) -> u32 {
+        self.findings.iter().map(|finding| finding.score).sum()
     }
 
     /// Returns the number of searches by regular expressions.
     pub(super) fn searches(&self) -> u64 {
-        self.rules.as_ref().map_or(0, |rules| rules.searches())
+        if let Search::Rules(rules, _) = &self.search { rules.searches() } else { 0 }
     }
 
     /// Returns the score and the findings.
     pub(super) fn into_findings(self) -> (u32, Vec<Finding>) {
-        let score = self.findings.iter().map(|finding| finding.score).sum();
-        let Some(rules) = self.rules else { return (score, self.findings) };
-        let (score_of_rules, mut findings) = findings_of(&rules);
+        let (score, mut findings) = match &self.search {
+            Search::BuiltIn(detection) => {
+                (score_of(detection), detection.findings().iter().map(Finding::from).collect())
+            }
+            Search::Rules(rules, _) => findings_of(rules),
+        };
+        let score = score.saturating_add(self.own_score());
         findings.extend(self.findings);
-        (score_of_rules.saturating_add(score), findings)
+        (score, findings)
     }
+}
+
+fn score_of(detection: &Detection) -> u32 {
+    detection.findings().iter().map(|finding| finding.score).sum()
 }
 
 /// Returns the score of an inspection by a rule set, and the findings that have led to it.
@@ -258,9 +281,9 @@ fn points(score: i64) -> u32 {
     u32::try_from(score.max(0)).unwrap_or(u32::MAX)
 }
 
-impl From<::waf::Finding> for Finding {
-    fn from(finding: ::waf::Finding) -> Self {
-        let ::waf::Finding { rule, target, value, matched, score } = finding;
+impl From<&::waf::Finding> for Finding {
+    fn from(finding: &::waf::Finding) -> Self {
+        let ::waf::Finding { rule, target, value, matched, score } = finding.clone();
         let message = match rule {
             942_100 => "SQL injection",
             941_100 => "Cross-site scripting",

@@ -3,8 +3,9 @@
 use std::{pin::Pin, sync::Arc};
 
 use ::waf::{
+    Progress,
     request::{Field, Response as Inspected},
-    rules::{self, Program, Progress},
+    rules::{self, Program},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -138,7 +139,7 @@ impl Job {
     /// Continues for one turn. Returns true if the inspection is complete.
     fn advance(&mut self) -> bool {
         loop {
-            match turns::advance(&mut self.inspection, &self.program) {
+            match turns::advance_rules(&mut self.inspection, &self.program) {
                 Progress::More => return false,
                 Progress::TooMuch => {
                     self.is_partial = true;

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ::waf::rules::{self, Program, Progress};
+use ::waf::{
+    Progress,
+    rules::{self, Program},
+};
 use tokio::sync::Semaphore;
 
 use super::programs::with_scratch;
@@ -24,17 +27,21 @@ thread_local! {
     static QUEUES: [Arc<Semaphore>; 2] = [Arc::new(Semaphore::new(4)), Arc::new(Semaphore::new(2))];
 }
 
-/// Continues an inspection on this thread, until its phase is complete or its turn is over.
-pub(super) fn advance(inspection: &mut rules::Inspection, program: &Arc<Program>) -> Progress {
+/// Continues an inspection on this thread, until its phase is complete or its turn is over. `step` does about the
+/// given work.
+pub(super) fn advance(mut step: impl FnMut(usize) -> Progress) -> Progress {
     let began = Instant::now();
-    with_scratch(program, |scratch| {
-        loop {
-            let progress = inspection.advance(scratch, STEP_WORK);
-            if progress != Progress::More || began.elapsed() >= TURN {
-                return progress;
-            }
+    loop {
+        let progress = step(STEP_WORK);
+        if progress != Progress::More || began.elapsed() >= TURN {
+            return progress;
         }
-    })
+    }
+}
+
+/// As [`advance`], for a rule set.
+pub(super) fn advance_rules(inspection: &mut rules::Inspection, program: &Arc<Program>) -> Progress {
+    with_scratch(program, |scratch| advance(|work| inspection.advance(scratch, work)))
 }
 
 /// Calls `turn` on helper threads until it returns true. It gets the time that the turns before have taken.
