@@ -108,15 +108,17 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
     )
 }
 
-/// True if the body was too large. Other fields of the policy than `except` let such requests pass.
+/// True if the request was too large or too slow to inspect. Other fields of the policy than
+/// `except` let such requests pass.
 fn is_about_size(exception: &SuggestedException) -> bool {
-    exception.target == "REQUEST_BODY_LENGTH" && exception.rules.contains(&waf::TOO_LARGE_RULE)
+    exception.rules.contains(&waf::TOO_LARGE_RULE)
 }
 
 /// Formats an exception in the syntax of a policy.
 fn format_exception(exception: &SuggestedException) -> String {
     if is_about_size(exception) {
-        return "a larger `max`, or `larger: pass`".to_owned();
+        let is_large = exception.target == "REQUEST_BODY_LENGTH";
+        return if is_large { "a larger `max`, or `larger: pass`" } else { "a larger `max`" }.to_owned();
     }
     let rules: Vec<String> = exception.rules.iter().map(ToString::to_string).collect();
     if exception.target.is_empty() {
@@ -171,6 +173,9 @@ mod tests {
             ReportedFinding { target: "REQUEST_BODY_LENGTH".into(), ..finding(waf::TOO_LARGE_RULE) };
         let text = explain(AttackReport { findings: vec![too_large], ..report.clone() });
         assert!(text.ends_with("To let it pass: a larger `max`, or `larger: pass`\n"), "{text}");
+        let too_slow = ReportedFinding { target: "DURATION".into(), ..finding(waf::TOO_LARGE_RULE) };
+        let text = explain(AttackReport { findings: vec![too_slow], ..report.clone() });
+        assert!(text.ends_with("To let it pass: a larger `max`\n"), "{text}");
         let text = explain(report);
         assert!(text.starts_with("refused by shield on node 2, "), "{text}");
         let exception = "except: [{rules: [941100, 941110], target: 'ARGS:it''s'}]\n";

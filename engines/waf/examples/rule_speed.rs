@@ -2,8 +2,8 @@
 //!
 //! `cargo run --release -p waf --example rule_speed -- coreruleset-4.28.0.tar.gz`
 //!
-//! With a second argument, only the requests are measured whose names contain it, and with a third one only
-//! this level.
+//! With a second argument, only the requests are measured whose names contain it, and with a third
+//! one only this level.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

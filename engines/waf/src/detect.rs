@@ -23,8 +23,8 @@ const VALUE_MAX: usize = 100;
 const VALUE_COST: usize = 20;
 const BYTE_COST: usize = 1;
 
-/// A rule that works without a rule set. The ids and tags are those of CRS and of ModSecurity, so that
-/// exceptions remain valid when a rule set is added.
+/// A rule that works without a rule set. The ids and tags are those of CRS and of ModSecurity, so
+/// that exceptions remain valid when a rule set is added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
     /// Its number in exceptions.
@@ -40,7 +40,8 @@ const SCRIPT: Rule = Rule { id: 941_100, tag: "attack-xss" };
 /// Finds requests that applications may read in different ways.
 const UNCLEAR: Rule = Rule { id: 200_002, tag: "attack-protocol" };
 
-/// The rule in findings about bodies that are too large to be inspected. It has no exceptions.
+/// The rule in findings about requests that are too large or too slow to be inspected. It has no
+/// exceptions.
 pub const TOO_LARGE_RULE: u32 = 200_008;
 
 /// All rules that work without a rule set.
@@ -61,13 +62,14 @@ pub struct Finding {
     pub score: u32,
 }
 
-/// Returns the finding for a body that applications may read in different ways, unless an exception for
-/// `REQUEST_BODY` ignores it.
+/// Returns the finding for a body that applications may read in different ways, unless an exception
+/// for `REQUEST_BODY` ignores it.
 pub fn unclear_body(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
     unclear(Variable::Body, reason, exceptions)
 }
 
-/// Returns the finding for a head with too many values, unless an exception for `REQUEST_LINE` ignores it.
+/// Returns the finding for a head with too many values, unless an exception for `REQUEST_LINE`
+/// ignores it.
 pub fn unclear_head(reason: Unclear, exceptions: &[Exception]) -> Option<Finding> {
     unclear(Variable::Head, reason, exceptions)
 }
@@ -84,7 +86,8 @@ fn unclear(variable: Variable, reason: Unclear, exceptions: &[Exception]) -> Opt
     })
 }
 
-/// The inspection of one request. Begin a part, and then call [`advance`](Self::advance) until the part is done.
+/// The inspection of one request. Begin a part, and then call [`advance`](Self::advance) until the
+/// part is done.
 #[derive(Debug, Default)]
 pub struct Detection {
     /// The sections that are left of the part.
@@ -198,37 +201,46 @@ impl Detection {
         section: Section,
         exceptions: &[Exception],
     ) -> Result<(), Paused> {
-        let Value { variable, name, bytes } = value;
-        let searches = match &mut self.current {
-            Some(searches) => searches,
-            None => {
-                self.work.add(VALUE_COST + bytes.len() * BYTE_COST);
-                let rules = section.rules(value);
-                if rules.is_empty() {
-                    return Ok(());
-                }
-                let (sql, script) = Default::default();
-                self.current.insert(Searches {
-                    rules,
-                    decoded: decode_again(bytes),
-                    reads_decoded: false,
-                    sql,
-                    script,
-                })
-            }
-        };
-        while let Some((rule, rest)) = searches.rules.split_first() {
-            // The path is inspected as a whole, and in segments.
-            let is_known =
-                variable == Variable::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id);
-            let is_ignored = exceptions.iter().any(|exception| exception.covers(*rule, variable, name));
-            if !is_known && !is_ignored && self.findings.len() < FINDINGS_MAX {
-                self.findings.extend(searches.find(*rule, value, &mut self.work)?);
-            }
+        if self.current.is_none() {
+            self.current = self.select_searches(value, section, exceptions);
+        }
+        let Some(searches) = &mut self.current else { return Ok(()) };
+        while let Some((rule, rest)) = searches.rules.split_first()
+            && self.findings.len() < FINDINGS_MAX
+        {
+            self.findings.extend(searches.find(*rule, value, &mut self.work)?);
             (searches.rules, searches.reads_decoded) = (rest, false);
         }
         self.current = None;
         Ok(())
+    }
+
+    /// Returns `None` if no rule looks at the value.
+    fn select_searches(
+        &mut self,
+        value: Value<'_>,
+        section: Section,
+        exceptions: &[Exception],
+    ) -> Option<Searches> {
+        let Value { variable, name, bytes } = value;
+        self.work.add(VALUE_COST + (bytes.len() + name.len()) * BYTE_COST);
+        let rules = section.rules(value);
+        let applies = |rule: Rule| {
+            // The path is inspected as a whole, and in segments.
+            let is_known =
+                || variable == Variable::Path && self.findings.iter().any(|earlier| earlier.rule == rule.id);
+            rules.contains(&rule)
+                && !is_known()
+                && !exceptions.iter().any(|exception| exception.covers(rule, variable, name))
+        };
+        let rules: &[Rule] = match (applies(SQL), applies(SCRIPT)) {
+            (true, true) => &[SQL, SCRIPT],
+            (true, false) => &[SQL],
+            (false, true) => &[SCRIPT],
+            (false, false) => return None,
+        };
+        let (sql, script) = Default::default();
+        Some(Searches { rules, decoded: decode_again(bytes), reads_decoded: false, sql, script })
     }
 }
 
@@ -236,7 +248,7 @@ impl Section {
     fn value<'a>(self, index: usize, request: &'a Request, path: &'a [u8]) -> Option<Value<'a>> {
         let unnamed = |variable, bytes| Value { variable, name: b"", bytes };
         // A field has two values: its name, and then its value.
-        let of_fields = |fields: &'a [Field], names, values| {
+        let from_fields = |fields: &'a [Field], names, values| {
             let Field { name, value } = fields.get(index / 2)?;
             let (variable, bytes) = if index.is_multiple_of(2) { (names, name) } else { (values, value) };
             Some(Value { variable, name, bytes })
@@ -245,15 +257,16 @@ impl Section {
         match self {
             Self::Path => (index == 0).then(|| unnamed(Variable::Path, path)),
             Self::Segments => {
-                Some(unnamed(Variable::Path, path.get(index..)?.split(|byte| *byte == b'/').next()?))
+                let rest = path.get(index..)?;
+                Some(unnamed(Variable::Path, rest.get(..memchr::memchr(b'/', rest).unwrap_or(rest.len()))?))
             }
             Self::Headers => {
                 let Field { name, value } = request.headers.get(index)?;
                 Some(Value { variable: Variable::Header, name, bytes: value })
             }
-            Self::Cookies => of_fields(&request.cookies, Variable::CookieName, Variable::Cookie),
-            Self::Query => of_fields(&request.query, Variable::QueryName, Variable::QueryArgument),
-            Self::Arguments => of_fields(&body.arguments, Variable::BodyName, Variable::BodyArgument),
+            Self::Cookies => from_fields(&request.cookies, Variable::CookieName, Variable::Cookie),
+            Self::Query => from_fields(&request.query, Variable::QueryName, Variable::QueryArgument),
+            Self::Arguments => from_fields(&body.arguments, Variable::BodyName, Variable::BodyArgument),
             Self::FileNames => {
                 let file = body.files.get(index)?;
                 Some(Value { variable: Variable::File, name: &file.field, bytes: &file.name })
@@ -270,7 +283,8 @@ impl Section {
             // Most values are harmless because of their bytes alone.
             _ if bytes.iter().all(u8::is_ascii_alphanumeric) => &[],
             Self::Segments => &[SQL],
-            // A random session id such as `9--rrsH8…` is no comment of SQL. It would lock out its user.
+            // A random session id such as `9--rrsH8…` is no comment of SQL. It would lock out its
+            // user.
             _ if (variable == Variable::Cookie && is_token(bytes)) || is_password(bytes) => &[SCRIPT],
             _ => &[SQL, SCRIPT],
         }
@@ -298,8 +312,8 @@ fn is_token(value: &[u8]) -> bool {
     value.len() >= 16 && value.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_=.".contains(byte))
 }
 
-/// True for texts such as `Secret!@#`, with which many passwords end. No database accepts `!@#` after a name or
-/// number, unless a quote before makes it a text.
+/// True for texts such as `Secret!@#`, with which many passwords end. No database accepts `!@#`
+/// after a name or number, unless a quote before makes it a text.
 fn is_password(value: &[u8]) -> bool {
     let mut rests = memchr::memchr_iter(b'!', value).filter_map(|at| value.split_at_checked(at));
     let before = rests.find(|(_, rest)| rest.starts_with(b"!@#")).map(|(before, _)| before);

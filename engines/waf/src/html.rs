@@ -1,8 +1,8 @@
 //! Finds cross-site scripting (XSS).
 //!
 //! A value is read as a part of an HTML page: between tags, and in an attribute with each kind of
-//! quote. An attack adds an element, attribute or address that can run a script. This is the method of
-//! [libinjection](https://github.com/libinjection/libinjection) by Nick Galbreath.
+//! quote. An attack adds an element, attribute or address that can run a script. This is the method
+//! of [libinjection](https://github.com/libinjection/libinjection) by Nick Galbreath.
 
 mod names;
 mod parts;
@@ -34,7 +34,7 @@ pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
     ScriptSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
 }
 
-/// A search for cross-site scripting.
+/// A search for cross-site scripting. It can pause between two parts of the HTML.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptSearch {
     /// The index in [`CONTEXTS`].
@@ -47,7 +47,7 @@ pub(crate) struct ScriptSearch {
 impl ScriptSearch {
     /// Continues the search. After a pause, call it again with the same value.
     pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Paused> {
-        // An element needs the one, an attribute the other.
+        // An element needs `<`, and an attribute `=`.
         if self.paused.is_none() && memchr2(b'<', b'=', value).is_none() {
             return Ok(None);
         }

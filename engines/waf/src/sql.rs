@@ -1,10 +1,11 @@
 //! Finds SQL injection.
 //!
 //! A value is read as a part of an SQL statement: as it is, and as if a quote stood before it. The
-//! kinds of its first tokens are its fingerprint: `1' OR 1=1 --` becomes `s&1c`. A table tells which
-//! fingerprints attacks have. This is the method of [libinjection](https://github.com/libinjection/libinjection)
-//! by Nick Galbreath, and the results agree with it. The code here can't panic, and takes a time that
-//! is linear in the length of a value.
+//! kinds of its first tokens are its fingerprint: `1' OR 1=1 --` becomes `s&1c`. A table tells
+//! which fingerprints attacks have. This is the method of
+//! [libinjection](https://github.com/libinjection/libinjection) by Nick Galbreath, and the results
+//! agree with it. The code here can't panic, and takes a time that is linear in the length of a
+//! value.
 
 mod fold;
 mod lexer;
@@ -22,7 +23,8 @@ use self::{
 };
 use crate::work::{Paused, Work};
 
-/// The ways in which a value is read. The second of each pair is only needed if it finds other comments.
+/// The ways in which a value is read. The second of each pair is only needed if it finds other
+/// comments.
 const CONTEXTS: [Context; 5] = [
     Context { quote: 0, is_mysql: false },
     Context { quote: 0, is_mysql: true },
@@ -36,7 +38,8 @@ pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
     SqlSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
 }
 
-/// A search for SQL injection. Most values need only a few tokens, but `1+1+1+…` is read to its end.
+/// A search for SQL injection. Most values need only a few tokens, but `1+1+1+…` is read to its
+/// end.
 #[derive(Debug, Default)]
 pub(crate) struct SqlSearch {
     /// The index in [`CONTEXTS`].
@@ -90,8 +93,8 @@ fn is_attack(value: &[u8], folded: &Folded<'_>) -> bool {
     words::is_attack(fingerprint) && !is_harmless(value, tokens, folded.count)
 }
 
-/// True for texts that people write, although some attacks have the same fingerprint. `count` is the
-/// number of tokens before they were reduced.
+/// True for texts that people write, although some attacks have the same fingerprint. `count` is
+/// the number of tokens before they were reduced.
 fn is_harmless(value: &[u8], tokens: &[Token<'_>], count: usize) -> bool {
     use Kind::{Comment, Keyword, Logic, Number, Operator, Text, Union, Variable, Word};
     // SQL Server does not log statements with this word.

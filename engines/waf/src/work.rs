@@ -1,7 +1,7 @@
 //! The work of an inspection: what it has done, when it pauses, and how much it may do.
 
-/// The most work for a request at level 1 of paranoia, in nanoseconds. Harmless texts of 256 KiB need up to
-/// three quarters of it, if no transition is known yet.
+/// The most work for a request at level 1 of paranoia, in nanoseconds. Harmless texts of 256 KiB
+/// need up to three quarters of it, if no transition is known yet.
 const WORK_MAX: usize = 25_000_000;
 
 /// Whether an inspection has more to do.
@@ -11,17 +11,18 @@ pub enum Progress {
     Done,
     /// Let other requests run, and then call `advance` again.
     More,
-    /// The request needs more work than it may have. Refuse it: attackers send such requests to get past
-    /// rules, or to keep the gateway busy.
+    /// The request needs more work than it may have. Refuse it: attackers send such requests to get
+    /// past rules, or to keep the gateway busy.
     TooMuch,
 }
 
-/// The inspection has used up its turn, or all of its work. Whatever returns this has saved its position.
+/// The inspection has used up its turn, or all of its work. Whatever returns this has saved its
+/// position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Paused;
 
-/// Counts work in nanoseconds on a usual processor. These are estimates from the numbers of bytes and states,
-/// so they don't depend on the machine or on its load.
+/// Counts work in nanoseconds on a usual processor. These are estimates from the numbers of bytes
+/// and states, so they don't depend on the machine or on its load.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Work {
     done: usize,

@@ -82,8 +82,13 @@ async fn a_body_that_takes_too_long_is_refused_unless_max_allows_more() {
     let origin = Origin::with_body("hello").await;
     // Each quote and the second encoding make the search for SQL read all of it again.
     let body = format!("a='\"{}%2525", "1*".repeat(125_000));
+    // Settings that let other bodies pass without inspection don't apply.
+    let except = json!([{"rules": [200_002]}]);
     for (max, status) in [("256KiB", 400), ("2MiB", 200)] {
-        let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false, "max": max}));
+        let gateway = with_policy(
+            &origin,
+            json!({"type": "waf", "shadow": false, "max": max, "larger": "pass", "except": except}),
+        );
         let answer =
             post(&mut gateway.client().await, "application/x-www-form-urlencoded", body.as_bytes()).await;
         assert_eq!(answer.status, status, "{}", answer.body);

@@ -1,6 +1,6 @@
 //! JSON (RFC 8259), as a list of its values.
 
-use std::io::Write;
+use std::borrow::Cow;
 
 use super::{DEPTH_MAX, TOO_DEEP};
 use crate::{arguments::Arguments, unclear::Unclear};
@@ -16,9 +16,9 @@ pub(super) fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear
     if reader.next_byte().is_none() { Ok(()) } else { Err(INVALID) }
 }
 
-/// Reads the values of documents that follow each other, and may have mistakes. Many parsers accept some
-/// mistakes, such as `NaN`, comments or single quotes. So after the first mistake, every text between two
-/// quotes is a value.
+/// Reads the values of documents that follow each other, and may have mistakes. Many parsers accept
+/// some mistakes, such as `NaN`, comments or single quotes. So after the first mistake, every text
+/// between two quotes is a value.
 pub(super) fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let text = String::from_utf8_lossy(text);
     let mut reader = Reader::new(&text);
@@ -35,8 +35,8 @@ pub(super) fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<
     Ok(())
 }
 
-/// Reads the text between each two quotes. A quote in a comment can turn an opening quote into a closing
-/// one, so both kinds count.
+/// Reads the text between each two quotes. A quote in a comment can turn an opening quote into a
+/// closing one, so both kinds count.
 fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {
     let mut bytes = text.iter().copied().skip_while(|byte| *byte != quote);
     let mut value = Vec::new();
@@ -119,11 +119,11 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a value. Returns `true` after the beginning of an object or array, whose first value is
-    /// next.
+    /// Reads a value. Returns `true` after the beginning of an object or array, whose first value
+    /// is next.
     fn value(&mut self, arguments: &mut Arguments) -> Result<bool, Unclear> {
         let first = self.next_byte().ok_or(INVALID)?;
-        let text = match first {
+        let text: Cow<'_, [u8]> = match first {
             b'{' | b'[' => {
                 self.at += 1;
                 let is_empty = self.next_byte() == Some(if first == b'{' { b'}' } else { b']' });
@@ -145,9 +145,9 @@ impl<'a> Reader<'a> {
                 }
                 return Ok(true);
             }
-            b'"' => self.string()?,
-            b'-' | b'0'..=b'9' => self.number()?.into_bytes(),
-            _ => self.literal()?.as_bytes().to_vec(),
+            b'"' => self.string()?.into(),
+            b'-' | b'0'..=b'9' => self.number()?.as_bytes().into(),
+            _ => self.literal()?.as_bytes().into(),
         };
         if first == b'"' || !self.is_further_element() {
             arguments.add(&*self.name, text)?;
@@ -156,16 +156,20 @@ impl<'a> Reader<'a> {
         Ok(false)
     }
 
-    /// True for an element of a list that is not the first one, and whose name has nothing else that is new.
-    /// Numbers there are harmless, and there can be many, such as coordinates.
+    /// True for an element of a list that is not the first one, and whose name has nothing else
+    /// that is new. Numbers there are harmless, and there can be many, such as coordinates.
     fn is_further_element(&self) -> bool {
         self.open.iter().rev().map_while(|container| container.index).any(|index| index > 0)
     }
 
     /// Adds the index of an element to the name.
     fn element(&mut self, index: usize) {
-        // Writing to a `Vec` can't fail.
-        let _ = write!(self.name, ".{index}");
+        // A list can have 130,000 elements, for which `write!` would need milliseconds.
+        self.name.push(b'.');
+        let start = self.name.len();
+        let numbers = std::iter::successors(Some(index), |number| (*number >= 10).then_some(number / 10));
+        self.name.extend(numbers.map(|number| b'0' + (number % 10).to_le_bytes()[0]));
+        self.name.get_mut(start..).unwrap_or_default().reverse();
     }
 
     /// Reads the name of a member, up to its value.
@@ -240,7 +244,7 @@ impl<'a> Reader<'a> {
         digits.and_then(|digits| u16::from_str_radix(digits, 16).ok()).ok_or(INVALID)
     }
 
-    fn number(&mut self) -> Result<String, Unclear> {
+    fn number(&mut self) -> Result<&'a str, Unclear> {
         let start = self.at;
         self.skip(|byte| byte == b'-', 1);
         let is_zero = self.rest().starts_with('0');
@@ -257,7 +261,7 @@ impl<'a> Reader<'a> {
                 return Err(INVALID);
             }
         }
-        Ok(self.text.get(start..self.at).unwrap_or_default().to_owned())
+        Ok(self.text.get(start..self.at).unwrap_or_default())
     }
 
     fn literal(&mut self) -> Result<&'static str, Unclear> {
@@ -270,7 +274,7 @@ impl<'a> Reader<'a> {
 
     /// Skips up to this number of bytes. Returns how many it has skipped.
     fn skip(&mut self, is_skipped: impl Fn(u8) -> bool, max: usize) -> usize {
-        let count = self.rest().bytes().take(max).take_while(|byte| is_skipped(*byte)).count();
+        let count = self.bytes().iter().take(max).take_while(|byte| is_skipped(**byte)).count();
         self.at += count;
         count
     }
@@ -278,7 +282,11 @@ impl<'a> Reader<'a> {
     /// Returns the next byte that is not a space.
     fn next_byte(&mut self) -> Option<u8> {
         self.skip(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'), usize::MAX);
-        self.rest().bytes().next()
+        self.bytes().first().copied()
+    }
+
+    fn bytes(&self) -> &'a [u8] {
+        self.text.as_bytes().get(self.at..).unwrap_or_default()
     }
 
     fn rest(&self) -> &'a str {

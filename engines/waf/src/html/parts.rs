@@ -80,7 +80,7 @@ impl<'a> Parts<'a> {
         self.at >= self.value.len() && !matches!(self.state, State::Value(_))
     }
 
-    /// Reads a few bytes or one part.
+    /// Reads up to the end of the next part at most.
     pub(super) fn step(&mut self) -> Option<Part> {
         match self.state {
             State::Text => {
@@ -194,7 +194,7 @@ impl<'a> Parts<'a> {
     /// Reads a comment that ends with `-->` or `-!>`. Old browsers ignore zeros between the dashes.
     fn comment(&mut self) -> Range<usize> {
         let start = self.at;
-        while let Some(found) = memchr(b'-', self.rest()) {
+        while let Some(found) = self.rest().iter().position(|byte| *byte == b'-') {
             let dash = self.at + found;
             self.at = dash + 1;
             self.take(|byte| byte != 0);

@@ -16,6 +16,11 @@ use super::{
 };
 use crate::target::format_target;
 
+/// The time for a variable whose name has macros, and for each byte of a macro's result, in
+/// nanoseconds.
+const VARIABLE_COST: usize = 250;
+const MACRO_BYTE_COST: usize = 2;
+
 impl Run<'_> {
     /// Returns a variable that rules set, and the value from which they computed it.
     pub(super) fn variable(&mut self, id: TxId) -> (Content, Origin) {
@@ -31,6 +36,7 @@ impl Run<'_> {
             Effect::Variable { name: VariableName::Fixed(id), change } => self.change(*id, change),
             Effect::Variable { name: VariableName::Template(template), change } => {
                 let name = self.render(template).to_ascii_lowercase();
+                self.state.texts.work.add(VARIABLE_COST + name.len() * MACRO_BYTE_COST);
                 if let Some(id) = self.program.names.find(&name) {
                     self.change(id, change);
                     return;
@@ -69,6 +75,7 @@ impl Run<'_> {
         let content = match change {
             Change::Set(template) => {
                 let value = self.render(template);
+                self.state.texts.work.add(value.len() * MACRO_BYTE_COST);
                 Content::Text(self.state.texts.store(&value))
             }
             Change::Add(template) => sum(1, &self.render(template)),

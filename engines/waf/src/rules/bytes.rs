@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// Computes an array with an element for each byte, at compile time. Looking an element up needs no branch, which
-/// the processor could not predict in a text.
+/// Computes an array with an element for each byte, at compile time. Looking an element up needs no
+/// branch, which the processor could not predict in a text.
 macro_rules! byte_table {
     (|$byte:ident| $element:expr) => {{
         let mut $byte = 0_u8;

@@ -13,6 +13,10 @@ use super::{
     variables::Content,
 };
 
+/// The time for looking at a variable, and for each byte of its name, in nanoseconds.
+const VARIABLE_COST: usize = 60;
+const NAME_BYTE_COST: usize = 2;
+
 /// A value that a link compares.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
@@ -29,10 +33,11 @@ pub(super) type Candidates = SmallVec<[Candidate; 1]>;
 
 impl Run<'_> {
     /// Returns a value of the request if the target selects it.
-    pub(super) fn candidate(&self, target: &Target, list: List, index: usize) -> Option<Candidate> {
+    pub(super) fn candidate(&mut self, target: &Target, list: List, index: usize) -> Option<Candidate> {
         let value = self.state.values.get(index)?;
-        if !matches!(target.selector, Selector::All) && !target.selects(self.state.texts.bytes(value.name)) {
-            return None;
+        if !matches!(target.selector, Selector::All) {
+            let (name, work) = self.state.texts.bytes_and_work(value.name);
+            target.selects_counting(name, work).then_some(())?;
         }
         let (variable, name) = (target.variable, value.name);
         let origin = Origin { variable, name, value: self.state.texts.span(value.text), is_count: false };
@@ -42,7 +47,9 @@ impl Run<'_> {
     /// Returns the number of values that a target selects, unless that number can't match.
     pub(super) fn count(&mut self, link: &Link, target: &Target, parameter: &[u8]) -> Option<Candidate> {
         let rule = &self.step.rule;
-        let ignores = |exception: &Exception| exception.applies_to(rule) && exception.excludes_count(target);
+        let work = &mut self.state.texts.work;
+        let ignores =
+            |exception: &Exception| exception.applies_to(rule) && exception.excludes_count(target, work);
         if self.exceptions.iter().any(ignores) {
             return None;
         }
@@ -50,7 +57,11 @@ impl Run<'_> {
             (Source::Request(lists), _) => {
                 let values = lists.iter().flat_map(|list| self.state.values.range(*list));
                 let names = values.filter_map(|index| self.state.values.get(index)).map(|value| value.name);
-                names.filter(|name| target.selects(self.state.texts.bytes(*name))).count()
+                let is_selected = |name: &Span| {
+                    let (name, work) = self.state.texts.bytes_and_work(*name);
+                    target.selects_counting(name, work)
+                };
+                names.filter(is_selected).count()
             }
             (Source::Tx, Selector::Tx(id)) => usize::from(self.variable(*id).0 != Content::Absent),
             _ => self.derived(target).len(),
@@ -102,7 +113,10 @@ impl Run<'_> {
                 SmallVec::from_iter([Candidate { variable: target.variable, name, text, list: None, origin }])
             }
             _ => {
-                let found = variables.find(&self.program.names, |name| target.selects(name));
+                let found = variables.find(&self.program.names, |name| {
+                    texts.work.add(VARIABLE_COST + name.len() * NAME_BYTE_COST);
+                    target.selects_counting(name, &mut texts.work)
+                });
                 let candidate = |(name, content, origin): (Vec<u8>, Content, Origin)| {
                     let value = content.store(texts)?;
                     let (name, text) = (texts.store(&name), texts.add(value));
@@ -114,30 +128,27 @@ impl Run<'_> {
     }
 
     /// True if the rule must ignore this value.
-    pub(super) fn is_excluded(&self, link: &Link, candidate: Candidate) -> bool {
+    pub(super) fn is_excluded(&mut self, link: &Link, candidate: Candidate) -> bool {
         let rule = &self.step.rule;
         let Some(list) = candidate.list else {
             // Rules have computed it from a value of the request.
             let Origin { variable, name, .. } = candidate.origin;
-            let name = self.state.texts.bytes(name);
+            let (name, work) = self.state.texts.bytes_and_work(name);
             let is_ignored = |exception: &Exception| {
                 exception.applies_to(rule)
-                    && lists_of(variable).iter().any(|list| exception.excludes(*list, name))
+                    && lists_of(variable).iter().any(|list| exception.excludes(*list, name, work))
             };
             return self.exceptions.iter().any(is_ignored);
         };
-        let name = self.state.texts.bytes(candidate.name);
-        let excludes = |effect: &Effect| match effect {
-            Effect::Exclude(filter, targets) => {
-                filter.is_match(rule) && targets.iter().any(|target| target.excludes(list, name))
-            }
-            _ => false,
-        };
-        link.excluded.iter().any(|target| target.excludes(list, name))
-            || self.state.changes.iter().any(excludes)
+        let (name, work) = self.state.texts.bytes_and_work(candidate.name);
+        let by_changes = self.state.changes.iter().flat_map(|effect| match effect {
+            Effect::Exclude(filter, targets) if filter.is_match(rule) => targets.as_ref(),
+            _ => &[][..],
+        });
+        link.excluded.iter().chain(by_changes).any(|target| target.excludes(list, name, work))
             || self
                 .exceptions
                 .iter()
-                .any(|exception| exception.applies_to(rule) && exception.excludes(list, name))
+                .any(|exception| exception.applies_to(rule) && exception.excludes(list, name, work))
     }
 }

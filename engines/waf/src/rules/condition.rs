@@ -35,8 +35,8 @@ pub(super) enum Condition {
 enum Matches {
     /// Each match is one of these texts, in lower case, or has one of these bytes.
     ///
-    /// Patterns against shell commands allow signs between any two letters, as in `w"h"o`. So a match is
-    /// `who`, or has one of these signs.
+    /// Patterns against shell commands allow signs between any two letters, as in `w"h"o`. So a
+    /// match is `who`, or has one of these signs.
     Texts(Vec<Vec<u8>>, ByteSet),
     /// More than are worth listing. Each meets the condition.
     Many(Condition),
@@ -48,10 +48,10 @@ impl Condition {
         match operator {
             Operator::Regex(pattern) => pattern.tree().map_or(Self::Always, |tree| Self::of_pattern(&tree)),
             Operator::Phrases(phrases) => Self::any(
-                phrases.phrases.iter().map(|phrase| Self::of_text(phrase.to_ascii_lowercase())).collect(),
+                phrases.phrases.iter().map(|phrase| Self::from_text(phrase.to_ascii_lowercase())).collect(),
             ),
             Operator::Text(test, parameter) if *test != TextTest::Within => match parameter.constant() {
-                Some(text) => Self::of_text(text.to_ascii_lowercase()),
+                Some(text) => Self::from_text(text.to_ascii_lowercase()),
                 None => Self::Always,
             },
             Operator::OnlyBytes(allowed) => Self::Byte(allowed.complement()),
@@ -73,7 +73,7 @@ impl Condition {
     }
 
     /// Returns the condition for containing a text that is in lower case.
-    fn of_text(text: Vec<u8>) -> Self {
+    fn from_text(text: Vec<u8>) -> Self {
         if text.len() >= LITERAL_MIN {
             return Self::Literal(text);
         }
@@ -139,7 +139,8 @@ impl Condition {
         }
     }
 
-    /// Appends the literals and bytes of which one must occur, chosen so that usual texts have none.
+    /// Appends the literals and bytes of which one must occur, chosen so that usual texts have
+    /// none.
     pub(super) fn key<'a>(&'a self, literals: &mut Vec<&'a [u8]>, bytes: &mut ByteSet) {
         match self {
             Self::Always => *bytes = ByteSet::ALL,
@@ -284,6 +285,6 @@ impl Matches {
             Self::Many(condition) => return condition,
         };
         let signs = (signs != ByteSet::EMPTY).then_some(Condition::Byte(signs));
-        Condition::any(texts.into_iter().map(Condition::of_text).chain(signs).collect())
+        Condition::any(texts.into_iter().map(Condition::from_text).chain(signs).collect())
     }
 }

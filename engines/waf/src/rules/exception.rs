@@ -7,6 +7,7 @@ use super::{
     rule::Rule,
     target::{List, Selector, Source, Target},
 };
+use crate::work::Work;
 
 /// An exception: rules ignore a target, or the whole request.
 #[derive(Debug, Clone)]
@@ -18,7 +19,8 @@ pub struct Exception {
 
 impl Exception {
     /// Makes an exception for rules with these ids. The target is written as in ModSecurity:
-    /// `ARGS:comment` or `REQUEST_COOKIES:/^pref_/`. Without a target, the rules ignore the request.
+    /// `ARGS:comment` or `REQUEST_COOKIES:/^pref_/`. Without a target, the rules ignore the
+    /// request.
     ///
     /// # Errors
     ///
@@ -57,13 +59,14 @@ impl Exception {
         self.target.is_none()
     }
 
-    pub(super) fn excludes(&self, list: List, name: &[u8]) -> bool {
-        self.target.as_ref().is_some_and(|target| target.excludes(list, name))
+    pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut Work) -> bool {
+        self.target.as_ref().is_some_and(|target| target.excludes(list, name, work))
     }
 
-    /// True for an exception for `REQUEST_HEADERS:host` if `&REQUEST_HEADERS:Host` counts such values.
-    pub(super) fn excludes_count(&self, counted: &Target) -> bool {
+    /// True for an exception for `REQUEST_HEADERS:host` if `&REQUEST_HEADERS:Host` counts such
+    /// values.
+    pub(super) fn excludes_count(&self, counted: &Target, work: &mut Work) -> bool {
         let name = if let Selector::Name(name) = &counted.selector { name.as_slice() } else { b"" };
-        counted.lists().iter().any(|list| self.excludes(*list, name))
+        counted.lists().iter().any(|list| self.excludes(*list, name, work))
     }
 }

@@ -15,10 +15,12 @@ use crate::work::{Paused, Work};
 /// The most conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
 const WORDS: usize = 8;
-/// The time for checking a part of a condition, and for noting a literal in a group, in nanoseconds.
+/// The time for checking a part of a condition, and for noting a literal in a group, in
+/// nanoseconds.
 const CHECK_COST: usize = 6;
 const GROUP_COST: usize = 2;
-/// The length from which a text is given directly to its rules, if at most this many can match its bytes.
+/// The length from which a text is given directly to its rules, if at most this many can match its
+/// bytes.
 const LONG_BYTES_MIN: usize = 4 << 10;
 const DIRECT_RULES_MAX: usize = 2;
 /// The number of parts from which alternatives are only checked if their key occurs.
@@ -88,8 +90,9 @@ enum Check {
 
 /// Checks all conditions of a program.
 ///
-/// A group is a set of literals of which a condition needs any. The first [`CONDITIONS_MAX`] groups are the keys of
-/// the conditions: a condition is only checked if a literal or byte of its key occurs.
+/// A group is a set of literals of which a condition needs any. The first [`CONDITIONS_MAX`] groups
+/// are the keys of the conditions: a condition is only checked if a literal or byte of its key
+/// occurs.
 pub(super) struct Filter {
     searcher: Literals,
     /// The groups of each literal.
@@ -215,8 +218,8 @@ impl Filter {
         candidates
     }
 
-    /// Returns the wanted conditions that a text may meet, judging by its bytes. Returns `None` if it is worth
-    /// searching its literals.
+    /// Returns the wanted conditions that a text may meet, judging by its bytes. Returns `None` if
+    /// it is worth searching its literals.
     pub(super) fn check_bytes(
         &self,
         len: usize,

@@ -14,8 +14,8 @@ use super::{
 use crate::request::{Request, Response};
 use crate::work::{Paused, Progress};
 
-/// The inspection of one request. Begin a phase, and then call [`advance`](Self::advance) until the phase
-/// is done.
+/// The inspection of one request. Begin a phase, and then call [`advance`](Self::advance) until the
+/// phase is done.
 #[derive(Debug)]
 pub struct Inspection {
     program: Arc<Program>,
@@ -109,7 +109,8 @@ impl Inspection {
         };
     }
 
-    /// Frees the values, which takes milliseconds for a large body. Only the results can be used afterwards.
+    /// Frees the values, which takes milliseconds for a large body. Only the results can be used
+    /// afterwards.
     pub fn release(&mut self) {
         let State { texts, values, variables, survey, .. } = &mut self.state;
         *texts = Texts::without_memory(texts.work);
@@ -126,8 +127,8 @@ impl Inspection {
         self.state.score
     }
 
-    /// Returns the work so far, in nanoseconds. It is an estimate that does not depend on the processor,
-    /// but is lower if the [`Scratch`] has seen similar requests.
+    /// Returns the work so far, in nanoseconds. It is an estimate that does not depend on the
+    /// processor, but is lower if the [`Scratch`] has seen similar requests.
     pub fn work(&self) -> usize {
         self.state.texts.work.done()
     }

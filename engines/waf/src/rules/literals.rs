@@ -1,20 +1,22 @@
 //! Searches thousands of literals at once. Their case is ignored.
 //!
-//! Two tables of hashes tell at which few places of a text a literal may begin. A trie then finds the literals that
-//! begin there. An Aho-Corasick automaton would look at each byte only once, but with so many literals it
-//! needs 6 to 15 ns for a byte, and the hashes less than 2.
+//! Two tables of hashes tell at which few places of a text a literal may begin. A trie then finds
+//! the literals that begin there. An Aho-Corasick automaton would look at each byte only once, but
+//! with so many literals it needs 6 to 15 ns for a byte, and the hashes less than 2.
 
 use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::NFA};
 
 use super::bytes::{ByteSet, bits};
 use crate::work::{Paused, Work};
 
-/// The time for a place in each of the two tables, for entering the trie, and for a byte in the trie, in nanoseconds.
+/// The time for a place in each of the two tables, for entering the trie, and for a byte in the
+/// trie, in nanoseconds.
 const PLACE_COST: usize = 1;
 const CANDIDATE_COST: usize = 6;
 const TRIE_COST: usize = 20;
 const STEP_COST: usize = 4;
-/// The lengths of the beginnings in the second table. A literal is known by the longest one that it has.
+/// The lengths of the beginnings in the second table. A literal is known by the longest one that it
+/// has.
 const PREFIXES: [usize; 3] = [3, 4, 6];
 /// The bits of an index into a table.
 const HASH_BITS: u32 = 15;
@@ -71,8 +73,9 @@ impl Literals {
         Ok(Self { trie, first, second, short })
     }
 
-    /// Calls `visit` for the literals that begin at `position` or later, in the order of their starts, until it
-    /// returns true. After a pause, `position` is the place at which the search must continue.
+    /// Calls `visit` for the literals that begin at `position` or later, in the order of their
+    /// starts, until it returns true. After a pause, `position` is the place at which the search
+    /// must continue.
     #[inline]
     pub(super) fn search(
         &self,
@@ -170,8 +173,8 @@ fn padded<const LEN: usize>(text: &[u8]) -> [u8; LEN] {
     bytes
 }
 
-/// Returns bytes as a number in which capital and small letters are the same. Some signs become the same too, which
-/// only costs time.
+/// Returns bytes as a number in which capital and small letters are the same. Some signs become the
+/// same too, which only costs time.
 #[inline]
 fn window(bytes: &[u8; WINDOW]) -> u64 {
     u64::from_le_bytes(*bytes) | u64::from_le_bytes([0x20; WINDOW])
@@ -183,8 +186,8 @@ fn first_hash(window: u64) -> (usize, u32) {
     (second_hash(window, 3).0, u32::from(window.to_le_bytes()[3] % 8))
 }
 
-/// Returns the index and the bit for the first bytes of a window. The factor is shifted so that the other bytes
-/// overflow.
+/// Returns the index and the bit for the first bytes of a window. The factor is shifted so that the
+/// other bytes overflow.
 #[inline]
 fn second_hash(window: u64, len: usize) -> (usize, u32) {
     let hash = window.wrapping_mul(0x9e37_79b9_7f4a_7c15_u64 << (64 - 8 * len));

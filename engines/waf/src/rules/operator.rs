@@ -60,8 +60,8 @@ pub(super) enum NumberTest {
 }
 
 impl Operator {
-    /// Parses `@streq text`. A text without an operator is a regular expression. `folder` is the one
-    /// of the rule file, for files with phrases.
+    /// Parses `@streq text`. A text without an operator is a regular expression. `folder` is the
+    /// one of the rule file, for files with phrases.
     pub(super) fn parse(text: &str, folder: &str, files: &Files, names: &mut Names) -> Result<Self, Problem> {
         let Some(text) = text.strip_prefix('@') else {
             return Ok(Self::Regex(Arc::new(Pattern::parse(text)?)));
@@ -120,8 +120,8 @@ impl Operator {
         if let Self::Text(_, template) | Self::Number(_, template) = self { Some(template) } else { None }
     }
 
-    /// Compares a value, and returns the part that matches. [`Regex`](Self::Regex) never matches here,
-    /// since searching needs memory that a request brings along.
+    /// Compares a value, and returns the part that matches. [`Regex`](Self::Regex) never matches
+    /// here, since searching needs memory that a request brings along.
     pub(super) fn find(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
         self.advance(value, parameter, &mut OperatorPosition::default(), &mut Work::unlimited())
             .unwrap_or_default()

@@ -49,7 +49,8 @@ impl Phrases {
         Ok(Self { phrases, searcher })
     }
 
-    /// Returns the first phrase in a value. After a pause, `position` is the place at which to continue.
+    /// Returns the phrase that ends first in a value, as ModSecurity does. After a pause,
+    /// `position` is the place at which to continue.
     pub(super) fn find(
         &self,
         value: &[u8],
@@ -61,6 +62,15 @@ impl Phrases {
             first = Some(found.start..found.end);
             true
         })?;
-        Ok(first)
+        let Some(mut first) = first else { return Ok(None) };
+        // Another phrase can be a part of this one.
+        let (beginning, mut inside) = (value.get(..first.end - 1).unwrap_or_default(), first.start + 1);
+        self.searcher.search(beginning, &mut inside, &mut Work::unlimited(), |found| {
+            if found.end < first.end {
+                first = found.start..found.end;
+            }
+            false
+        })?;
+        Ok(Some(first))
     }
 }

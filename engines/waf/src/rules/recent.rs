@@ -1,5 +1,5 @@
-//! A cache for the conditions that recent values meet. Most requests share some values, such as names and
-//! `User-Agent`, and a large JSON document repeats many of its own.
+//! A cache for the conditions that recent values meet. Most requests share some values, such as
+//! names and `User-Agent`, and a large JSON document repeats many of its own.
 
 use ahash::RandomState;
 
@@ -11,7 +11,8 @@ const BYTES_MAX: usize = 256;
 /// The beginnings of the headers whose values repeat, and have no secrets.
 const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"sec-ch-", b"user-agent"];
 
-/// The recent values of one thread or one request, for one program. A value replaces the one that has the same place.
+/// The recent values of one thread or one request, for one program. A value replaces the one that
+/// has the same place.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     places: Vec<Option<Box<Entry>>>,

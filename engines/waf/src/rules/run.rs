@@ -25,8 +25,9 @@ use crate::work::{Paused, Work};
 /// The time for looking at a value, and for comparing it, in nanoseconds.
 const VALUE_COST: usize = 8;
 const COMPARISON_COST: usize = 50;
-/// The time for the effects of a match, in nanoseconds.
+/// The time for the effects of a match, and for comparing it with an earlier one, in nanoseconds.
 const MATCH_COST: usize = 250;
+const EARLIER_MATCH_COST: usize = 3;
 /// The length from which exceptions are looked at before a text is compared.
 const LONG_BYTES_MIN: usize = 64;
 
@@ -75,19 +76,25 @@ pub(super) struct State {
     position: Position,
 }
 
-/// The place at which the current rule has paused. Each loop saves its index here when it pauses, and takes it
-/// back when it continues.
+/// The place at which the current rule has paused. Each loop saves its index here when it pauses,
+/// and takes it back when it continues.
 #[derive(Debug, Default)]
 struct Position {
     link: Option<usize>,
     /// True if a value has matched in the current link.
     has_match: bool,
-    /// The parameter of the operator. Like `derived`, it is kept because matches can change variables.
+    /// The parameter of the operator. Like `derived`, it is kept because matches can change
+    /// variables.
     parameter: Option<Vec<u8>>,
     target: usize,
     list: usize,
     derived: Option<Box<Candidates>>,
     value: usize,
+    /// The value, once its name was compared. Long names must not be compared again after each
+    /// pause.
+    candidate: Option<Candidate>,
+    /// True if no exception excludes the value.
+    is_included: bool,
     /// The number of transformations whose inputs were compared.
     tested: usize,
     search: Option<Search>,
@@ -179,11 +186,12 @@ impl Run<'_> {
             }
             for (index, target) in link.targets.iter().enumerate().skip(take(&mut self.state.position.target))
             {
-                self.compare_target(&comparison, target).inspect_err(|_| {
+                if self.compare_target(&comparison, target).is_err() {
                     self.state.position.target = index;
                     self.state.position.parameter =
-                        link.operator.parameter().map(|_| comparison.parameter.to_vec());
-                })?;
+                        link.operator.parameter().map(|_| comparison.parameter.into_owned());
+                    return Err(Paused);
+                }
             }
         }
         Ok(take(&mut self.state.position.has_match))
@@ -227,20 +235,33 @@ impl Run<'_> {
             None => rest.next(),
         } {
             rest.start = index + 1;
-            let compared = self.state.texts.work.check().and_then(|()| {
-                self.candidate(target, list, index)
-                    .map_or(Ok(()), |candidate| self.compare(comparison, candidate))
-            });
+            let compared = self.compare_value(comparison, target, list, index);
             compared.inspect_err(|_| self.state.position.value = index)?;
             self.state.texts.work.add(VALUE_COST);
         }
         Ok(())
     }
 
-    /// Transforms and compares a value. Transformations are remembered, so they cost nothing after a pause.
+    /// Compares a value of the request, if the target selects it.
+    fn compare_value(
+        &mut self,
+        comparison: &Comparison<'_>,
+        target: &Target,
+        list: List,
+        index: usize,
+    ) -> Result<(), Paused> {
+        self.state.texts.work.check()?;
+        let selected = self.state.position.candidate.take().or_else(|| self.candidate(target, list, index));
+        let Some(candidate) = selected else { return Ok(()) };
+        self.compare(comparison, candidate).inspect_err(|_| self.state.position.candidate = Some(candidate))
+    }
+
+    /// Transforms and compares a value. Transformations are remembered, so they cost nothing after
+    /// a pause.
     fn compare(&mut self, comparison: &Comparison<'_>, candidate: Candidate) -> Result<(), Paused> {
         let (link, mut text) = (comparison.link, candidate.text);
-        // A text can turn out to be unchanged just before a pause. The next value must still begin at 0.
+        // A text can turn out to be unchanged just before a pause. The next value must still begin
+        // at 0.
         let tested = take(&mut self.state.position.tested);
         if !self.state.texts.changed_by(text).intersects(link.transform_set) {
             return self.test(comparison, candidate, text);
@@ -266,28 +287,19 @@ impl Run<'_> {
         candidate: Candidate,
         text: TextId,
     ) -> Result<(), Paused> {
-        let Comparison { number, link, parameter } = comparison;
+        let Comparison { number, link, .. } = comparison;
         let bit = self.step.bit.filter(|_| *number == 0);
         let value = self.state.texts.span(text);
         // Comparing a short text is faster than looking for exceptions.
         let is_long = value.len() >= LONG_BYTES_MIN;
+        let is_included = take(&mut self.state.position.is_included);
         if bit.is_some_and(|bit| !self.state.texts.may_match(text, bit))
-            || (is_long && self.is_excluded(link, candidate))
+            || (is_long && !is_included && self.is_excluded(link, candidate))
         {
             return Ok(());
         }
-        self.state.texts.work.check()?;
-        let (bytes, work) = self.state.texts.bytes_and_work(value);
-        let found = if let Some(Some(regex)) = self.step.regexes.get(*number) {
-            let found = regex.find(bytes, &mut self.state.position.search, &mut self.scratch.tables, work)?;
-            self.state.searches += 1;
-            found
-        } else {
-            link.operator
-                .advance(bytes, parameter, &mut self.state.position.operator, work)?
-                .map(|range| Found { range, groups: Groups::new() })
-        };
-        work.add(COMPARISON_COST);
+        let found =
+            self.search(comparison, value).inspect_err(|_| self.state.position.is_included = is_long)?;
         let Found { range, groups } = match (found, link.is_negated) {
             (Some(found), false) => found,
             (None, true) => Found { range: 0..value.len(), groups: Groups::new() },
@@ -302,6 +314,28 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Runs the operator on a text, or continues it.
+    fn search(&mut self, comparison: &Comparison<'_>, value: Span) -> Result<Option<Found>, Paused> {
+        let State { texts, position, searches, .. } = &mut *self.state;
+        let (bytes, work) = texts.bytes_and_work(value);
+        work.check()?;
+        let found = if let Some(Some(regex)) = self.step.regexes.get(comparison.number) {
+            let found = regex.find(bytes, &mut position.search, &mut self.scratch.tables, work)?;
+            *searches += 1;
+            found
+        } else {
+            let found = comparison.link.operator.advance(
+                bytes,
+                &comparison.parameter,
+                &mut position.operator,
+                work,
+            )?;
+            found.map(|range| Found { range, groups: Groups::new() })
+        };
+        work.add(COMPARISON_COST);
+        Ok(found)
+    }
+
     /// Notes a match, and runs its effects.
     fn succeed(&mut self, comparison: &Comparison<'_>, found: Option<(Match, &Groups)>) {
         let Comparison { number, link, .. } = *comparison;
@@ -309,7 +343,7 @@ impl Run<'_> {
         if let Some((found, groups)) = found {
             // A later link may compare the same value again by `MATCHED_VARS`.
             if number > 0 {
-                self.state.texts.work.add(self.state.matches.len());
+                self.state.texts.work.add(self.state.matches.len() * EARLIER_MATCH_COST);
                 self.state.matches.retain(|known| (known.value, known.origin) != (found.value, found.origin));
             }
             self.state.texts.work.add(MATCH_COST);

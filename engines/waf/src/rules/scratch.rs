@@ -2,8 +2,8 @@
 
 use super::{program::Program, recent::Recent, search::Tables};
 
-/// Memory for searches. Keep one for each thread and program: sharing it between threads would need locks,
-/// and another program begins with empty memory.
+/// Memory for searches. Keep one for each thread and program: sharing it between threads would need
+/// locks, and another program begins with empty memory.
 #[derive(Debug, Default)]
 pub struct Scratch {
     /// The number of the program that used it last.

@@ -1,7 +1,9 @@
-//! Searches by regular expressions that can pause after any byte, and that count their work (ADR 0070).
+//! Searches by regular expressions that can pause after any byte, and that count their work (ADR
+//! 0070).
 //!
-//! A search has up to three stages. A [`Scan`] finds the end of the first match, a second one goes back to
-//! its start, and a [`GroupSearch`] finds its groups. The results are those of the crate `regex`.
+//! A search has up to three stages. A [`Scan`] finds the end of the first match, a second one goes
+//! back to its start, and a [`GroupSearch`] finds its groups. The results are those of the crate
+//! `regex`.
 
 mod automaton;
 mod groups;
@@ -75,7 +77,8 @@ impl Regex {
         Ok(Self { forward, backward: backward.map(|nfa| Automaton::new(nfa, 2 * number + 1)), detail })
     }
 
-    /// Searches a text. If the search pauses, `paused` keeps it for the next call, which must have the same text.
+    /// Searches a text. If the search pauses, `paused` keeps it for the next call, which must have
+    /// the same text.
     #[inline]
     pub(super) fn find(
         &self,

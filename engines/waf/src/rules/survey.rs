@@ -1,5 +1,5 @@
-//! Finds the conditions that each value meets, before the rules run. A rule then looks only at the values that
-//! meet its condition.
+//! Finds the conditions that each value meets, before the rules run. A rule then looks only at the
+//! values that meet its condition.
 
 use std::ops::Range;
 
@@ -14,12 +14,13 @@ use super::{
 };
 use crate::work::Paused;
 
-/// The fixed time for a value, for a sequence of transformations, and for checking a text, in nanoseconds.
+/// The fixed time for a value, for a sequence of transformations, and for checking a text, in
+/// nanoseconds.
 const VALUE_COST: usize = 120;
 const SEQUENCE_COST: usize = 6;
 const TEXT_COST: usize = 50;
-/// The length from which the transformations of a value are kept for the rules. Short values are many, and few of
-/// their transformations are needed again.
+/// The length from which the transformations of a value are kept for the rules. Short values are
+/// many, and few of their transformations are needed again.
 const KEPT_BYTES_MIN: usize = 256;
 /// The number of values from which a request has a cache of its own.
 const CACHED_VALUES_MIN: usize = 256;
@@ -33,7 +34,8 @@ pub(super) struct Survey {
     len: usize,
     /// The number of conditions.
     width: usize,
-    /// For each 64 values and each condition, a bit for each value that meets it, or whose transformation does.
+    /// A word for each block of 64 values and each condition. The bit of a value is set if the
+    /// value or one of its transformations meets the condition.
     words: Vec<u64>,
     /// The conditions that some value meets.
     all: Bits,
@@ -80,7 +82,8 @@ impl Survey {
         self.all.contains(bit)
     }
 
-    /// Returns the first of these values that meets the condition, or has a transformation that does.
+    /// Returns the first of these values that meets the condition, or has a transformation that
+    /// does.
     #[inline]
     pub(super) fn first_meeting(&self, mut values: Range<usize>, bit: usize) -> Option<usize> {
         while !values.is_empty() {
@@ -177,7 +180,8 @@ impl Current {
         Ok(self.met)
     }
 
-    /// Applies all sequences of transformations, and notes which conditions to check for their results.
+    /// Applies all sequences of transformations, and notes which conditions to check for their
+    /// results.
     fn transform(&mut self, value: TextId, group: &Group, texts: &mut Texts) -> Result<(), Paused> {
         if self.next_sequence == 0
             && group.len > 0

@@ -5,6 +5,12 @@ use super::{
     pattern::{Pattern, is_word},
     problem::Problem,
 };
+use crate::work::Work;
+
+/// The time for comparing a name, and for each byte if it is searched or rewritten, in nanoseconds.
+const NAME_COST: usize = 4;
+const SEARCH_COST: usize = 3;
+const REWRITING_COST: usize = 8;
 
 /// A list of values of a request. Some variables of rules are several lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -155,7 +161,8 @@ impl Target {
         Ok(Self { variable, source: *source, selector, is_count })
     }
 
-    /// True if this target selects a value with this name. Selectors of TX variables are not compared.
+    /// True if this target selects a value with this name. Selectors of TX variables are not
+    /// compared.
     pub(super) fn selects(&self, name: &[u8]) -> bool {
         match &self.selector {
             Selector::All => true,
@@ -165,11 +172,29 @@ impl Target {
         }
     }
 
-    /// True if this target excludes a value of the request. Elements of JSON lists may have the names of
-    /// other engines: `json.items.array_0` for `json.items.0`.
-    pub(super) fn excludes(&self, list: List, name: &[u8]) -> bool {
-        self.lists().contains(&list)
-            && (self.selects(name) || (name.starts_with(b"json.") && self.selects(&with_array_names(name))))
+    /// As [`selects`](Self::selects), and counts the work. Attackers choose the length of a name.
+    pub(super) fn selects_counting(&self, name: &[u8], work: &mut Work) -> bool {
+        let searched = if matches!(self.selector, Selector::Pattern(_)) { name.len() } else { 0 };
+        work.add(NAME_COST + searched * SEARCH_COST);
+        self.selects(name)
+    }
+
+    /// True if this target excludes a value of the request. Elements of JSON lists may have the
+    /// names of other engines: `json.items.array_0` for `json.items.0`.
+    pub(super) fn excludes(&self, list: List, name: &[u8], work: &mut Work) -> bool {
+        if !self.lists().contains(&list) {
+            return false;
+        }
+        if self.selects_counting(name, work) {
+            return true;
+        }
+        // The other form of a name is longer.
+        let is_too_long = matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
+        if is_too_long || !name.starts_with(b"json.") {
+            return false;
+        }
+        work.add(name.len() * REWRITING_COST);
+        self.selects_counting(&with_array_names(name), work)
     }
 
     /// True if the target reads a group of a match: `TX:1` to `TX:9`.
@@ -202,8 +227,8 @@ fn with_array_names(name: &[u8]) -> Vec<u8> {
     output
 }
 
-/// Splits a list of targets at `|`, except within quotes and patterns. Returns the targets, and those
-/// that begin with `!`.
+/// Splits a list of targets at `|`, except within quotes and patterns. Returns the targets, and
+/// those that begin with `!`.
 pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<(Vec<Target>, Vec<Target>), Problem> {
     let (mut targets, mut excluded) = (Vec::new(), Vec::new());
     let mut rest = text;

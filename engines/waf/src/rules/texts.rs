@@ -1,5 +1,5 @@
-//! The texts of one request: its values, and their transformations. Each is computed and searched once,
-//! however many rules look at it.
+//! The texts of one request: its values, and their transformations. A transformation is remembered
+//! for the next rule that needs it.
 
 use std::ops::Range;
 
@@ -80,7 +80,8 @@ impl Texts {
         Self { work, ..Self::default() }
     }
 
-    /// Makes room for more bytes and texts. Growing would copy megabytes, and unused room costs no memory.
+    /// Makes room for more bytes and texts. Growing would copy megabytes, and unused room costs no
+    /// memory.
     pub(super) fn reserve(&mut self, bytes: usize, texts: usize) {
         self.buffer.reserve(bytes);
         self.texts.reserve(texts);

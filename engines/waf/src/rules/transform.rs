@@ -40,7 +40,8 @@ macro_rules! transforms {
                 }
             }
 
-            /// For each transformation, the bytes of which one must occur in a value that it changes.
+            /// For each transformation, the bytes of which one must occur in a value that it
+            /// changes.
             const TRIGGERS: [ByteSet; Self::COUNT] = [$($triggers),*];
 
             /// Returns the changed value.
@@ -96,8 +97,8 @@ impl Transform {
         })
     }
 
-    /// False if the transformation leaves a value as it is, although one of its triggers occurs. `bytes` are the bytes
-    /// of the value.
+    /// False if the transformation leaves a value as it is, although one of its triggers occurs.
+    /// `bytes` are the bytes of the value.
     pub(super) fn may_change(self, value: &[u8], bytes: ByteSet) -> bool {
         let has = |signs: &[u8]| bytes.intersects(ByteSet::of(signs));
         match self {

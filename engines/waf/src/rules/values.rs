@@ -75,22 +75,22 @@ impl Values {
         self.add(texts, list, [(&b""[..], value)]);
     }
 
-    /// Adds the values of fields, and their names as values. Names that differ only in the indexes of JSON
-    /// lists are added once, since bulk requests have thousands of them.
+    /// Adds the values of fields, and their names as values. Names that differ only in the indexes
+    /// of JSON lists are added once, since bulk requests have thousands of them.
     fn add_fields(&mut self, texts: &mut Texts, lists: [List; 2], fields: &[Field]) {
         let [values, names] = lists;
         let first = self.len();
         self.add(texts, values, fields.iter().map(|field| (field.name.as_slice(), field.value.as_slice())));
-        let (start, mut known, mut short) = (self.count(), AHashSet::new(), Vec::new());
+        let (start, mut known, mut short) = (self.count(), AHashSet::new(), ShortNames::default());
         for (field, index) in fields.iter().zip(first..) {
             let Some(Value { name, .. }) = self.get(index) else { continue };
-            let text = if !remove_indexes(&field.name, &mut short) {
-                name
-            } else if !known.contains(&short) {
-                known.insert(short.clone());
-                texts.store(&short)
-            } else {
-                continue;
+            let text = match short.shorten(&field.name) {
+                None => name,
+                Some(short) if known.contains(short) => continue,
+                Some(short) => {
+                    known.insert(short.to_vec());
+                    texts.store(short)
+                }
             };
             self.values.push(Value { list: names, name, text: texts.add(text) });
         }
@@ -180,8 +180,9 @@ impl Values {
     }
 }
 
-/// Returns the last segment of a path. Since many applications have values in their paths, it also returns
-/// the segments before that could be an attack, which ModSecurity does not inspect by themselves.
+/// Returns the last segment of a path. Since many applications have values in their paths, it also
+/// returns the segments before that could be an attack, which ModSecurity does not inspect by
+/// themselves.
 fn segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     let is_usual = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
     let segments = path.rsplit(|byte| *byte == b'/').enumerate();
@@ -189,18 +190,44 @@ fn segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     wanted.map(|(_, segment)| segment)
 }
 
-/// Writes `json.users.roles` for `json.users.7.roles.0`. Returns false if the name has no index.
-fn remove_indexes(name: &[u8], output: &mut Vec<u8>) -> bool {
-    let Some(path) = name.strip_prefix(b"json.") else { return false };
-    output.clear();
-    output.extend(b"json");
-    for part in path.split(|byte| *byte == b'.') {
-        if part.is_empty() || !part.iter().all(u8::is_ascii_digit) {
-            output.push(b'.');
-            output.extend(part);
+/// Removes the indexes from the names of a JSON document: `json.users.7.roles.0` becomes
+/// `json.users.roles`.
+///
+/// Each name begins like the one before, so the names can be a hundred times as long as the
+/// document. Only the parts that differ are read.
+#[derive(Default)]
+struct ShortNames<'a> {
+    previous: &'a [u8],
+    short: Vec<u8>,
+    /// For each part of the previous name: its end in that name, and in the short one.
+    ends: Vec<(usize, usize)>,
+}
+
+impl<'a> ShortNames<'a> {
+    /// Returns `None` if the name has no index.
+    fn shorten(&mut self, name: &'a [u8]) -> Option<&[u8]> {
+        name.strip_prefix(b"json.")?;
+        let previous = std::mem::replace(&mut self.previous, name);
+        // A part is the same if the dot after it is, too.
+        let same = self
+            .ends
+            .partition_point(|(end, _)| name.get(..=*end).is_some_and(|start| previous.starts_with(start)));
+        self.ends.truncate(same);
+        let (mut end, short_end) = self.ends.last().copied().unwrap_or(("json".len(), 0));
+        self.short.truncate(short_end);
+        if short_end == 0 {
+            self.short.extend(b"json");
         }
+        for part in name.get(end + 1..).unwrap_or_default().split(|byte| *byte == b'.') {
+            if part.is_empty() || !part.iter().all(u8::is_ascii_digit) {
+                self.short.push(b'.');
+                self.short.extend(part);
+            }
+            end += 1 + part.len();
+            self.ends.push((end, self.short.len()));
+        }
+        (self.short.len() < name.len()).then_some(&self.short)
     }
-    output.len() < name.len()
 }
 
 fn split_once(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
@@ -217,4 +244,23 @@ fn percent_decode(path: &[u8]) -> Vec<u8> {
         output.extend(Transform::UrlDecode.apply(part));
     }
     output
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prop_assert_eq, proptest};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_short_name_does_not_depend_on_the_names_before(names in vec(r"json(?:\.[a1]{0,2}){0,4}|a\.1", 1..8)) {
+            let mut short = ShortNames::default();
+            for name in &names {
+                let parts = name.split('.').filter(|part| part.parse::<u8>().is_err());
+                let expected = Some(parts.collect::<Vec<_>>().join(".")).filter(|short| short != name && name != "a.1");
+                prop_assert_eq!(short.shorten(name.as_bytes()), expected.as_ref().map(String::as_bytes));
+            }
+        }
+    }
 }

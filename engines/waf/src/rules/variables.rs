@@ -61,7 +61,7 @@ impl Variables {
     pub(super) fn find(
         &self,
         names: &Names,
-        is_match: impl Fn(&[u8]) -> bool,
+        mut is_match: impl FnMut(&[u8]) -> bool,
     ) -> Vec<(Vec<u8>, Content, Origin)> {
         let fixed = names.all().zip(&self.fixed).filter_map(|((_, name), variable)| {
             let (content, origin) = variable.as_ref()?;

@@ -10,9 +10,13 @@ use super::{
 };
 use crate::work::{Paused, Work};
 
-/// The time for reading and reducing a token, and for each of its bytes, in nanoseconds.
-const TOKEN_COST: usize = 50;
-const BYTE_COST: usize = 2;
+/// The time for reading a token, for each of its bytes, and for each dot in a word, at which a
+/// keyword may end. In nanoseconds.
+const TOKEN_COST: usize = 35;
+const BYTE_COST: usize = 3;
+const DOT_COST: usize = 20;
+/// The time for trying the rules for a pair or a triple.
+const RULES_COST: usize = 20;
 /// The most tokens of a fingerprint.
 pub(super) const TOKENS_MAX: usize = 5;
 
@@ -191,7 +195,10 @@ impl<'a> Fold<'a> {
     fn read(&mut self, work: &mut Work) -> Option<Token<'a>> {
         let start = self.lexer.position();
         let token = self.lexer.next();
-        work.add(TOKEN_COST + (self.lexer.position() - start) * BYTE_COST);
+        let word =
+            token.filter(|token| token.kind == Kind::Word).map(|token| token.text()).unwrap_or_default();
+        let dots = word.iter().filter(|byte| matches!(byte, b'.' | b'`')).count();
+        work.add(TOKEN_COST + (self.lexer.position() - start) * BYTE_COST + dots * DOT_COST);
         token
     }
 
@@ -209,6 +216,7 @@ impl<'a> Fold<'a> {
                 None => self.is_at_end = true,
             }
         }
+        work.add(RULES_COST);
         Ok(self.len >= self.done + wanted)
     }
 

@@ -34,8 +34,8 @@ fn harmless_texts_are_not_found() {
     }
 }
 
-/// Parts of SQL, so that random texts are often attacks. There are no zeros, because libinjectionrs reads
-/// them in another way than libinjection after a variable.
+/// Parts of SQL, so that random texts are often attacks. There are no zeros, because libinjectionrs
+/// reads them in another way than libinjection after a variable.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
     " ", " ", " ", " ", "'", "\"", "`", "1", "0x1f", "1.5e3", "a", "name", "OR", "and", "=", "<", "<=>", "::", ":=", "--", "-- ", "#",

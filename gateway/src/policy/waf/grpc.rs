@@ -1,6 +1,6 @@
-//! Bodies with the type of gRPC. The policy can't wait for them, since their clients may wait for an answer
-//! before they send anything. But applications that ignore the type would read JSON in them. So their first
-//! bytes are checked on the way to the target.
+//! Bodies with the type of gRPC. The policy can't wait for them, since their clients may wait for
+//! an answer before they send anything. But applications that ignore the type would read JSON in
+//! them. So their first bytes are checked on the way to the target.
 
 use std::{io, sync::Arc};
 
@@ -37,7 +37,8 @@ pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     }
 }
 
-/// False for the beginning of a text. A gRPC message begins with a flag and four bytes for its length.
+/// False for the beginning of a text. A gRPC message begins with a flag and four bytes for its
+/// length.
 fn may_be_grpc(beginning: &[u8]) -> bool {
     match beginning {
         // UTF-8, or UTF-16, which would be a message of more than 144 MiB.

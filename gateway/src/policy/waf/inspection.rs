@@ -20,7 +20,8 @@ use crate::message::decoding::{BodyEncoding, DecodeError};
 const WORKER_HEAD_BYTES_MAX: usize = 4 << 10;
 /// The longest body that a worker thread inspects itself, in bytes.
 const WORKER_BODY_BYTES_MAX: usize = 2 << 10;
-/// The time after which a request that is certain to be refused is not searched for further findings.
+/// The time after which a request that is certain to be refused is not searched for further
+/// findings.
 const EXPLAINING_MAX: Duration = Duration::from_millis(20);
 /// The size of a body for which the usual limit of work is enough, in bytes.
 const USUAL_BYTES_MAX: usize = 256 << 10;
@@ -121,8 +122,8 @@ impl Inspection {
         Self { request, search, findings: Vec::new(), obstacle: None, is_partial: false }
     }
 
-    /// Completes a part on helper threads, and returns the time that this has taken. `part` is `None` if the part has
-    /// begun already. Returns `None` if a helper thread has failed.
+    /// Completes a part on helper threads, and returns the time that this has taken. `part` is
+    /// `None` if the part has begun already. Returns `None` if a helper thread has failed.
     pub(super) async fn complete(self, policy: Arc<Waf>, part: Option<Part>) -> Option<(Self, Duration)> {
         let is_large = part.as_ref().is_some_and(Part::is_large);
         let turns = turns::take_turns((self, policy, part, is_large), is_large, |state, total| {
@@ -171,7 +172,8 @@ impl Inspection {
         }
     }
 
-    /// Continues with the part, until it is complete or its turn is over. Returns true if it is complete.
+    /// Continues with the part, until it is complete or its turn is over. Returns true if it is
+    /// complete.
     pub(super) fn advance(&mut self, policy: &Waf) -> bool {
         let progress = match &mut self.search {
             Search::BuiltIn(detection) => {
@@ -180,7 +182,7 @@ impl Inspection {
             Search::Rules(rules, program) => turns::advance_rules(rules, program),
         };
         if progress == Progress::TooMuch && !self.is_denied(policy) {
-            self.fail(policy, Unclear::Malformed("inspecting it would take too long"));
+            self.refuse_time();
         }
         progress != Progress::More
     }
@@ -218,6 +220,22 @@ impl Inspection {
         }
     }
 
+    /// Notes that the request needs too much work. No exception lets it pass, since attackers would
+    /// then hide attacks behind slow values.
+    fn refuse_time(&mut self) {
+        let obstacle = Obstacle::Unclear(Unclear::Malformed("inspecting it would take too long"));
+        if self.obstacle.replace(obstacle) != Some(obstacle) {
+            self.findings.push(Finding {
+                rule: ::waf::TOO_LARGE_RULE,
+                target: "DURATION".to_owned(),
+                value: String::new(),
+                matched: String::new(),
+                score: ::waf::CRITICAL,
+                message: "Inspecting the request would take too long".to_owned(),
+            });
+        }
+    }
+
     /// Notes that the body has more than `max` bytes.
     pub(super) fn refuse_size(&mut self, policy: &Waf) {
         if policy.passes_larger {
@@ -238,7 +256,7 @@ impl Inspection {
     /// True if the findings so far are enough to refuse the request.
     pub(super) fn is_denied(&self, policy: &Waf) -> bool {
         match &self.search {
-            Search::BuiltIn(detection) => self.own_score() + score_of(detection) >= policy.threshold,
+            Search::BuiltIn(detection) => self.own_score() + total_score(detection) >= policy.threshold,
             Search::Rules(rules, _) => rules.is_denied(),
         }
     }
@@ -256,7 +274,7 @@ impl Inspection {
     pub(super) fn into_findings(self) -> (u32, Vec<Finding>) {
         let (score, mut findings) = match &self.search {
             Search::BuiltIn(detection) => {
-                (score_of(detection), detection.findings().iter().map(Finding::from).collect())
+                (total_score(detection), detection.findings().iter().map(Finding::from).collect())
             }
             Search::Rules(rules, _) => findings_of(rules),
         };
@@ -266,7 +284,7 @@ impl Inspection {
     }
 }
 
-fn score_of(detection: &Detection) -> u32 {
+fn total_score(detection: &Detection) -> u32 {
     detection.findings().iter().map(|finding| finding.score).sum()
 }
 

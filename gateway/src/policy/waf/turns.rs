@@ -1,4 +1,5 @@
-//! Long inspections take turns on helper threads, so that a slow one doesn't hold up the others (ADR 0070).
+//! Long inspections take turns on helper threads, so that a slow one doesn't hold up the others
+//! (ADR 0070).
 
 use std::{
     sync::Arc,
@@ -22,13 +23,13 @@ const STEP_WORK: usize = 10_000;
 pub(super) const SMALL_BYTES_MAX: usize = 32 << 10;
 
 thread_local! {
-    /// The queues of this worker, for small and for large bodies. An inspection that has begun can need megabytes,
-    /// so only the first few of each queue take turns.
+    /// The queues of this worker, for small and for large bodies. An inspection that has begun can
+    /// need megabytes, so only the first few of each queue take turns.
     static QUEUES: [Arc<Semaphore>; 2] = [Arc::new(Semaphore::new(4)), Arc::new(Semaphore::new(2))];
 }
 
-/// Continues an inspection on this thread, until its phase is complete or its turn is over. `step` does about the
-/// given work.
+/// Continues an inspection on this thread, until its phase is complete or its turn is over. `step`
+/// does about the given work.
 pub(super) fn advance(mut step: impl FnMut(usize) -> Progress) -> Progress {
     let began = Instant::now();
     loop {
@@ -44,8 +45,9 @@ pub(super) fn advance_rules(inspection: &mut rules::Inspection, program: &Arc<Pr
     with_scratch(program, |scratch| advance(|work| inspection.advance(scratch, work)))
 }
 
-/// Calls `turn` on helper threads until it returns true. It gets the time that the turns before have taken.
-/// Returns the state and the time of all turns, or `None` if a helper thread has failed.
+/// Calls `turn` on helper threads until it returns true. It gets the time that the turns before
+/// have taken. Returns the state and the time of all turns, or `None` if a helper thread has
+/// failed.
 pub(super) async fn take_turns<T: Send + 'static>(
     state: T,
     is_large: bool,

@@ -1,5 +1,5 @@
-//! Finds the groups of a match whose range is known, by backtracking. No state is tried twice at the same
-//! position, so the time is linear.
+//! Finds the groups of a match whose range is known, by backtracking. No state is tried twice at
+//! the same position, so the time is linear.
 
 use std::ops::Range;
 

@@ -10,7 +10,8 @@ use crate::work::{Paused, Work};
 const BYTE_COST: usize = 2;
 /// The time for a transition that leads to a result.
 const STOP_COST: usize = 10;
-/// The number of parts of a text that are followed at the same time, and the limits for their length.
+/// The number of parts of a text that are followed at the same time, and the limits for their
+/// length.
 const LANES: usize = 4;
 const LANE_BYTES_MIN: usize = 48;
 const LANE_BYTES_MAX: usize = 512;
@@ -95,8 +96,8 @@ impl Scan {
     }
 }
 
-/// True if a text is short, and known transitions show that it has no match. This is the usual case, and needs less
-/// preparation than a [`Scan`].
+/// True if a text is short, and known transitions show that it has no match. This is the usual
+/// case, and needs less preparation than a [`Scan`].
 #[inline]
 pub(super) fn is_known_mismatch(
     automaton: &Automaton,
@@ -186,11 +187,11 @@ impl Walk<'_> {
         (states, len)
     }
 
-    /// Follows four parts of a block at the same time. That is three times as fast, since a step mostly waits for
-    /// the step before.
+    /// Follows four parts of a block at the same time. That is three times as fast, since a step
+    /// mostly waits for the step before.
     ///
-    /// The first state of a later part is a guess. Most automata forget all but the last few bytes, so it is usually
-    /// right. If not, the part is followed again.
+    /// The first state of a later part is a guess. Most automata forget all but the last few bytes,
+    /// so it is usually right. If not, the part is followed again.
     fn follow_lanes(&mut self, block: &[u8], len: usize) -> bool {
         let lanes: [&[u8]; LANES] =
             std::array::from_fn(|lane| block.get(lane * len..(lane + 1) * len).unwrap_or_default());

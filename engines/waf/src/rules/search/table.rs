@@ -1,6 +1,7 @@
 //! Deterministic automata that are built while texts are searched (lazy DFAs).
 //!
-//! A state of a table stands for a list of states of the NFA. A transition is computed when a text first needs it.
+//! A state of a table stands for a list of states of the NFA. A transition is computed when a text
+//! first needs it.
 
 use ahash::{AHashMap, RandomState};
 
@@ -9,8 +10,8 @@ use crate::work::Work;
 
 /// The most memory for all tables of a thread, in bytes. A table can exceed it by growing once.
 const BYTES_MAX: usize = 4 << 20;
-/// The time for computing a transition, for each state of the NFA that this looks at, and for storing a new
-/// state, in nanoseconds.
+/// The time for computing a transition, for each state of the NFA that this looks at, and for
+/// storing a new state, in nanoseconds.
 const TRANSITION_COST: usize = 120;
 const VISIT_COST: usize = 8;
 const STATE_COST: usize = 150;
@@ -37,11 +38,11 @@ pub(in crate::rules) struct Tables {
 /// The known states of one automaton.
 #[derive(Debug, Default)]
 struct Table {
-    /// For each state: its transitions for all classes of bytes and for the end of the text, the length of its
-    /// key, and the key. The number of a state is the index of its first word.
+    /// For each state: its transitions for all classes of bytes and for the end of the text, the
+    /// length of its key, and the key. The number of a state is the index of its first word.
     ///
-    /// A key has a word with flags, and then the states of the NFA. It means the same in all tables of an
-    /// automaton.
+    /// A key has a word with flags, and then the states of the NFA. It means the same in all tables
+    /// of an automaton.
     words: Vec<u32>,
     /// The states by the hashes of their keys.
     states: AHashMap<u64, u32>,
@@ -118,8 +119,8 @@ impl Tables {
         state
     }
 
-    /// Computes the transition of a state for a byte, or for the end of the text. Other numbers of states are
-    /// no longer valid afterwards.
+    /// Computes the transition of a state for a byte, or for the end of the text. Other numbers of
+    /// states are no longer valid afterwards.
     #[cold]
     pub(super) fn compute(
         &mut self,
@@ -154,8 +155,8 @@ impl Tables {
         let key = self.key(automaton, state);
         let flags = key.first().copied().unwrap_or_default();
         let before = Before::ALL.get((flags % MAY_BEGIN) as usize).copied().unwrap_or(Before::Other);
-        // The matches that begin at this byte are the same for all states, and are most of the work. So they are
-        // taken from the state without any begun match.
+        // The matches that begin at this byte are the same for all states, and are most of the
+        // work. So they are taken from the state without any begun match.
         let beginning = (flags & MAY_BEGIN != 0 && key.len() > 1).then(|| {
             let first = self.first(automaton, before, work);
             self.transition(automaton, first, byte, work)

@@ -199,7 +199,10 @@ impl<'a> Oracle<'a> {
             Effect::Exclude(filter, targets) if filter.is_match(rule) => Some(targets.iter()),
             _ => None,
         });
-        link.excluded.iter().chain(changes.flatten()).any(|target| target.excludes(list, name))
+        link.excluded
+            .iter()
+            .chain(changes.flatten())
+            .any(|target| target.excludes(list, name, &mut crate::work::Work::unlimited()))
     }
 
     fn values(&self, target: &Target) -> Vec<Value> {

@@ -1,4 +1,5 @@
-//! Fuzzes the regexes of CRS with values that are built from the regexes themselves, and then damaged.
+//! Fuzzes the regexes of CRS with values that are built from the regexes themselves, and then
+//! damaged.
 //!
 //! ```sh
 //! CRS_DIR=coreruleset-4.28.0 PAIRS=10000000 cargo test --release -p waf pairs -- --nocapture

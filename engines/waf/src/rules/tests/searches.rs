@@ -1,4 +1,5 @@
-//! Searches find the same as the crate `regex`, wherever they pause, and inspections take short turns.
+//! Searches find the same as the crate `regex`, wherever they pause, and inspections take short
+//! turns.
 
 use proptest::{prop_assert_eq, proptest};
 
@@ -134,6 +135,30 @@ fn the_search_for_the_literals_of_all_rules_pauses_in_a_long_value() {
 }
 
 #[test]
+fn a_long_name_is_compared_once_however_often_the_search_pauses() {
+    let rule = r#"SecRule ARGS:/1$/|!ARGS:/x/ "!@rx b" "id:1,phase:1""#;
+    let query = vec![field(&format!("json{}", ".1".repeat(10_000)), &"a".repeat(100_000))];
+    let (program, request) = (Arc::new(compile(rule).unwrap()), Request { query, ..Request::default() });
+    let [paused, whole] = [1_000, usize::MAX].map(|turn| {
+        let (mut inspection, mut scratch) =
+            (Inspection::new(program.clone(), [].into(), 5), Scratch::default());
+        inspection.begin_head(&request);
+        while inspection.advance(&mut scratch, turn) == Progress::More {}
+        assert_eq!(inspection.findings().len(), 1);
+        inspection.work()
+    });
+    assert!(whole > 20_000 * 20, "the name does not count: {whole}");
+    assert!(paused < whole * 2, "{paused} with pauses, {whole} without");
+}
+
+#[test]
+fn the_phrase_that_ends_first_is_reported() {
+    let inspection =
+        inspect(r#"SecRule ARGS "@pm abcdef bcde cd" "id:1,phase:1""#, &arguments(&["-abcdef-"]));
+    assert_eq!(inspection.findings()[0].matched, b"cd");
+}
+
+#[test]
 fn each_of_many_equal_values_is_found() {
     let rule = r#"SecRule ARGS "@rx attack" "id:1,phase:1,t:lowercase,setvar:tx.anomaly_score_pl1=+1""#;
     let values: Vec<_> = (0..1_000).map(|index| if index % 63 == 0 { "ATTACK" } else { "ATTIC" }).collect();
@@ -157,8 +182,8 @@ fn a_phase_that_begins_during_a_pause_keeps_its_values() {
 }
 
 proptest! {
-    /// Long texts are followed in lanes whose first states are guessed. These patterns remember much, so that guesses
-    /// fail.
+    /// Long texts are followed in lanes whose first states are guessed. These patterns remember
+    /// much, so that guesses fail.
     #[test]
     fn searches_in_long_texts_agree_with_the_crate_regex(
         pattern in proptest::sample::select(&[

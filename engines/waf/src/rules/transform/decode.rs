@@ -5,7 +5,8 @@ use sha1::Digest;
 
 use crate::rules::bytes::byte_table;
 
-/// Copies a text up to a sign, and returns the text after the sign. Copies all of it if the sign is missing.
+/// Copies a text up to a sign, and returns the text after the sign. Copies all of it if the sign is
+/// missing.
 #[inline]
 pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> Option<&'t [u8]> {
     // If signs are near each other, calling `memchr` and `memcpy` would take most of the time.
@@ -45,8 +46,8 @@ pub(super) fn two_digits(text: &[u8]) -> Option<u8> {
     Some(digit(text.first())? << 4 | digit(text.get(1))?)
 }
 
-/// Returns the byte for the four digits of a code point at the start of a text. Letters of full width
-/// (U+FF01 to U+FF5E) become ASCII, and of others only the low byte is left.
+/// Returns the byte for the four digits of a code point at the start of a text. Letters of full
+/// width (U+FF01 to U+FF5E) become ASCII, and of others only the low byte is left.
 pub(super) fn four_digits(text: &[u8]) -> Option<u8> {
     let (high, low) = (two_digits(text)?, two_digits(text.get(2..)?)?);
     Some(narrow(high, low))

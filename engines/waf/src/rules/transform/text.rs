@@ -20,8 +20,8 @@ pub(super) fn remove_spaces(value: &[u8]) -> Vec<u8> {
     keep_changed(value, |byte| (byte, !is_space(byte)))
 }
 
-/// Changes each byte, and keeps those for which `change` also returns true. It doesn't branch on that, since the
-/// processor can't predict where the spaces of a text are.
+/// Changes each byte, and keeps those for which `change` also returns true. It doesn't branch on
+/// that, since the processor can't predict where the spaces of a text are.
 fn keep_changed(value: &[u8], mut change: impl FnMut(u8) -> (u8, bool)) -> Vec<u8> {
     let (mut output, mut len) = (value.to_vec(), 0);
     for byte in value {
@@ -143,27 +143,29 @@ pub(super) fn command_line(value: &[u8]) -> Vec<u8> {
 
 /// Removes `//`, `/./` and `/a/../`.
 pub(super) fn normalize_path(value: &[u8]) -> Vec<u8> {
-    let is_absolute = value.starts_with(b"/");
-    let mut segments: Vec<&[u8]> = Vec::new();
+    let root = usize::from(value.starts_with(b"/"));
+    // Each segment in the output has a slash after it. `..` can't remove the bytes before `fixed`.
+    let mut output = Vec::with_capacity(value.len() + 1);
+    output.extend(value.iter().take(root));
+    let mut fixed = root;
     for segment in value.split(|byte| *byte == b'/') {
         match segment {
             b"" | b"." => {}
-            b".." if segments.last().is_some_and(|last| *last != b"..") => {
-                segments.pop();
+            b".." if output.len() > fixed => {
+                output.pop();
+                output.truncate(output.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1));
             }
-            b".." if is_absolute => {}
-            _ => segments.push(segment),
+            b".." if root > 0 => {}
+            _ => {
+                output.extend_from_slice(segment);
+                output.push(b'/');
+                if segment == b".." {
+                    fixed = output.len();
+                }
+            }
         }
     }
-    let mut output = Vec::with_capacity(value.len() + 1);
-    if is_absolute {
-        output.push(b'/');
-    }
-    for segment in &segments {
-        output.extend_from_slice(segment);
-        output.push(b'/');
-    }
-    if !value.ends_with(b"/") && !segments.is_empty() {
+    if !value.ends_with(b"/") && output.len() > root {
         output.pop();
     }
     output
