@@ -1,7 +1,7 @@
 //! Join tokens, admin tokens, API keys and sessions of the console. Each must survive being printed
 //! and parsed again, and must be rejected with one changed character. The first two bytes of an input
 //! are the position and the new value of this character. The rest is the text, or random bytes for a
-//! new token.
+//! new token. The text is also read as `Accept-Encoding`, as for the files of the console.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
 use http::{HeaderValue, Request};
@@ -17,11 +17,16 @@ mod tokens;
 #[path = "../../node/src/admin/credentials.rs"]
 mod credentials;
 
+#[path = "../../node/src/admin/console/encoding.rs"]
+mod encoding;
+
 phalanx_fuzz::target!(|data| {
     let mut input = Input(data);
     let (at, to) = (usize::from(input.byte()), input.byte());
     if let Ok(text) = std::str::from_utf8(input.0) {
         check_text(text, at, to);
+        assert!(!encoding::accepts_gzip(text) || text.contains("gzip"));
+        assert!(encoding::accepts_gzip(&format!("{text},gzip")));
     }
     check_generated(input.0, at, to);
     check_session(input.0, at, to);

@@ -1,6 +1,8 @@
 //! Serves the files of the web console. They contain no data of the cluster: the page asks the admin API
 //! for that.
 
+mod encoding;
+
 use std::{
     io::Write,
     sync::{Arc, LazyLock},
@@ -11,6 +13,7 @@ use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, Response, StatusCode, header};
 
+use self::encoding::accepts_gzip;
 use crate::{
     admin::{
         Answer, Call,
@@ -103,15 +106,6 @@ pub(super) async fn asset(node: Arc<Node>, call: Call) -> Answer {
         }
         _ => Err(Refusal::not_found("this node has another version of the console: load the page again")),
     }
-}
-
-/// True if this value of `Accept-Encoding` names gzip, and does not refuse it (RFC 9110, section 12.5.3).
-fn accepts_gzip(accepted: &str) -> bool {
-    accepted.split(',').any(|entry| {
-        let (coding, weight) = entry.split_once(';').unwrap_or((entry, ""));
-        coding.trim() == "gzip"
-            && weight.trim().strip_prefix("q=").and_then(|q| q.parse().ok()) != Some(0.0_f32)
-    })
 }
 
 fn send(name: &str, call: &Call, cache_control: &'static str) -> Answer {
