@@ -1,10 +1,44 @@
-//! Requests for the firewall. The first line of the input is a `Content-Type`, and the second one a path
-//! with a query. The rest is the body.
+//! Requests for the firewall. The first line of the input is a `Content-Type`, and the second one a
+//! path with a query. The rest is the body.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-use waf::{Detection, Finding, Head, Progress, find_script, find_sql, request::Request};
+use std::sync::{Arc, LazyLock};
+
+use waf::{
+    Detection, Finding, Head, Progress, find_script, find_sql,
+    request::Request,
+    rules::{self, Files, Inspection, Program, RuleSet, Scratch, Settings},
+};
 
 const ATTACK: &str = "1' or 1=1 --<script>";
+
+/// Rules with the operators and transformations that the Core Rule Set uses most.
+const RULES: &str = r#"
+SecRule ARGS|ARGS_NAMES|!ARGS:/^x/ "@detectSQLi" "id:1,t:utf8toUnicode,t:urlDecodeUni,t:removeNulls,multiMatch"
+SecRule ARGS|XML:/*|XML://@* "@detectXSS" "id:2,t:htmlEntityDecode,t:jsDecode,t:cssDecode"
+SecRule ARGS|REQUEST_URI|FILES "@pm etc/passwd .git/ bin/sh" "id:3,t:cmdLine,t:normalizePathWin"
+SecRule ARGS|!ARGS:json.array_0 "@rx (?i)union.+select|;\s*drop" "id:4,t:replaceComments,t:compressWhitespace"
+SecRule ARGS|REQUEST_BODY "@rx eval\(" "id:5,t:removeCommentsChar,t:removeWhitespace,t:base64Decode,multiMatch"
+SecRule ARGS_NAMES "@rx ^([a-z]+)\.(.+)" "id:6,capture,t:lowercase,setvar:tx.name_%{tx.2}=+1,chain"
+    SecRule MATCHED_VARS|TX:/^name_/ "!@within 1 2"
+"#;
+
+static PROGRAM: LazyLock<Arc<Program>> = LazyLock::new(|| {
+    let mut files = Files::default();
+    files.insert("rules/own.conf", RULES);
+    let rules = RuleSet::parse(&files).expect("valid rules");
+    Arc::new(Program::compile(&rules, &Settings::new(1)).expect("supported rules"))
+});
+
+/// Runs the rules in turns of this work.
+fn run_rules(request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<rules::Finding> {
+    let mut inspection = Inspection::new(PROGRAM.clone(), [].into(), 5).with_work_factor(usize::MAX);
+    inspection.begin_head(request);
+    while inspection.advance(scratch, turn) == Progress::More {}
+    inspection.begin_body(request);
+    while inspection.advance(scratch, turn) == Progress::More {}
+    inspection.findings().to_vec()
+}
 
 /// Inspects the head or the body, with and without pauses.
 fn inspect(request: &Request, is_head: bool) -> Vec<Finding> {
@@ -48,6 +82,10 @@ phalanx_fuzz::target!(|data| {
     };
     let Some(request) = read(content_type, &String::from_utf8_lossy(target), body) else { return };
     inspect(&request, false);
+    // The second run knows the states of the regexes and the recent names.
+    let mut scratch = Scratch::default();
+    let paused = run_rules(&request, 70, &mut scratch);
+    assert_eq!(paused, run_rules(&request, usize::MAX, &mut scratch), "pauses change the findings");
     // What stands before and after an attack in the same document does not hide it.
     match request.body.syntax {
         waf::request::Syntax::Json if request.body.arguments.len() < 900 => {
