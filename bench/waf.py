@@ -20,7 +20,10 @@ from cluster import Node, alone, show, until
 
 FORM, JSON = "application/x-www-form-urlencoded", "application/json"
 HEADERS = {"host": "shop.example", "user-agent": "Mozilla/5.0", "accept": "*/*"}
+ROUTES = [("crs", "/", ["shield"]), ("built-in", "/built-in", ["built-in"]), ("plain", "/plain", [])]
 BYTES = 255 * 1024
+# It is read as a form and as JSON, in which each invalid byte becomes three. Parsing can't pause.
+LONGEST_STEP = "invalid bytes in a form that looks like JSON", FORM, b'["\'' + b"\xff" * 260_000 + b'\\\\u0041%41;a\'"x'
 
 
 def read_rules(crs):
@@ -63,6 +66,11 @@ def slow_bodies(crs):
     yield "19,000 attacks", JSON, json.dumps(["<script>"] * 19_000)
     yield "an attack with a long name", JSON, json.dumps({"/" * 250_000: "<script>;cat /etc/passwd' or 1=1--"})
     yield "one expression of SQL", JSON, json.dumps("\"'" + "/" * 250_000 + "#")
+    yield "7,000 matches in a chain", JSON, json.dumps(["runtimejava."] * 7_000)
+    name = "".join(dice.choices([".", ".1", ".1a", ".a"], k=65_000)) + "etc/apach" * 14_000 + "/etc/passwd"
+    yield "a long name that has an exception", JSON, json.dumps({name: dict.fromkeys("abcd", 1)})
+    yield "a form with many comments of HTML", FORM, "a=1<" + "<!" * 130_000 + "%2541#'\""
+    yield LONGEST_STEP
     yield "19,000 attributes", "text/xml", "<a " + " ".join(f"a{number}=''" for number in range(19_000)) + "/>"
 
 
@@ -73,8 +81,24 @@ def harmless_bodies():
     yield "a file in base64", json.dumps(base64.b64encode(dice.randbytes(190_000)).decode())
     words = ("".join(dice.choices("абвгдежзиклмнопрстуя", k=dice.randint(2, 9))) + dice.choice(["", "", ",", "."]) for _ in range(20_000))
     yield "a text in Cyrillic letters", json.dumps(" ".join(words), ensure_ascii=False).encode()
-    yield "2,900 items of an order", json.dumps(
-        [{"name": f"Oak chair {n}, small", "price": 19.9 + n, "count": n, "note": "blue & green"} for n in range(2_900)])
+    yield "2,900 items of an order", order(2_900)
+
+
+def order(items):
+    return json.dumps([{"name": f"Oak chair {n}, small", "price": 19.9 + n, "count": n, "note": "blue & green"} for n in range(items)])
+
+
+def usual(node):
+    """Measures what the firewall adds to bodies of a usual size."""
+    connection = connect(node)
+    prose = "Thanks for the quick answer! I'd like to order two more chairs; the price (about $200) is fine. " * 11
+    for name, kind, body in ("1 KB of prose", FORM, "text=" + quote_plus(prose)), ("64 KB of JSON", JSON, order(790)):
+        def cpu_ms(path):
+            before = cpu_ns(node)
+            assert all(send(connection, path, kind, body).status == 200 for _ in range(100))
+            return (cpu_ns(node) - before) / 100e6
+        added = sorted(cpu_ms("/") - cpu_ms("/plain") for _ in range(7))
+        show(f"more CPU for {name}", f"{added[3]:.2f} ms")
 
 
 def harmless(node):
@@ -103,22 +127,30 @@ def waits(node, kind, body):
     return f"p50 {times[100]:.2f} ms, p99 {times[197]:.2f} ms"
 
 
-def slowest(node, crs):
+def slowest(node, crs, path, count):
+    """Shows the slowest bodies for a route, and returns the slowest one."""
     results, connection = [], connect(node)
     for name, kind, body in slow_bodies(crs):
         before = cpu_ns(node)
-        statuses = [send(connection, "/", kind, body).status for _ in range(3)]
+        statuses = [send(connection, path, kind, body).status for _ in range(3)]
         results.append(((cpu_ns(node) - before) / 3e6, name, statuses[0], kind, body))
     results.sort(reverse=True)
-    for cpu_ms, name, status, _, _ in results[:8]:
-        show(f"CPU for 255 KB: {name}", f"{cpu_ms:.1f} ms, status {status}")
+    for cpu_ms, name, status, _, _ in results[:count]:
+        show(f"CPU for 255 KB to {path}: {name}", f"{cpu_ms:.1f} ms, status {status}")
+    return results[0][3:]
+
+
+def delays(node, slowest_body):
     others = [("a GET", None, None), ("a form of 10 KB", FORM, "text=" + quote_plus("The night was dark and cold. " * 350))]
     for name, kind, body in others:
         show(f"{name}, alone", waits(node, kind, body))
-        attacker = multiprocessing.Process(target=flood, args=(node, *results[0][3:]), daemon=True)
-        attacker.start()
-        show(f"{name}, while another client sends the slowest body", waits(node, kind, body))
-        attacker.kill()
+        for count, what, attack in (1, "slowest body", slowest_body), (1, "longest step", LONGEST_STEP[1:]), (4, "longest step", LONGEST_STEP[1:]):
+            attackers = [multiprocessing.Process(target=flood, args=(node, *attack), daemon=True) for _ in range(count)]
+            for attacker in attackers:
+                attacker.start()
+            show(f"{name}, during floods of the {what}: {count}", waits(node, kind, body))
+            for attacker in attackers:
+                attacker.kill()
 
 
 def explanations(refusing, other):
@@ -145,15 +177,21 @@ def main():
         until(lambda: other.call("PUT", "/v1/rule_sets/crs?wait=all", {"files": {"empty.conf": ""}}))
         policy = {"type": "waf", "rules": "crs", "paranoia": options.paranoia, "shadow": False}
         other.call("POST", "/v1/apply?wait=all", {"document": json.dumps({
-            "version": 1, "policies": {"shield": policy}, "routes": {"r": {"policies": ["shield"], "respond": {"status": 200}}}})})
+            "version": 1, "policies": {"shield": policy, "built-in": {"type": "waf", "shadow": False}},
+            "routes": {name: {"match": [{"path": {"exact": path}}], "policies": policies, "respond": {"status": 200}}
+                       for name, path, policies in ROUTES}})})
         memory, start = node.rss_mb("RssAnon"), time.monotonic()
         other.call("PUT", "/v1/rule_sets/crs?wait=all&timeout=60s", {"files": files})
         show("import, until both nodes use the rules", f"{time.monotonic() - start:.2f} s")
         explanations(node, other)
         show("more memory with the rules", f"{node.rss_mb('RssAnon') - memory:.0f} MB")
         harmless(node)
-        slowest(node, options.crs)
+        usual(node)
+        slowest(node, options.crs, "/built-in", 3)
+        slowest_body = slowest(node, options.crs, "/", 8)
         show("more memory after the slowest requests", f"{node.rss_mb('RssAnon') - memory:.0f} MB")
+        delays(node, slowest_body)
+        show("more memory after the floods", f"{node.rss_mb('RssAnon') - memory:.0f} MB")
 
 
 if __name__ == "__main__":
