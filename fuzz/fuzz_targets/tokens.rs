@@ -1,7 +1,8 @@
 //! Join tokens, admin tokens, API keys and sessions of the console. Each must survive being printed
-//! and parsed again, and must be rejected with one changed character. The first two bytes of an input
-//! are the position and the new value of this character. The rest is the text, or random bytes for a
-//! new token. The text is also read as `Accept-Encoding`, as for the files of the console.
+//! and parsed again, and must be rejected with one changed character. The first two bytes of an
+//! input are the position and the new value of this character. The rest is the text, or random
+//! bytes for a new token. The text is also read as `Accept-Encoding`, as for the files of the
+//! console.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
 use http::{HeaderValue, Request};

@@ -1,5 +1,5 @@
-//! Serves the files of the web console. They contain no data of the cluster: the page asks the admin API
-//! for that.
+//! Serves the files of the web console. They contain no data of the cluster: the page asks the
+//! admin API for that.
 
 mod encoding;
 
@@ -47,8 +47,8 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
      connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
      require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// The beginning of the paths of all files but the page. It changes with their content, so browsers can
-/// keep them.
+/// The beginning of the paths of all files but the page. It changes with their content, so browsers
+/// can keep them.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let all: Vec<u8> = FILES.iter().flat_map(|(_, content)| content.iter().copied()).collect();
     hex(&digest(&SHA256, &all).as_ref()[..8])

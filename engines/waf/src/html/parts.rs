@@ -28,7 +28,7 @@ pub(super) enum Part {
     Doctype(Range<usize>),
 }
 
-/// What is expected next.
+/// The kind of text that is expected next.
 #[derive(Debug, Clone, Copy)]
 enum State {
     Text,
@@ -38,7 +38,7 @@ enum State {
     Value(u8),
 }
 
-/// A place in a value, and what is expected there.
+/// A place in a value, with the state of the reader.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Position {
     pub at: usize,

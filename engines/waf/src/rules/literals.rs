@@ -2,7 +2,7 @@
 //!
 //! Two tables of hashes tell at which few places of a text a literal may begin. A trie then finds
 //! the literals that begin there. An Aho-Corasick automaton would look at each byte only once, but
-//! with so many literals it needs 6 to 15 ns for a byte, and the hashes less than 2.
+//! with thousands of literals it needs 6 to 15 ns for a byte, and the hashes less than 2.
 
 use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::NFA};
 
@@ -49,7 +49,7 @@ pub(super) struct Occurrence {
 }
 
 impl Literals {
-    /// Compiles literals, none of which may be empty.
+    /// Compiles literals. They must not be empty.
     pub(super) fn new(literals: &[impl AsRef<[u8]>]) -> Result<Self, BuildError> {
         let trie =
             NFA::builder().ascii_case_insensitive(true).prefilter(false).dense_depth(3).build(literals)?;
