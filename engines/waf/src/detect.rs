@@ -23,7 +23,7 @@ const VALUE_MAX: usize = 100;
 const VALUE_COST: usize = 20;
 const BYTE_COST: usize = 1;
 
-/// A rule that works without a rule set. The ids and tags are those of CRS and of ModSecurity, so
+/// A rule that works without a rule set. It has the same id and tag as in CRS or ModSecurity, so
 /// that exceptions remain valid when a rule set is added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
@@ -276,7 +276,7 @@ impl Section {
         }
     }
 
-    /// Returns the rules for one of its values.
+    /// Returns the rules for a value of this section.
     fn rules(self, Value { variable, name, bytes }: Value<'_>) -> &'static [Rule] {
         match self {
             Self::Headers if !matches!(name, b"user-agent" | b"referer") => &[],

@@ -1,7 +1,8 @@
 //! The work of an inspection: what it has done, when it pauses, and how much it may do.
 
-/// The most work for a request at level 1 of paranoia, in nanoseconds. Harmless texts of 256 KiB
-/// need up to three quarters of it, if no transition is known yet.
+/// The most work for a request at level 1 of paranoia, in nanoseconds. Most harmless texts of 256
+/// KiB need up to three quarters of it if no transition is known yet. English texts with findings
+/// need nine tenths.
 const WORK_MAX: usize = 25_000_000;
 
 /// Whether an inspection has more to do.

@@ -79,8 +79,8 @@ impl Bits {
 #[derive(Debug)]
 enum Check {
     Always,
-    /// One of these bytes occurs, or a literal of the group.
-    One {
+    /// A byte of the set occurs, or a literal of the group.
+    Occurs {
         bytes: ByteSet,
         group: Option<usize>,
     },
@@ -207,7 +207,7 @@ impl Filter {
         self.checks.len()
     }
 
-    /// Returns the conditions whose keys have one of these bytes.
+    /// Returns the conditions whose keys contain a byte of this set.
     fn candidates(&self, bytes: ByteSet) -> Bits {
         let mut candidates = Bits::default();
         bytes.intersection(self.key_bytes).for_each(|byte| {
@@ -317,7 +317,7 @@ impl Check {
                 other => others.push(Self::new(other, numbers)),
             }
         }
-        let one = Self::One { bytes, group: (!literals.is_empty()).then(|| numbers.group(literals)) };
+        let one = Self::Occurs { bytes, group: (!literals.is_empty()).then(|| numbers.group(literals)) };
         if others.is_empty() {
             return one;
         }
@@ -329,13 +329,13 @@ impl Check {
         // One look at the key usually saves looking at all alternatives.
         let (mut literals, mut bytes) = (Vec::new(), ByteSet::EMPTY);
         condition.key(&mut literals, &mut bytes);
-        Self::All(vec![Self::One { bytes, group: Some(numbers.group(literals)) }, any])
+        Self::All(vec![Self::Occurs { bytes, group: Some(numbers.group(literals)) }, any])
     }
 
     /// Returns about how long a check takes.
     fn size(&self) -> usize {
         match self {
-            Self::Always | Self::One { .. } => 1,
+            Self::Always | Self::Occurs { .. } => 1,
             Self::All(inner) | Self::Any(inner) => inner.iter().map(Self::size).sum(),
         }
     }
@@ -345,7 +345,7 @@ impl Check {
         work.add(CHECK_COST);
         match self {
             Self::Always => true,
-            Self::One { bytes, group } => bytes.intersects(found) || group.is_some_and(is_found),
+            Self::Occurs { bytes, group } => bytes.intersects(found) || group.is_some_and(is_found),
             Self::All(inner) => inner.iter().all(|one| one.is_met(found, is_found, work)),
             Self::Any(inner) => inner.iter().any(|one| one.is_met(found, is_found, work)),
         }

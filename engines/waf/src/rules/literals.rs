@@ -15,8 +15,8 @@ const PLACE_COST: usize = 1;
 const CANDIDATE_COST: usize = 6;
 const TRIE_COST: usize = 20;
 const STEP_COST: usize = 4;
-/// The lengths of the beginnings in the second table. A literal is known by the longest one that it
-/// has.
+/// The lengths of the beginnings in the second table. Each literal is stored with its longest such
+/// beginning.
 const PREFIXES: [usize; 3] = [3, 4, 6];
 /// The bits of an index into a table.
 const HASH_BITS: u32 = 15;

@@ -60,8 +60,8 @@ pub(super) enum NumberTest {
 }
 
 impl Operator {
-    /// Parses `@streq text`. A text without an operator is a regular expression. `folder` is the
-    /// one of the rule file, for files with phrases.
+    /// Parses `@streq text`. A text without an operator is a regular expression. Files with phrases
+    /// are read from `folder`, which contains the rule file.
     pub(super) fn parse(text: &str, folder: &str, files: &Files, names: &mut Names) -> Result<Self, Problem> {
         let Some(text) = text.strip_prefix('@') else {
             return Ok(Self::Regex(Arc::new(Pattern::parse(text)?)));

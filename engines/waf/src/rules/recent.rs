@@ -11,8 +11,8 @@ const BYTES_MAX: usize = 256;
 /// The beginnings of the headers whose values repeat, and have no secrets.
 const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"sec-ch-", b"user-agent"];
 
-/// The recent values of one thread or one request, for one program. A value replaces the one that
-/// has the same place.
+/// The recent values of one thread or one request, for one program. A new value replaces the old
+/// value in its place.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     places: Vec<Option<Box<Entry>>>,

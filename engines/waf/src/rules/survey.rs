@@ -41,12 +41,12 @@ pub(super) struct Survey {
     all: Bits,
     /// The recent values that the cache of the thread must not keep.
     recent: Option<Recent>,
-    current: Current,
+    current: ValueSurvey,
 }
 
 /// The progress with one value.
 #[derive(Debug, Default)]
-struct Current {
+struct ValueSurvey {
     has_begun: bool,
     /// Set if the transformations are dropped at the end.
     mark: Option<Mark>,
@@ -131,7 +131,7 @@ impl Survey {
     }
 }
 
-impl Current {
+impl ValueSurvey {
     /// Returns the conditions that a value or one of its transformations meets.
     fn advance(
         &mut self,

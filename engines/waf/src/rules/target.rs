@@ -227,8 +227,8 @@ fn with_array_names(name: &[u8]) -> Vec<u8> {
     output
 }
 
-/// Splits a list of targets at `|`, except within quotes and patterns. Returns the targets, and
-/// those that begin with `!`.
+/// Splits a list of targets at `|`, except within quotes and patterns. Returns the targets, and the
+/// excluded targets, which begin with `!`.
 pub(super) fn parse_targets(text: &str, names: &mut Names) -> Result<(Vec<Target>, Vec<Target>), Problem> {
     let (mut targets, mut excluded) = (Vec::new(), Vec::new());
     let mut rest = text;

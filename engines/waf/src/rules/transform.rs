@@ -97,7 +97,7 @@ impl Transform {
         })
     }
 
-    /// False if the transformation leaves a value as it is, although one of its triggers occurs.
+    /// False if the transformation leaves a value unchanged, although one of its triggers occurs.
     /// `bytes` are the bytes of the value.
     pub(super) fn may_change(self, value: &[u8], bytes: ByteSet) -> bool {
         let has = |signs: &[u8]| bytes.intersects(ByteSet::of(signs));

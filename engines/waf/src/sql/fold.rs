@@ -86,7 +86,7 @@ pub(super) struct Fold<'a> {
 #[derive(Debug)]
 pub(super) struct PausedFold {
     fold: Fold<'static>,
-    /// The texts of the tokens, and then that of the comment.
+    /// The texts of the tokens, and then the text of the comment.
     texts: Vec<Vec<u8>>,
 }
 

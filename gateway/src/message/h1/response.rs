@@ -155,7 +155,7 @@ mod tests {
             };
             assert_eq!(read("a: 1", HEADERS_MAX).unwrap().unwrap().parts.headers.len(), HEADERS_MAX);
             assert_eq!(read("a: 1", HEADERS_MAX + 1).unwrap_err(), Fault::HeadersTooMany);
-            // A `HeaderMap` with room for so many would panic.
+            // A `HeaderMap` with room for 30,000 headers would panic.
             assert_eq!(read("a", 30_000).unwrap_err(), Fault::HeadersTooMany);
         }
     }

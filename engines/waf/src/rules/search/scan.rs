@@ -19,7 +19,7 @@ const LANE_BYTES_MAX: usize = 512;
 const GUESSING_BYTES: usize = 12;
 /// The number of bytes that a walk follows before it uses lanes, which are wasted if it stops soon.
 const FIRST_BYTES: usize = 32;
-/// The length from which a text is not tried without a [`Scan`].
+/// Texts below this length are first tried with [`is_known_mismatch`].
 const SHORT_BYTES_MAX: usize = 128;
 
 /// A pass over a text. Its positions count the bytes in the direction of the automaton.
@@ -168,7 +168,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Follows all lanes until one of them stops. Returns their states, and the number of steps.
+    /// Follows all lanes until a lane stops. Returns their states, and the number of steps.
     #[inline(never)]
     fn follow_all(&self, mut states: [u32; LANES], [a, b, c, d]: [&[u8]; LANES]) -> ([u32; LANES], usize) {
         let len = a.len().min(b.len()).min(c.len()).min(d.len());
@@ -187,7 +187,7 @@ impl Walk<'_> {
         (states, len)
     }
 
-    /// Follows four parts of a block at the same time. That is three times as fast, since a step
+    /// Follows four parts of a block at the same time. That is about twice as fast, since a step
     /// mostly waits for the step before.
     ///
     /// The first state of a later part is a guess. Most automata forget all but the last few bytes,
