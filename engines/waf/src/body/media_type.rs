@@ -6,6 +6,9 @@ use crate::unclear::Unclear;
 /// can hide.
 const CHARSETS: [&str; 6] = ["utf-8", "utf8", "us-ascii", "iso-8859-1", "iso-8859-15", "windows-1252"];
 
+/// The most parameters of a media type. Each one is compared with all earlier ones.
+const PARAMETERS_MAX: usize = 16;
+
 /// A media type with its parameters.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MediaType {
@@ -19,7 +22,8 @@ impl MediaType {
     /// Parses a media type (RFC 9110, section 8.3.1).
     ///
     /// # Errors
-    /// If a parameter is repeated or has unusual quotes, or if the charset is not allowed.
+    /// If there are too many parameters, one is repeated or has unusual quotes, or the charset is
+    /// not allowed.
     pub(super) fn parse(value: &[u8]) -> Result<Self, Unclear> {
         const MALFORMED: Unclear = Unclear::Malformed("its Content-Type is malformed");
         let value = std::str::from_utf8(value).map_err(|_| MALFORMED)?;
@@ -44,6 +48,9 @@ impl MediaType {
             }
             if parameters.iter().any(|(earlier, _)| *earlier == name) {
                 return Err(Unclear::Malformed("its Content-Type repeats a parameter"));
+            }
+            if parameters.len() >= PARAMETERS_MAX {
+                return Err(Unclear::Malformed("its Content-Type has more than 16 parameters"));
             }
             parameters.push((name, value.to_owned()));
             rest = after;
@@ -110,6 +117,16 @@ pub(super) fn is_token(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_number_of_parameters_is_limited() {
+        let parse = |count| {
+            let parameters = (0..count).map(|number| format!("; p{number}=1"));
+            MediaType::parse(format!("a/b{}", parameters.collect::<String>()).as_bytes())
+        };
+        assert!(parse(PARAMETERS_MAX).is_ok());
+        assert!(matches!(parse(PARAMETERS_MAX + 1), Err(Unclear::Malformed(_))));
+    }
 
     #[test]
     fn parameters_are_read_in_one_way() {

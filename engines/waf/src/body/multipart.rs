@@ -16,6 +16,8 @@ use crate::{
 
 /// The longest boundary.
 const BOUNDARY_BYTES_MAX: usize = 70;
+/// The longest head of a part, in bytes. The name of the part is copied for each header.
+const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
 const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
 
@@ -102,6 +104,9 @@ fn read_part(part: &[u8], arguments: &mut Arguments, body: &mut Body) -> Result<
 
 /// Reads the headers of a part. Returns their names in lower case.
 fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
+    if head.len() > HEAD_BYTES_MAX {
+        return Err(Unclear::Malformed("a part of its body has more than 8 KiB of headers"));
+    }
     let head = std::str::from_utf8(head).map_err(|_| HEADER)?;
     let mut lines: Vec<(String, String)> = Vec::new();
     for line in head.split("\r\n").filter(|line| !line.is_empty()) {

@@ -139,6 +139,16 @@ fn multipart_bodies_that_parsers_read_differently_are_refused() {
 }
 
 #[test]
+fn the_head_of_a_part_is_limited() {
+    let read = |len| {
+        let field = format!("Content-Disposition: form-data; name={}", "a".repeat(len));
+        read(MULTIPART, ["--x", &field, "", "1", "--x--"].join("\r\n"))
+    };
+    assert!(read(8_000).is_ok());
+    assert!(matches!(read(8_200), Err(Malformed(_))));
+}
+
+#[test]
 fn json_becomes_named_values() {
     let json = r#" {"items": [{"name": "a\u0027\ud83d\ude00"}, 1.5e3, []], "b": {"<x>": {}}, "b": null, "c": true} "#;
     let expected = "json.items.0.name=a'😀|json.items.2=|json.b.<x>=|json.b=null|json.c=true";
