@@ -7,7 +7,8 @@ use std::sync::{Arc, LazyLock};
 use waf::{
     Detection, Finding, Head, Progress, find_script, find_sql,
     request::Request,
-    rules::{self, Files, Inspection, Program, RuleSet, Scratch, Settings},
+    rules::{self, Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
+    run_to_end,
 };
 
 const ATTACK: &str = "1' or 1=1 --<script>";
@@ -33,10 +34,10 @@ static PROGRAM: LazyLock<Arc<Program>> = LazyLock::new(|| {
 /// Runs the rules in turns of this work.
 fn run_rules(request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<rules::Finding> {
     let mut inspection = Inspection::new(PROGRAM.clone(), [].into(), 5).with_work_factor(usize::MAX);
-    inspection.begin_head(request);
-    while inspection.advance(scratch, turn) == Progress::More {}
-    inspection.begin_body(request);
-    while inspection.advance(scratch, turn) == Progress::More {}
+    inspection.begin(Phase::Head);
+    while inspection.advance(request, scratch, turn) == Progress::More {}
+    inspection.begin(Phase::Body);
+    while inspection.advance(request, scratch, turn) == Progress::More {}
     inspection.findings().to_vec()
 }
 
@@ -63,8 +64,8 @@ fn read(content_type: &[u8], target: &str, body: &[u8]) -> Option<Request> {
     let findings = inspect(&request, true);
     assert!(findings.iter().all(|finding| !finding.target.is_empty() && finding.score > 0));
     // The gateway reads bodies of other types in this way.
-    let _ = request.clone().read_hidden_body(body.to_vec());
-    request.read_body(body.to_vec()).ok()?;
+    let _ = run_to_end(request.clone().read_hidden_body(body.to_vec()));
+    run_to_end(request.read_body(body.to_vec())).ok()?;
     Some(request)
 }
 

@@ -16,7 +16,7 @@ use std::{
 use waf::{
     Progress,
     request::{Body, Field, Request, Syntax},
-    rules::{Files, Inspection, Program, RuleSet, Scratch, Settings},
+    rules::{Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
 };
 
 fn field(name: &str, value: &str) -> Field {
@@ -44,8 +44,7 @@ fn request(method: &str, target: &str) -> Request {
         ],
         cookies: vec![field("session", "4f1c9d2e7b"), field("theme", "dark")],
         query: query.collect(),
-        excess: None,
-        body: Body::default(),
+        ..Request::default()
     }
 }
 
@@ -86,14 +85,10 @@ fn form(value: &str) -> Request {
 #[inline(never)]
 fn inspect(program: &Arc<Program>, request: &Request, scratch: &mut Scratch) -> (usize, bool, u64) {
     let mut inspection = Inspection::new(program.clone(), [].into(), 5);
-    for is_body in [false, true] {
-        if is_body {
-            inspection.begin_body(request)
-        } else {
-            inspection.begin_head(request)
-        }
+    for phase in [Phase::Head, Phase::Body] {
+        inspection.begin(phase);
         loop {
-            match inspection.advance(scratch, 100_000) {
+            match inspection.advance(request, scratch, 100_000) {
                 Progress::Done => break,
                 Progress::More => {}
                 Progress::TooMuch => return (inspection.findings().len(), true, inspection.work() as u64),

@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 use waf::{
     Progress,
     request::{Body, Field, Request, Syntax},
-    rules::{Files, Inspection, Program, RuleSet, Scratch, Settings},
+    rules::{Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
 };
 
 const BYTES: usize = 64 * 1024;
@@ -55,8 +55,8 @@ fn measure(program: &Arc<Program>, value: &str, rounds: u32, scratch: &mut Scrat
     let start = cpu_time();
     for _ in 0..rounds {
         let mut inspection = Inspection::new(program.clone(), [].into(), 5);
-        inspection.begin_body(&request);
-        while inspection.advance(scratch, usize::MAX) == Progress::More {}
+        inspection.begin(Phase::Body);
+        while inspection.advance(&request, scratch, usize::MAX) == Progress::More {}
         work = inspection.work();
     }
     let time = (cpu_time() - start) / rounds;

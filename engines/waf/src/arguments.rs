@@ -32,10 +32,9 @@ impl Arguments {
     }
 
     /// Adds an argument, and a second one if applications may decode the value again.
-    pub(crate) fn add(&mut self, name: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Result<(), Unclear> {
-        let field = Field { name: name.into(), value: value.into() };
-        let decoded = decode_text(&field.value).map(|value| Field { name: field.name.clone(), value });
-        self.push(field)?;
+    pub(crate) async fn add(&mut self, name: Vec<u8>, value: Vec<u8>) -> Result<(), Unclear> {
+        let decoded = decode_text(&value).await.map(|value| Field { name: name.clone(), value });
+        self.push(Field { name, value })?;
         decoded.map_or(Ok(()), |field| self.push(field))
     }
 

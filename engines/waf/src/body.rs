@@ -29,11 +29,11 @@ impl Request {
         Ok(syntax(self.media_type()?.as_ref()))
     }
 
-    /// Reads the body, which is not compressed.
+    /// Reads the body, which is not compressed. The future does no I/O, but pauses often.
     ///
     /// # Errors
     /// If applications may read the body in different ways.
-    pub fn read_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
+    pub async fn read_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
         let media_type = self.media_type()?;
         let syntax = syntax(media_type.as_ref());
         if raw.is_empty() || syntax == Syntax::None {
@@ -45,20 +45,20 @@ impl Request {
         match syntax {
             Syntax::None => {}
             Syntax::Form => {
-                form::read(&raw, &mut arguments)?;
+                form::read(&raw, &mut arguments).await?;
                 form::check_charset(&arguments)?;
                 // `curl -d` calls every body a form, so applications accept JSON and XML with this type.
-                read_document(&raw, Syntax::guess(&raw), &mut body)?;
+                read_document(&raw, Syntax::guess(&raw), &mut body).await?;
             }
             Syntax::Multipart => {
                 let boundary = media_type.as_ref().and_then(|media_type| media_type.parameter("boundary"));
-                multipart::read(&raw, boundary.unwrap_or_default(), &mut arguments, &mut body)?;
+                multipart::read(&raw, boundary.unwrap_or_default(), &mut arguments, &mut body).await?;
                 form::check_charset(&arguments)?;
             }
-            Syntax::Json => json::read(&raw, &mut arguments)?,
+            Syntax::Json => json::read(&raw, &mut arguments).await?,
             Syntax::Xml => {
                 let charset = media_type.as_ref().and_then(|media_type| media_type.parameter("charset"));
-                xml::read(&raw, charset, &mut body)?;
+                xml::read(&raw, charset, &mut body).await?;
             }
         }
         body.arguments.extend(arguments.into_fields());
@@ -66,20 +66,20 @@ impl Request {
         Ok(())
     }
 
-    /// Reads a body by its content, since `Content-Type` names a type that is not inspected. Mistakes in it
-    /// are allowed: it may really have another type.
+    /// Reads a body by its content, since `Content-Type` names a type that is not inspected.
+    /// Mistakes are allowed, because the body may really have that type.
     ///
     /// # Errors
     /// If the body exceeds a limit, or is XML with a document type or a charset that is not allowed.
-    pub fn read_hidden_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
+    pub async fn read_hidden_body(&mut self, raw: Vec<u8>) -> Result<(), Unclear> {
         let syntax = Syntax::guess(&raw);
         let mut body = Body { syntax, ..Body::default() };
         match syntax {
             Syntax::None | Syntax::Multipart => return Ok(()),
-            Syntax::Json | Syntax::Xml => read_document(&raw, syntax, &mut body)?,
+            Syntax::Json | Syntax::Xml => read_document(&raw, syntax, &mut body).await?,
             Syntax::Form => {
                 let mut arguments = Arguments::for_json();
-                form::read(&raw, &mut arguments)?;
+                form::read(&raw, &mut arguments).await?;
                 body.arguments = arguments.into_fields();
             }
         }
@@ -98,17 +98,17 @@ impl Request {
 }
 
 /// Reads a body that looks like JSON or XML. It may have mistakes.
-fn read_document(raw: &[u8], syntax: Syntax, body: &mut Body) -> Result<(), Unclear> {
-    let wide = guess::decode_wide(raw);
+async fn read_document(raw: &[u8], syntax: Syntax, body: &mut Body) -> Result<(), Unclear> {
+    let wide = guess::decode_wide(raw).await;
     let text = wide.as_ref().map_or(raw, String::as_bytes);
     match syntax {
         Syntax::Json => {
             let mut arguments = Arguments::for_json();
-            json::read_tolerantly(text, &mut arguments)?;
+            json::read_tolerantly(text, &mut arguments).await?;
             body.arguments = arguments.into_fields();
             Ok(())
         }
-        Syntax::Xml => xml::read_tolerantly(text, body),
+        Syntax::Xml => xml::read_tolerantly(text, body).await,
         Syntax::None | Syntax::Form | Syntax::Multipart => Ok(()),
     }
 }

@@ -3,6 +3,7 @@
 use std::{mem::take, ops::Range};
 
 use crate::{
+    conversion::Conversion,
     escapes::{decode_again, decode_path},
     exception::Exception,
     html::ScriptSearch,
@@ -131,8 +132,8 @@ struct Value<'a> {
 struct Searches {
     /// The rules that are left.
     rules: &'static [Rule],
-    /// The value as applications see it that decode it again, if that differs.
-    decoded: Option<Vec<u8>>,
+    /// The value after a second decoding.
+    decoded: Conversion,
     /// True if the first rule has found nothing in the value itself.
     reads_decoded: bool,
     sql: SqlSearch,
@@ -240,7 +241,7 @@ impl Detection {
             (false, false) => return None,
         };
         let (sql, script) = Default::default();
-        Some(Searches { rules, decoded: decode_again(bytes), reads_decoded: false, sql, script })
+        Some(Searches { rules, decoded: Conversion::default(), reads_decoded: false, sql, script })
     }
 }
 
@@ -295,8 +296,11 @@ impl Searches {
     /// Continues the search of a rule in the value, and then in its decoded form.
     fn find(&mut self, rule: Rule, value: Value<'_>, work: &mut Work) -> Result<Option<Finding>, Paused> {
         loop {
-            let bytes = if self.reads_decoded { self.decoded.as_deref() } else { Some(value.bytes) };
-            let Some(bytes) = bytes else { return Ok(None) };
+            let mut bytes = value.bytes;
+            if self.reads_decoded {
+                let Some(decoded) = decode_again(bytes, &mut self.decoded, work)? else { return Ok(None) };
+                bytes = decoded;
+            }
             let found =
                 if rule == SQL { self.sql.advance(bytes, work) } else { self.script.advance(bytes, work) }?;
             (self.sql, self.script) = Default::default();
@@ -350,7 +354,7 @@ mod tests {
         let head = Head { path, query: Some(query), ..Head::default() };
         let headers = headers.iter().map(|(name, value)| (*name, value.as_bytes()));
         let mut request = Request::from_head(head, headers);
-        request.read_body(body.as_bytes().to_vec()).unwrap();
+        crate::run_to_end(request.read_body(body.as_bytes().to_vec())).unwrap();
         request
     }
 

@@ -1,37 +1,100 @@
 //! Escapes: `%27`, `%u0027`, `\u0027`.
 
-use memchr::memchr3;
+use std::ops::Range;
+
+use memchr::{memchr2, memchr3};
+
+use crate::{
+    conversion::{self, Conversion, for_each_token},
+    work::{Paused, Work},
+};
+
+/// The time for decoding a byte again, in nanoseconds.
+const BYTE_COST: usize = 2;
 
 /// Decodes a name or value of a form: `+` is a space, and `%27` a quote. A percent sign without two
 /// digits remains, as in browsers.
-pub(crate) fn decode_form(text: &[u8]) -> Vec<u8> {
-    let text: Vec<u8> = text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
-    decode(text, false)
+pub(crate) async fn decode_form(text: &[u8]) -> Vec<u8> {
+    if memchr2(b'%', b'+', text).is_none() {
+        return text.to_vec();
+    }
+    conversion::run_with_pauses(convert_form, text).await
 }
 
 /// Decodes a path.
 pub(crate) fn decode_path(text: &[u8]) -> Vec<u8> {
-    decode(text.to_vec(), false)
-}
-
-/// Returns a value as applications see it that decode it again, that know `%u0027`, that ignore zeros,
-/// or that replace wide characters, such as `＜`. Returns `None` if they see the same value.
-pub(crate) fn decode_again(value: &[u8]) -> Option<Vec<u8>> {
-    if !value.iter().any(|byte| matches!(byte, b'%' | 0 | 0xef)) {
-        return None;
+    if !text.contains(&b'%') {
+        return text.to_vec();
     }
-    let mut decoded = decode(value.to_vec(), true);
-    decoded.retain(|byte| *byte != 0);
-    (decoded.len() < value.len()).then_some(decoded)
+    conversion::run(|text, chunk, output| convert_percent(text, chunk, output, b'+'), text)
 }
 
-/// Returns a text without the escapes of JSON (`\u0027`), and without characters that have more bytes in
-/// UTF-8 than they need, which some old applications accept. Returns `None` if it has neither.
-pub(crate) fn decode_text(text: &[u8]) -> Option<Vec<u8>> {
+/// Returns a value after a second decoding, or `None` if that changes nothing. Some applications
+/// decode twice, know `%u0027`, ignore zeros, or replace wide characters such as `＜`. After a
+/// pause, call it again with the same value and conversion.
+pub(crate) fn decode_again<'c>(
+    value: &[u8],
+    conversion: &'c mut Conversion,
+    work: &mut Work,
+) -> Result<Option<&'c [u8]>, Paused> {
+    if !conversion.has_begun() && memchr3(b'%', 0, 0xef, value).is_none() {
+        return Ok(None);
+    }
+    while !conversion.is_complete(value) {
+        work.check()?;
+        work.add(conversion.step(convert_tolerantly, value).len() * BYTE_COST);
+    }
+    Ok((conversion.output.len() < value.len()).then_some(&conversion.output))
+}
+
+/// Returns a text without the escapes of JSON (`\u0027`), and without characters that have more
+/// bytes in UTF-8 than they need, which some old applications accept. Returns `None` if it has
+/// neither.
+pub(crate) async fn decode_text(text: &[u8]) -> Option<Vec<u8>> {
     memchr3(b'\\', 0xc0, 0xc1, text)?;
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((first, after)) = rest.split_first() {
+    Some(conversion::run_with_pauses(convert_characters, text).await)
+        .filter(|decoded| decoded.len() < text.len())
+}
+
+fn convert_form(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    convert_percent(text, chunk, output, b' ')
+}
+
+/// Decodes `%27`, and replaces `+` by `plus`.
+#[inline]
+fn convert_percent(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>, plus: u8) -> usize {
+    for_each_token(text, chunk, |first, after| {
+        let escape = if first == b'%' { escaped_byte(after) } else { None };
+        let (byte, after) = escape.unwrap_or((if first == b'+' { plus } else { first }, after));
+        output.push(byte);
+        after
+    })
+}
+
+/// Also decodes the escapes that only some applications know, and removes zeros.
+fn convert_tolerantly(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    for_each_token(text, chunk, |first, after| {
+        let escape = match (first, after) {
+            (b'%', [b'u' | b'U', digits @ ..]) => {
+                number(digits, 4).map(|(code, after)| (narrow(code), after))
+            }
+            (b'%', digits) => escaped_byte(digits),
+            // The three bytes of the characters from U+FF01 to U+FF5E.
+            (0xef, [0xbc, low @ 0x81..=0xbf, after @ ..]) => Some((low - 0x60, after)),
+            (0xef, [0xbd, low @ 0x80..=0x9e, after @ ..]) => Some((low - 0x20, after)),
+            _ => None,
+        };
+        let (byte, after) = escape.unwrap_or((first, after));
+        if byte != 0 {
+            output.push(byte);
+        }
+        after
+    })
+}
+
+/// Decodes `\u0027`, and characters with too many bytes.
+fn convert_characters(text: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    for_each_token(text, chunk, |first, after| {
         let character = match (first, after) {
             (b'\\', [b'u', digits @ ..]) => number(digits, 4).map(|(code, after)| {
                 (char::from_u32(code.into()).unwrap_or(char::REPLACEMENT_CHARACTER), after)
@@ -41,50 +104,26 @@ pub(crate) fn decode_text(text: &[u8]) -> Option<Vec<u8>> {
             }
             _ => None,
         };
-        match character {
-            Some((character, after)) => {
-                decoded.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-                rest = after;
-            }
-            None => {
-                decoded.push(*first);
-                rest = after;
-            }
-        }
-    }
-    (decoded.len() < text.len()).then_some(decoded)
-}
-
-/// Decodes escapes. `is_wide` stands for the forms that only some applications know.
-fn decode(text: Vec<u8>, is_wide: bool) -> Vec<u8> {
-    if !is_wide && !text.contains(&b'%') {
-        return text;
-    }
-    let mut decoded = Vec::with_capacity(text.len());
-    let mut rest = &*text;
-    while let Some((first, after)) = rest.split_first() {
-        let escape = match (first, after) {
-            (b'%', [b'u' | b'U', digits @ ..]) if is_wide => {
-                number(digits, 4).map(|(code, after)| (narrow(code), after))
-            }
-            (b'%', digits) => number(digits, 2).map(|(code, after)| (code.to_be_bytes()[1], after)),
-            // The three bytes of the characters from U+FF01 to U+FF5E.
-            (0xef, [0xbc, low @ 0x81..=0xbf, after @ ..]) if is_wide => Some((low - 0x60, after)),
-            (0xef, [0xbd, low @ 0x80..=0x9e, after @ ..]) if is_wide => Some((low - 0x20, after)),
-            _ => None,
+        let Some((character, after)) = character else {
+            output.push(first);
+            return after;
         };
-        let (byte, after) = escape.unwrap_or((*first, after));
-        decoded.push(byte);
-        rest = after;
-    }
-    decoded
+        output.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        after
+    })
 }
 
-/// Reads a hexadecimal number of this length.
-fn number(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
+/// Reads two hexadecimal digits.
+fn escaped_byte(text: &[u8]) -> Option<(u8, &[u8])> {
+    number(text, 2).map(|(code, after)| (code.to_be_bytes()[1], after))
+}
+
+/// Reads a hexadecimal number with up to four digits.
+#[inline]
+pub(crate) fn number(text: &[u8], len: usize) -> Option<(u16, &[u8])> {
     let (digits, after) = text.split_at_checked(len)?;
-    let digits = std::str::from_utf8(digits).ok().filter(|digits| !digits.starts_with('+'))?;
-    Some((u16::from_str_radix(digits, 16).ok()?, after))
+    let append = |number: u32, digit: &u8| Some(number << 4 | char::from(*digit).to_digit(16)?);
+    Some((u16::try_from(digits.iter().try_fold(0, append)?).ok()?, after))
 }
 
 /// Returns the byte that old applications use for a character. Wide forms of ASCII characters, such as
@@ -97,20 +136,22 @@ fn narrow(code: u16) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{conversion::Convert, run_to_end};
 
     #[test]
     fn forms_are_decoded_as_browsers_do() {
         for (text, decoded) in
             [("a+b%20c", "a b c"), ("100%", "100%"), ("%2", "%2"), ("%+1%2B", "% 1+"), ("%u0027", "%u0027")]
         {
-            assert_eq!(decode_form(text.as_bytes()), decoded.as_bytes(), "{text}");
+            assert_eq!(run_to_end(decode_form(text.as_bytes())), decoded.as_bytes(), "{text}");
         }
         assert_eq!(decode_path(b"a+b%27"), b"a+b'");
     }
 
     #[test]
     fn texts_can_have_escapes_of_json() {
-        let decoded = |text: &[u8]| decode_text(text).map(|text| String::from_utf8(text).unwrap());
+        let decoded =
+            |text: &[u8]| run_to_end(decode_text(text)).map(|text| String::from_utf8(text).unwrap());
         assert_eq!(decoded(br"' \u006fr\u00201 \u20ac"), Some("' or 1 €".to_owned()));
         assert_eq!(decoded(b"\xc0\xae\xc0\xaf\xc1\x81"), Some("./A".to_owned()));
         assert_eq!(decoded(br"C:\users\u12"), None);
@@ -119,7 +160,13 @@ mod tests {
 
     #[test]
     fn a_second_reading_exists_only_if_it_differs() {
-        let again = |text: &[u8]| decode_again(text).map(|decoded| String::from_utf8(decoded).unwrap());
+        let again = |text: &[u8]| {
+            let mut conversion = Conversion::default();
+            Work::in_shortest_turns(|work| {
+                let decoded = decode_again(text, &mut conversion, work)?;
+                Ok(decoded.map(|decoded| String::from_utf8(decoded.to_vec()).unwrap()))
+            })
+        };
         assert_eq!(again(b"1+1=2"), None);
         assert_eq!(again(b"100% of 5"), None);
         assert_eq!(again(b"%27"), Some("'".to_owned()));
@@ -128,5 +175,19 @@ mod tests {
         assert_eq!(again(b"un%00ion"), Some("union".to_owned()));
         assert_eq!(again("＇＜ａ～é".as_bytes()), Some("'<a~é".to_owned()));
         assert_eq!(again("“1”".as_bytes()), None);
+        assert_eq!(again(&b"%27a".repeat(5_000)), Some("'a".repeat(5_000)));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_chunks_of_a_text_do_not_change_the_result(
+            text in r"(?:%|%27|%u0027|\\u0027|\\|[u2+\x00＜é]){0,12}",
+            len in 1..8_usize,
+        ) {
+            for convert in [convert_form as Convert, convert_tolerantly, convert_characters] {
+                let whole = conversion::run(convert, text.as_bytes());
+                proptest::prop_assert_eq!(conversion::run_in_chunks(len, convert, text.as_bytes()), whole);
+            }
+        }
     }
 }

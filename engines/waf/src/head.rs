@@ -4,6 +4,7 @@ use crate::{
     arguments::{ARGUMENTS_MAX, Arguments},
     body::form,
     escapes::decode_path,
+    pace::run_to_end,
     request::{Field, Request},
     unclear::Unclear,
 };
@@ -26,53 +27,69 @@ pub struct Head<'a> {
 }
 
 impl Request {
-    /// Reads the head of a request. The names of the headers are in lower case.
+    /// Reads the head of a request, without pauses. The names of the headers are in lower case.
     pub fn from_head<'h>(head: Head<'_>, headers: impl Iterator<Item = (&'h str, &'h [u8])>) -> Self {
-        let mut query = Arguments::new(0);
-        let read = form::read(head.query.unwrap_or_default().as_bytes(), &mut query)
-            .and_then(|()| read_path_parameters(head.path, &mut query));
+        let mut request = Self::copy_head(head, headers);
+        run_to_end(request.read_head());
+        request
+    }
+
+    /// Only copies the head of a request. Call [`read_head`](Self::read_head) next.
+    pub fn copy_head<'h>(head: Head<'_>, headers: impl Iterator<Item = (&'h str, &'h [u8])>) -> Self {
         let target = match head.query {
             Some(query) => format!("{}?{query}", head.path),
             None => head.path.to_owned(),
         };
-        let headers: Vec<Field> =
-            headers.map(|(name, value)| Field { name: name.into(), value: value.into() }).collect();
-        let cookies = headers.iter().filter(|header| header.name == b"cookie");
-        let cookies =
-            cookies.flat_map(|header| cookies_of(&header.value).chain(quoted_cookies_of(&header.value)));
-        let cookies: Vec<Field> = cookies.take(ARGUMENTS_MAX + 1).collect();
-        let too_many =
-            (cookies.len() > ARGUMENTS_MAX).then_some(Unclear::Malformed("it has more than 1,000 cookies"));
         Self {
             id: head.id.to_owned(),
             method: head.method.into(),
             target: target.into(),
             protocol: head.protocol,
             client_address: head.client_address.to_owned(),
-            cookies,
-            headers,
-            query: query.into_fields(),
-            excess: read.err().or(too_many),
-            body: Default::default(),
+            headers: headers.map(|(name, value)| Field { name: name.into(), value: value.into() }).collect(),
+            ..Self::default()
         }
+    }
+
+    /// Reads the arguments and cookies. The future does no I/O, but pauses in long heads.
+    pub async fn read_head(&mut self) {
+        let mut query = Arguments::new(0);
+        let read = async {
+            form::read(self.raw_query(), &mut query).await?;
+            read_path_parameters(self.path(), &mut query).await
+        };
+        self.excess = read.await.err();
+        self.query = query.into_fields();
+        let cookies = self.headers.iter().filter(|header| header.name == b"cookie");
+        let cookies =
+            cookies.flat_map(|header| cookies_of(&header.value).chain(quoted_cookies_of(&header.value)));
+        self.cookies = cookies.take(ARGUMENTS_MAX + 1).collect();
+        if self.cookies.len() > ARGUMENTS_MAX {
+            self.excess.get_or_insert(Unclear::Malformed("it has more than 1,000 cookies"));
+        }
+    }
+
+    /// The query as it is forwarded, without the `?`.
+    pub(crate) fn raw_query(&self) -> &[u8] {
+        form::split_once(&self.target, b'?').map_or(b"", |(_, query)| query)
     }
 
     /// The path as it is forwarded.
     pub(crate) fn path(&self) -> &[u8] {
-        self.target.split(|byte| *byte == b'?').next().unwrap_or_default()
+        form::split_once(&self.target, b'?').map_or(&self.target, |(path, _)| path)
     }
 }
 
 /// Reads the parameters in a path: `/cars;color=red/1`. Behind rewrite rules such as `index.php?url=$1`, also
 /// the ones in `/cars&color=red` are arguments.
-fn read_path_parameters(path: &str, arguments: &mut Arguments) -> Result<(), Unclear> {
-    if !path.contains(['=', '%']) {
+async fn read_path_parameters(path: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+    if memchr::memchr2(b'=', b'%', path).is_none() {
         return Ok(());
     }
-    for segment in decode_path(path.as_bytes()).split(|byte| *byte == b'/') {
+    for segment in decode_path(path).split(|byte| *byte == b'/') {
         let parts = segment.split(|byte| matches!(byte, b';' | b'&' | b'?')).skip(1);
         for (name, value) in parts.filter_map(|part| form::split_once(part, b'=')) {
-            arguments.add(name, value)?;
+            arguments.add(name.to_vec(), value.to_vec()).await?;
         }
     }
     Ok(())
@@ -80,22 +97,22 @@ fn read_path_parameters(path: &str, arguments: &mut Arguments) -> Result<(), Unc
 
 /// Reads the cookies with quotes in a `Cookie` header as old applications do (RFC 2109, section 4.4): a value
 /// can contain `;`, and escapes such as `\"` or `\074`.
-fn quoted_cookies_of(header: &[u8]) -> Vec<Field> {
-    let mut cookies = Vec::new();
+fn quoted_cookies_of(header: &[u8]) -> impl Iterator<Item = Field> {
     let mut rest = header;
-    while let Some(at) = memchr::memmem::find(rest, b"=\"") {
-        let name = rest.get(..at).unwrap_or_default().rsplit(|byte| matches!(byte, b';' | b','));
-        let name = name.into_iter().next().unwrap_or_default().trim_ascii();
-        let text = rest.get(at + 2..).unwrap_or_default();
-        let (value, after) = unquote(text);
-        let raw = text.get(..text.len() - after.len()).unwrap_or_default();
-        // Without an escape or separator, the usual reading shows the same.
-        if raw.strip_suffix(b"\"").unwrap_or(raw) != value || value.contains(&b';') {
-            cookies.push(Field { name: name.into(), value });
+    std::iter::from_fn(move || {
+        loop {
+            let at = memchr::memchr_iter(b'=', rest).find(|at| rest.get(at + 1) == Some(&b'"'))?;
+            let (before, text) = (rest.get(..at)?, rest.get(at + 2..)?);
+            let (value, after) = unquote(text);
+            let raw = text.get(..text.len() - after.len())?;
+            rest = after;
+            // Without an escape or separator, the usual reading shows the same.
+            if raw.strip_suffix(b"\"").unwrap_or(raw) != value || value.contains(&b';') {
+                let name = before.rsplit(|byte| matches!(byte, b';' | b',')).next()?;
+                return Some(Field { name: name.trim_ascii().into(), value });
+            }
         }
-        rest = after;
-    }
-    cookies
+    })
 }
 
 /// Returns the text up to the next quote, and what follows it.

@@ -6,11 +6,14 @@
 
 mod arguments;
 mod body;
+mod byte_table;
+mod conversion;
 mod detect;
 mod escapes;
 mod exception;
 mod head;
 mod html;
+mod pace;
 pub mod request;
 pub mod rules;
 mod sql;
@@ -25,6 +28,7 @@ pub use detect::{
 pub use exception::Exception;
 pub use head::Head;
 pub use html::find_script;
+pub use pace::{pause, run_to_end};
 pub use sql::find_sql;
 pub use unclear::Unclear;
 pub use work::Progress;

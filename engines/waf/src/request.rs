@@ -34,6 +34,8 @@ pub struct Request {
     pub excess: Option<Unclear>,
     /// The body.
     pub body: Body,
+    /// The response, for the phases that inspect it.
+    pub response: Response,
 }
 
 /// The syntax of a body.

@@ -5,7 +5,7 @@
 //! use waf::{
 //!     Progress,
 //!     request::{Field, Request},
-//!     rules::{Files, Inspection, Program, RuleSet, Scratch, Settings},
+//!     rules::{Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
 //! };
 //!
 //! let mut files = Files::default();
@@ -16,8 +16,8 @@
 //! let request = Request { query: vec![comment], ..Request::default() };
 //! let mut inspection = Inspection::new(Arc::new(program), [].into(), 5);
 //! let mut scratch = Scratch::default();
-//! inspection.begin_head(&request);
-//! while inspection.advance(&mut scratch, 100_000) == Progress::More {}
+//! inspection.begin(Phase::Head);
+//! while inspection.advance(&request, &mut scratch, 100_000) == Progress::More {}
 //! assert!(inspection.is_denied());
 //! assert_eq!(inspection.findings()[0].target, "ARGS:comment");
 //! ```

@@ -5,6 +5,11 @@
 /// need nine tenths.
 const WORK_MAX: usize = 25_000_000;
 
+/// The size from which a list grows only once more, in bytes.
+const COPIED_BYTES_MAX: usize = 512 << 10;
+/// The most room that a list then gets, in bytes.
+const ROOM_BYTES_MAX: usize = 64 << 20;
+
 /// Whether an inspection has more to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
@@ -79,6 +84,18 @@ impl Work {
     /// Fails if the turn is over.
     pub(crate) fn check(&self) -> Result<(), Paused> {
         if self.done < self.turn_end { Ok(()) } else { Err(Paused) }
+    }
+
+    /// Returns the room to reserve in a full list of `len` items, which needs `more`. Adding an
+    /// item takes at least `cost` nanoseconds.
+    ///
+    /// Growing copies a list and can't pause. So a large list gets room for all the items that the
+    /// remaining work can add. Unused room takes no memory.
+    pub(crate) fn items_to_reserve<T>(&self, len: usize, more: usize, cost: usize) -> usize {
+        if (len + more) * size_of::<T>() <= COPIED_BYTES_MAX {
+            return more;
+        }
+        more + (self.max.saturating_sub(self.done) / cost).min(ROOM_BYTES_MAX / size_of::<T>())
     }
 
     /// Ends the inspection, because its next step would need too much.

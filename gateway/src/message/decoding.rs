@@ -6,7 +6,7 @@ use bytes::Bytes;
 use encoding_rs::{DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 use http::{HeaderMap, HeaderValue, header};
 
-use self::compression::decompress;
+pub(crate) use self::compression::{Decompression, decompress};
 use crate::base::helper;
 
 /// How a body is encoded, by the headers of its message.
@@ -60,9 +60,9 @@ impl BodyEncoding {
             || self.compression.as_ref().is_some_and(|value| !is_identity(value))
     }
 
-    /// Returns a body without its compression.
-    pub(crate) fn decompress(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
-        decompress(self.compression.as_ref(), body, bytes_max)
+    /// Begins to remove the compression of a body, in short steps.
+    pub(crate) fn decompression(&self, body: Bytes, bytes_max: usize) -> Decompression {
+        Decompression::new(self.compression.as_ref(), body, bytes_max)
     }
 
     /// Returns the text of a body: without compression, in UTF-8, and without a byte order mark. Some

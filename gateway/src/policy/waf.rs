@@ -10,7 +10,7 @@ mod spec;
 mod tune;
 mod turns;
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use ::waf::{Head, Unclear, request::Request, request::Syntax};
 use http::{HeaderMap, StatusCode, header};
@@ -21,6 +21,7 @@ use self::{
     inspection::{Engine, Exceptions, Inspection, Obstacle, Part},
     programs::Use,
     response::InspectResponse,
+    turns::Turn,
 };
 pub(crate) use self::{log::AttackMetrics, spec::Spec};
 use super::{Context, Policy, figures::Figures};
@@ -101,7 +102,7 @@ impl Policy for Waf {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         self.inspect(
             exchange,
-            Inspection::new(self, read_head(exchange)),
+            Inspection::new(self, copy_head(exchange)),
             Part::Head,
             Self::continue_with_body,
         )
@@ -112,10 +113,10 @@ impl Policy for Waf {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
-        let mut inspection = Inspection::new(self, read_head(exchange));
+        let mut inspection = Inspection::new(self, copy_head(exchange));
         for part in [Part::Head, Part::Rest] {
             inspection.begin(self, part);
-            while !inspection.advance(self) {}
+            while !inspection.advance(self, Turn::first()) {}
         }
         let (_, findings) = inspection.into_findings();
         let found = findings.iter().map(|finding| match &*finding.target {
@@ -141,10 +142,10 @@ impl Waf {
     ) -> Result<Verdict, Refusal> {
         let mut part = Some(part);
         if let Some(part) = part.take_if(|part| !part.is_long(&inspection.request)) {
-            let began = Instant::now();
+            let turn = Turn::first();
             inspection.begin(self, part);
-            let is_complete = inspection.advance(self);
-            exchange.attacks.add_time(began.elapsed());
+            let is_complete = inspection.advance(self, turn);
+            exchange.attacks.add_time(turn.elapsed());
             if is_complete {
                 return next(self, exchange, inspection);
             }
@@ -322,8 +323,8 @@ fn is_compressed(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Reads the request as the target will get it.
-fn read_head(exchange: &Exchange<'_>) -> Request {
+/// Copies the head of the request as the target will get it.
+fn copy_head(exchange: &Exchange<'_>) -> Request {
     let client_address = exchange.client.nearest().to_string();
     let head = Head {
         id: exchange.id.to_str().unwrap_or_default(),
@@ -337,7 +338,7 @@ fn read_head(exchange: &Exchange<'_>) -> Request {
     let headers = exchange.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
     // The gateway has removed this header, and rules would miss it.
     let is_chunked = exchange.body.is_some() && !exchange.headers.contains_key(header::CONTENT_LENGTH);
-    Request::from_head(head, headers.chain(is_chunked.then_some(("transfer-encoding", &b"chunked"[..]))))
+    Request::copy_head(head, headers.chain(is_chunked.then_some(("transfer-encoding", &b"chunked"[..]))))
 }
 
 #[cfg(test)]

@@ -104,13 +104,14 @@ async fn compressed_bodies_are_inspected() {
     let mut send = async |encoding: &str, body: &[u8]| {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(body).unwrap();
-        let kind = format!("application/x-www-form-urlencoded\r\nContent-Encoding: {encoding}");
+        let kind = format!("application/json\r\nContent-Encoding: {encoding}");
         post(&mut client, &kind, &gzip.finish().unwrap()).await.status
     };
-    assert_eq!(send("gzip", b"a=<script>").await, 403);
+    assert_eq!(send("gzip", br#""<script>""#).await, 403);
     assert_eq!(send("gzip", &[b'a'; 20 << 10]).await, 413);
-    assert_eq!(send("lzma", b"a=b").await, 415);
-    assert_eq!(send("gzip\r\nContent-Encoding: identity", b"a=b").await, 415);
+    assert_eq!(send("gzip", b"[]").await, 200);
+    assert_eq!(send("lzma", b"[]").await, 415);
+    assert_eq!(send("gzip\r\nContent-Encoding: identity", b"[]").await, 415);
 }
 
 #[tokio::test]

@@ -57,7 +57,8 @@ const OWNED: [(&str, &[&str]); 7] = [
     ("chitchat", &["node"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
     ("prost", &["cluster-proto", "journal", "raft", "traffic"]),
-    ("tokio", &["ctl", "gateway", "node", "raft"]),
+    // `waf` only implements the traits with which quick-xml reads. A test below checks that.
+    ("tokio", &["ctl", "gateway", "node", "raft", "waf"]),
 ];
 
 type Uses = BTreeMap<String, BTreeSet<String>>;
@@ -116,6 +117,24 @@ fn a_dependency_on_a_higher_layer_is_found() {
     {
         assert_eq!(violations(&uses(krate, other)).len(), 1, "{krate} -> {other}");
     }
+}
+
+/// Returns the lines that name tokio in the sources of a folder.
+fn lines_with_tokio(path: &Path) -> Vec<String> {
+    if path.is_dir() {
+        return fs::read_dir(path)
+            .unwrap()
+            .flat_map(|entry| lines_with_tokio(&entry.unwrap().path()))
+            .collect();
+    }
+    let source = fs::read_to_string(path).unwrap_or_default();
+    source.lines().filter(|line| line.contains("tokio")).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_firewall_uses_no_runtime_and_no_sockets() {
+    let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../engines/waf/src"));
+    assert_eq!(lines_with_tokio(sources), ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]);
 }
 
 /// The rooms of `gateway/src`, from top to bottom. A room uses only the rooms below it.

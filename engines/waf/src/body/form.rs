@@ -1,33 +1,37 @@
 //! Forms, and queries, which have the same syntax.
 
 use super::media_type;
-use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear};
+use crate::{arguments::Arguments, escapes::decode_form, pace::Pace, unclear::Unclear};
 
 /// Reads the arguments of a form or query.
 ///
 /// Where frameworks differ, an argument is added for each reading: some also split at `;`, and some
 /// take a text without `=` as a value, not as a name.
-pub(crate) fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
-    for pair in text.split(|byte| *byte == b'&').filter(|pair| !pair.is_empty()) {
-        read_pair(pair, arguments)?;
-        if pair.contains(&b';') {
-            let parts = pair.split(|byte| *byte == b';').filter(|part| !part.is_empty());
-            parts.into_iter().try_for_each(|part| read_pair(part, arguments))?;
+pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+    let (mut pace, mut read) = (Pace::default(), 0);
+    for pair in text.split(|byte| *byte == b'&') {
+        let parts = pair.contains(&b';').then(|| pair.split(|byte| *byte == b';'));
+        for reading in std::iter::once(pair).chain(parts.into_iter().flatten()) {
+            read += reading.len() + 1;
+            pace.reach(read).await;
+            if !reading.is_empty() {
+                read_pair(reading, arguments).await?;
+            }
         }
     }
     Ok(())
 }
 
-fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+async fn read_pair(pair: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     if let Some((name, value)) = split_once(pair, b'=') {
-        return arguments.add(decode_form(name), decode_form(value));
+        return arguments.add(decode_form(name).await, decode_form(value).await).await;
     }
-    let text = decode_form(pair);
+    let text = decode_form(pair).await;
     // Letters and digits are harmless, whatever they are.
     if !text.iter().all(u8::is_ascii_alphanumeric) {
-        arguments.add([], text.clone())?;
+        arguments.add(Vec::new(), text.clone()).await?;
     }
-    arguments.add(text, [])
+    arguments.add(text, Vec::new()).await
 }
 
 /// Returns an error if the field `_charset_`, with which browsers name the charset of a form, has a

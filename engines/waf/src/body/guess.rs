@@ -1,6 +1,6 @@
 //! Guesses the syntax of bodies whose `Content-Type` may be wrong.
 
-use crate::request::Syntax;
+use crate::{pace::Pace, request::Syntax};
 
 /// The longest name of a field at the beginning of a form.
 const NAME_MAX: usize = 64;
@@ -10,7 +10,7 @@ impl Syntax {
     /// applications read such a body without looking at its type. White space alone is taken for JSON, since
     /// anything can follow.
     pub fn guess(beginning: &[u8]) -> Self {
-        let wide = decode_wide(beginning);
+        let wide = wide_characters(beginning).map(without_wide_padding);
         let text = skip_padding(wide.as_ref().map_or(beginning, String::as_bytes));
         match text.first() {
             None if beginning.is_empty() => Self::None,
@@ -34,13 +34,32 @@ impl Syntax {
 /// Skips the bytes that parsers ignore at the beginning.
 fn skip_padding(text: &[u8]) -> &[u8] {
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
-    let padding = text.iter().take_while(|byte| byte.is_ascii_whitespace() || **byte == b'&').count();
+    let padding = text.iter().take_while(|byte| is_padding(**byte)).count();
     text.get(padding..).unwrap_or_default()
 }
 
-/// Decodes a text in UTF-16 or UTF-32, which parsers for JSON and XML recognise by its first four bytes
-/// (RFC 4627, section 3). Returns `None` for other bytes.
-pub(super) fn decode_wide(bytes: &[u8]) -> Option<String> {
+/// Returns enough of a text in UTF-16 or UTF-32 to guess its syntax.
+fn without_wide_padding(characters: impl Iterator<Item = char>) -> String {
+    let mut characters = characters.peekable();
+    characters.next_if_eq(&'\u{feff}');
+    let text = characters.skip_while(|character| u8::try_from(*character).is_ok_and(is_padding));
+    text.take(NAME_MAX + 1).collect()
+}
+
+/// Decodes a text in UTF-16 or UTF-32. Returns `None` for other bytes.
+pub(super) async fn decode_wide(bytes: &[u8]) -> Option<String> {
+    let characters = wide_characters(bytes)?;
+    let (mut text, mut pace) = (String::with_capacity(bytes.len()), Pace::default());
+    for character in characters {
+        text.push(character);
+        pace.reach(text.len()).await;
+    }
+    Some(text)
+}
+
+/// Returns the characters of a text in UTF-16 or UTF-32, which parsers for JSON and XML recognise
+/// by its first four bytes (RFC 4627, section 3). Returns `None` for other bytes.
+fn wide_characters(bytes: &[u8]) -> Option<impl Iterator<Item = char>> {
     let (width, is_big_endian) = match bytes {
         [0, 0, 0, 1..=127, ..] | [0, 0, 0xfe, 0xff, ..] => (4, true),
         [1..=127, 0, 0, 0, ..] | [0xff, 0xfe, 0, 0, ..] => (4, false),
@@ -48,16 +67,19 @@ pub(super) fn decode_wide(bytes: &[u8]) -> Option<String> {
         [1..=127, 0, ..] | [0xff, 0xfe, ..] => (2, false),
         _ => return None,
     };
-    let append = |code: u32, byte: &u8| code << 8 | u32::from(*byte);
-    let character = |unit: &[u8]| {
+    let characters = bytes.chunks_exact(width).map(move |unit| {
+        let append = |code: u32, byte: &u8| code << 8 | u32::from(*byte);
         let code =
             if is_big_endian { unit.iter().fold(0, append) } else { unit.iter().rev().fold(0, append) };
         char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)
-    };
-    let text: String = bytes.chunks_exact(width).map(character).collect();
+    });
     // Binary formats, such as MP4, begin with a number that looks like one character.
     let is_binary = |second: char| second == '\0' || (width == 4 && second == char::REPLACEMENT_CHARACTER);
-    (!text.chars().nth(1).is_some_and(is_binary)).then_some(text)
+    (!characters.clone().nth(1).is_some_and(is_binary)).then_some(characters)
+}
+
+fn is_padding(byte: u8) -> bool {
+    byte.is_ascii_whitespace() || byte == b'&'
 }
 
 fn is_in_name(byte: u8) -> bool {

@@ -1,33 +1,52 @@
 //! JSON (RFC 8259), as a list of its values.
 
-use std::borrow::Cow;
-
 use super::{DEPTH_MAX, TOO_DEEP};
-use crate::{arguments::Arguments, unclear::Unclear};
+use crate::{
+    arguments::Arguments,
+    escapes::number,
+    pace::{Pace, pause},
+    unclear::Unclear,
+};
 
+/// The most bytes that are checked for UTF-8 without a pause.
+const CHECKED_BYTES: usize = 8 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid JSON");
 
 /// Reads the values of a document. Their names are the paths to them, as `json.items.0.name`. All
 /// members of the same name are read, since parsers disagree on which one counts.
-pub(super) fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
-    let text = std::str::from_utf8(text).map_err(|_| INVALID)?;
+pub(super) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+    check_utf8(text).await?;
     let mut reader = Reader::new(text);
-    reader.read(arguments)?;
+    reader.read(arguments).await?;
     if reader.next_byte().is_none() { Ok(()) } else { Err(INVALID) }
+}
+
+async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
+    let mut rest = text;
+    while let Some(chunk) = rest.get(..CHECKED_BYTES) {
+        let len = match std::str::from_utf8(chunk) {
+            Ok(_) => chunk.len(),
+            // The chunk ends within a character.
+            Err(error) if error.error_len().is_none() => error.valid_up_to(),
+            Err(_) => return Err(INVALID),
+        };
+        rest = rest.get(len..).unwrap_or_default();
+        pause().await;
+    }
+    std::str::from_utf8(rest).map(drop).map_err(|_| INVALID)
 }
 
 /// Reads the values of documents that follow each other, and may have mistakes. Many parsers accept
 /// some mistakes, such as `NaN`, comments or single quotes. So after the first mistake, every text
-/// between two quotes is a value.
-pub(super) fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
-    let text = String::from_utf8_lossy(text);
-    let mut reader = Reader::new(&text);
+/// between two quotes is a value. Bytes that are not UTF-8 are kept, as in forms.
+pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
+    let mut reader = Reader::new(text);
     while reader.next_byte().is_some() {
-        match reader.read(arguments) {
+        match reader.read(arguments).await {
             Err(INVALID) => {
-                let rest = reader.text.as_bytes().get(reader.value_end..).unwrap_or_default();
-                read_quoted(rest, b'"', arguments)?;
-                return read_quoted(rest, b'\'', arguments);
+                let rest = reader.text.get(reader.value_end..).unwrap_or_default();
+                read_quoted(rest, b'"', arguments).await?;
+                return read_quoted(rest, b'\'', arguments).await;
             }
             result => result?,
         }
@@ -37,14 +56,16 @@ pub(super) fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<
 
 /// Reads the text between each two quotes. A quote in a comment can turn an opening quote into a
 /// closing one, so both kinds count.
-fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {
-    let mut bytes = text.iter().copied().skip_while(|byte| *byte != quote);
-    let mut value = Vec::new();
+async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {
+    let Some(start) = memchr::memchr(quote, text) else { return Ok(()) };
+    let mut bytes = text.get(start..).unwrap_or_default().iter().copied();
+    let (mut value, mut pace) = (Vec::new(), Pace::default());
     while let Some(byte) = bytes.next() {
+        pace.reach(text.len() - bytes.len()).await;
         if byte == quote {
             let value = std::mem::take(&mut value);
             if !value.iter().all(|byte| b" \t\r\n,:{}[]".contains(byte)) {
-                arguments.add("json", value)?;
+                arguments.add(b"json".to_vec(), value).await?;
             }
         } else if byte == b'\\' {
             match bytes.next() {
@@ -72,8 +93,9 @@ struct Container {
 
 #[derive(Debug)]
 struct Reader<'a> {
-    text: &'a str,
+    text: &'a [u8],
     at: usize,
+    pace: Pace,
     /// The end of the last value that was read completely.
     value_end: usize,
     /// The name of the present value.
@@ -82,15 +104,16 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(text: &'a str) -> Self {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-        Self { text, at: 0, value_end: 0, name: b"json".to_vec(), open: Vec::new() }
+    fn new(text: &'a [u8]) -> Self {
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+        Self { text, at: 0, pace: Pace::default(), value_end: 0, name: b"json".to_vec(), open: Vec::new() }
     }
 
     /// Reads one document.
-    fn read(&mut self, arguments: &mut Arguments) -> Result<(), Unclear> {
+    async fn read(&mut self, arguments: &mut Arguments) -> Result<(), Unclear> {
         loop {
-            if self.value(arguments)? {
+            self.pace.reach(self.at).await;
+            if self.value(arguments).await? {
                 continue;
             }
             loop {
@@ -102,7 +125,7 @@ impl<'a> Reader<'a> {
                 self.name.truncate(container.name_len);
                 self.at += 1;
                 match (next, &mut container.index) {
-                    (Some(b','), None) => self.member()?,
+                    (Some(b','), None) => self.member().await?,
                     (Some(b','), Some(index)) => {
                         *index += 1;
                         let index = *index;
@@ -121,16 +144,16 @@ impl<'a> Reader<'a> {
 
     /// Reads a value. Returns `true` after the beginning of an object or array, whose first value
     /// is next.
-    fn value(&mut self, arguments: &mut Arguments) -> Result<bool, Unclear> {
+    async fn value(&mut self, arguments: &mut Arguments) -> Result<bool, Unclear> {
         let first = self.next_byte().ok_or(INVALID)?;
-        let text: Cow<'_, [u8]> = match first {
+        let text = match first {
             b'{' | b'[' => {
                 self.at += 1;
                 let is_empty = self.next_byte() == Some(if first == b'{' { b'}' } else { b']' });
                 if is_empty {
                     self.at += 1;
                     // Its name may be an attack.
-                    arguments.add(&*self.name, [])?;
+                    arguments.add(self.name.clone(), Vec::new()).await?;
                     return Ok(false);
                 }
                 if self.open.len() >= DEPTH_MAX {
@@ -141,16 +164,18 @@ impl<'a> Reader<'a> {
                 if index.is_some() {
                     self.element(0)
                 } else {
-                    self.member()?
+                    self.member().await?
                 }
                 return Ok(true);
             }
-            b'"' => self.string()?.into(),
-            b'-' | b'0'..=b'9' => self.number()?.as_bytes().into(),
-            _ => self.literal()?.as_bytes().into(),
+            b'"' => Some(self.string().await?),
+            _ => {
+                let text = if matches!(first, b'-' | b'0'..=b'9') { self.number() } else { self.literal() }?;
+                (!self.is_further_element()).then(|| text.to_vec())
+            }
         };
-        if first == b'"' || !self.is_further_element() {
-            arguments.add(&*self.name, text)?;
+        if let Some(text) = text {
+            arguments.add(self.name.clone(), text).await?;
         }
         self.value_end = self.at;
         Ok(false)
@@ -173,11 +198,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the name of a member, up to its value.
-    fn member(&mut self) -> Result<(), Unclear> {
+    async fn member(&mut self) -> Result<(), Unclear> {
         if self.next_byte() != Some(b'"') {
             return Err(INVALID);
         }
-        let name = self.string()?;
+        let name = self.string().await?;
         self.name.push(b'.');
         self.name.extend_from_slice(&name);
         if self.next_byte() != Some(b':') {
@@ -187,11 +212,12 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn string(&mut self) -> Result<Vec<u8>, Unclear> {
+    async fn string(&mut self) -> Result<Vec<u8>, Unclear> {
         self.at += 1;
         let mut value = Vec::new();
         loop {
-            let rest = self.rest().as_bytes();
+            self.pace.reach(self.at).await;
+            let rest = self.rest();
             let len = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..=31)).ok_or(INVALID)?;
             let (plain, after) = rest.split_at_checked(len).ok_or(INVALID)?;
             value.extend_from_slice(plain);
@@ -209,7 +235,7 @@ impl<'a> Reader<'a> {
 
     /// Reads an escape after its backslash.
     fn escape(&mut self) -> Result<char, Unclear> {
-        let letter = self.rest().as_bytes().first().ok_or(INVALID)?;
+        let letter = self.rest().first().ok_or(INVALID)?;
         self.at += 1;
         Ok(match letter {
             b'"' | b'\\' | b'/' => char::from(*letter),
@@ -220,7 +246,7 @@ impl<'a> Reader<'a> {
             b't' => '\t',
             b'u' => {
                 let high = self.code_unit()?;
-                let is_pair = (0xd800..0xdc00).contains(&high) && self.rest().starts_with("\\u");
+                let is_pair = (0xd800..0xdc00).contains(&high) && self.rest().starts_with(b"\\u");
                 let before = self.at;
                 if is_pair {
                     self.at += 2;
@@ -238,16 +264,15 @@ impl<'a> Reader<'a> {
     }
 
     fn code_unit(&mut self) -> Result<u16, Unclear> {
-        let digits =
-            self.rest().get(..4).filter(|digits| digits.bytes().all(|byte| byte.is_ascii_hexdigit()));
+        let (unit, _) = number(self.rest(), 4).ok_or(INVALID)?;
         self.at += 4;
-        digits.and_then(|digits| u16::from_str_radix(digits, 16).ok()).ok_or(INVALID)
+        Ok(unit)
     }
 
-    fn number(&mut self) -> Result<&'a str, Unclear> {
+    fn number(&mut self) -> Result<&'a [u8], Unclear> {
         let start = self.at;
         self.skip(|byte| byte == b'-', 1);
-        let is_zero = self.rest().starts_with('0');
+        let is_zero = self.rest().starts_with(b"0");
         if self.skip(|byte| byte.is_ascii_digit(), if is_zero { 1 } else { usize::MAX }) == 0 {
             return Err(INVALID);
         }
@@ -264,9 +289,12 @@ impl<'a> Reader<'a> {
         Ok(self.text.get(start..self.at).unwrap_or_default())
     }
 
-    fn literal(&mut self) -> Result<&'static str, Unclear> {
+    fn literal(&mut self) -> Result<&'a [u8], Unclear> {
         let rest = self.rest();
-        let literal = ["true", "false", "null"].into_iter().find(|literal| rest.starts_with(literal));
+        let literal = ["true", "false", "null"]
+            .map(str::as_bytes)
+            .into_iter()
+            .find(|literal| rest.starts_with(literal));
         let literal = literal.ok_or(INVALID)?;
         self.at += literal.len();
         Ok(literal)
@@ -274,7 +302,7 @@ impl<'a> Reader<'a> {
 
     /// Skips up to this number of bytes. Returns how many it has skipped.
     fn skip(&mut self, is_skipped: impl Fn(u8) -> bool, max: usize) -> usize {
-        let count = self.bytes().iter().take(max).take_while(|byte| is_skipped(**byte)).count();
+        let count = self.rest().iter().take(max).take_while(|byte| is_skipped(**byte)).count();
         self.at += count;
         count
     }
@@ -282,14 +310,10 @@ impl<'a> Reader<'a> {
     /// Returns the next byte that is not a space.
     fn next_byte(&mut self) -> Option<u8> {
         self.skip(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'), usize::MAX);
-        self.bytes().first().copied()
+        self.rest().first().copied()
     }
 
-    fn bytes(&self) -> &'a [u8] {
-        self.text.as_bytes().get(self.at..).unwrap_or_default()
-    }
-
-    fn rest(&self) -> &'a str {
+    fn rest(&self) -> &'a [u8] {
         self.text.get(self.at..).unwrap_or_default()
     }
 }

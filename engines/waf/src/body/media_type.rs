@@ -34,10 +34,10 @@ impl MediaType {
             return Err(MALFORMED);
         }
         let mut parameters: Vec<(String, String)> = Vec::new();
-        while !rest.trim_ascii().is_empty() {
-            if let Some(after) = rest.trim_ascii_start().strip_prefix(';') {
-                rest = after;
-                continue;
+        loop {
+            rest = rest.trim_start_matches(|sign: char| sign == ';' || sign.is_ascii_whitespace());
+            if rest.is_empty() {
+                break;
             }
             let (name, after) = rest.split_once('=').ok_or(MALFORMED)?;
             let name = name.trim_ascii().to_ascii_lowercase();

@@ -10,6 +10,7 @@ use super::media_type::{MediaType, is_token};
 use crate::{
     arguments::Arguments,
     escapes::decode_path,
+    pace::Pace,
     request::{Body, Field, File},
     unclear::Unclear,
 };
@@ -22,7 +23,7 @@ const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed h
 const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
 
 /// Reads the parts: fields become arguments, and files are listed.
-pub(super) fn read(
+pub(super) async fn read(
     raw: &[u8],
     boundary: &str,
     arguments: &mut Arguments,
@@ -35,7 +36,9 @@ pub(super) fn read(
     let delimiter = [b"--", boundary.as_bytes()].concat();
     let finder = memmem::Finder::new(&delimiter);
     let mut rest = raw.strip_prefix(&*delimiter).ok_or(BOUNDARY)?;
+    let mut pace = Pace::default();
     loop {
+        pace.reach(raw.len() - rest.len()).await;
         if let Some(epilogue) = rest.strip_prefix(b"--") {
             let is_end = matches!(epilogue, b"" | b"\r\n");
             return if is_end { Ok(()) } else { Err(Unclear::Malformed("its body continues after its end")) };
@@ -44,7 +47,7 @@ pub(super) fn read(
         // Each occurrence counts, because some parsers accept a boundary anywhere.
         let end = finder.find(after).ok_or(Unclear::Malformed("its multipart body has no end"))?;
         let part = after.get(..end).and_then(|part| part.strip_suffix(b"\r\n")).ok_or(BOUNDARY)?;
-        read_part(part, arguments, body)?;
+        read_part(part, arguments, body).await?;
         rest = after.get(end + delimiter.len()..).unwrap_or_default();
     }
 }
@@ -58,7 +61,7 @@ struct PartHead {
     may_be_field: bool,
 }
 
-fn read_part(part: &[u8], arguments: &mut Arguments, body: &mut Body) -> Result<(), Unclear> {
+async fn read_part(part: &[u8], arguments: &mut Arguments, body: &mut Body) -> Result<(), Unclear> {
     // A part without headers begins with an empty line.
     let (head, content) = match part.strip_prefix(b"\r\n") {
         Some(content) => (&b""[..], content),
@@ -93,7 +96,7 @@ fn read_part(part: &[u8], arguments: &mut Arguments, body: &mut Body) -> Result<
     // Some frameworks also read parts without a name, or of other multipart types than forms.
     let is_file = part.file.is_some() || (name.is_empty() && !is_text);
     if !is_file || part.may_be_field {
-        arguments.add(&*name, content)?;
+        arguments.add(name.clone(), content.to_vec()).await?;
     }
     if is_file {
         arguments.count()?;
@@ -116,7 +119,10 @@ fn read_head(head: &[u8]) -> Result<Vec<(String, String)>, Unclear> {
         // A folded line begins with a space, so it has no valid name.
         let (name, value) = line.split_once(':').filter(|(name, _)| is_token(name)).ok_or(HEADER)?;
         let name = name.to_ascii_lowercase();
-        if lines.len() >= 16 || lines.iter().any(|(earlier, _)| *earlier == name) {
+        if lines.len() >= 16 {
+            return Err(Unclear::Malformed("a part of its body has more than 16 headers"));
+        }
+        if lines.iter().any(|(earlier, _)| *earlier == name) {
             return Err(Unclear::Malformed("a part of its body repeats a header"));
         }
         lines.push((name, value.trim_ascii().to_owned()));

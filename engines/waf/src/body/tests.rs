@@ -1,8 +1,14 @@
+use std::{
+    pin::pin,
+    task::{Context, Poll, Waker},
+};
+
 use proptest::prelude::*;
 
 use crate::{
     head::Head,
     request::{Field, Request, Syntax},
+    run_to_end,
     unclear::Unclear::{self, Malformed, Unsupported},
 };
 
@@ -13,7 +19,7 @@ fn read(content_type: &str, body: impl AsRef<[u8]>) -> Result<Request, Unclear> 
     let head = Head { path: "/", ..Head::default() };
     let headers = [("content-type", content_type.as_bytes())];
     let mut request = Request::from_head(head, headers.into_iter().filter(|header| !header.1.is_empty()));
-    request.read_body(body.as_ref().to_vec())?;
+    run_to_end(request.read_body(body.as_ref().to_vec()))?;
     Ok(request)
 }
 
@@ -56,7 +62,7 @@ fn the_number_of_values_is_limited() {
     let query = form(1000);
     let head = Head { path: "/", query: Some(&query), ..Head::default() };
     let mut request = Request::from_head(head, std::iter::empty());
-    assert!(request.read_body(b"a=1".to_vec()).is_err(), "the query counts as well");
+    assert!(run_to_end(request.read_body(b"a=1".to_vec())).is_err(), "the query counts as well");
     // Each value would repeat the long name.
     let long = format!("{{\"{}\":{}}}", "a".repeat(2000), json(1000));
     assert!(read("application/json", long).is_err());
@@ -166,6 +172,66 @@ fn json_becomes_named_values() {
     assert_eq!(arguments("application/json", r#""\ud83d\u0041""#), "json=\u{fffd}A");
 }
 
+/// Returns how often reading a body pauses.
+fn pauses(content_type: &str, body: &[u8]) -> usize {
+    let mut request = read(content_type, "").unwrap();
+    let mut reading = pin!(request.read_body(body.to_vec()));
+    let polls = std::iter::repeat_with(|| reading.as_mut().poll(&mut Context::from_waker(Waker::noop())));
+    polls.take_while(Poll::is_pending).count()
+}
+
+#[test]
+fn reading_pauses_in_each_kind_of_long_body() {
+    let attributes: String = (0..10_000).map(|number| format!(" a{number}=''")).collect();
+    let part = format!("\r\nContent-Disposition: form-data; name=a\r\n\r\n{}\r\n--x", "a".repeat(100));
+    for (kind, before, repeated, after) in [
+        ("", "", "&", ""),
+        ("", "", ";", ""),
+        ("", "a=", "%41", ""),
+        ("", "a=", r"\u0041", ""),
+        ("application/json", "[", "1,", "1]"),
+        ("application/json", "\"", r"\n", "\""),
+        ("application/json", "{\"", r"\n", "\": 1}"),
+        ("", "[x '", "a", "'"),
+        ("", "[\0", " \0", ""),
+        ("text/xml", "<a>", "<b/>", "</a>"),
+        ("text/xml", "<a>", "\r", "</a>"),
+        ("text/xml", "<a><![CDATA[", "\r\n", "]]></a>"),
+        ("text/xml", "<a b='", "&lt;", "'/>"),
+        ("text/xml", "<a b=\"", "'", "\"/>"),
+        ("text/xml", "<a><!--", ">", "--></a>"),
+        ("text/xml", "<a", &attributes, "/>"),
+        (MULTIPART, "--x", &part, "--"),
+    ] {
+        let body = [before, &repeated.repeat(100_000_usize.div_ceil(repeated.len())), after].concat();
+        assert!(pauses(kind, body.as_bytes()) >= 20, "{body:.60}");
+    }
+}
+
+#[test]
+fn long_texts_of_xml_are_normalised_as_short_ones() {
+    for shift in 0..8 {
+        let (padding, text) = ("a".repeat(shift), "\r\n&lt;\t\r".repeat(1_000));
+        let xml = format!("<a b='{padding}{text}'><![CDATA[{padding}{text}]]></a>");
+        let body = read("text/xml", xml).unwrap().body;
+        assert_eq!(body.xml_attributes, [[padding.clone(), " <  ".repeat(1_000)].concat().into_bytes()]);
+        assert_eq!(body.xml_texts, [[padding, "\n&lt;\t\n".repeat(1_000)].concat().into_bytes()]);
+    }
+}
+
+#[test]
+fn long_json_must_be_utf_8_to_its_end() {
+    for shift in 0..4 {
+        let mut json = format!("\"{}{}\"", "a".repeat(shift), "😀".repeat(5_000)).into_bytes();
+        assert!(read("application/json", &json).is_ok());
+        for at in [8_192, 19_000] {
+            let byte = std::mem::replace(&mut json[at], b'a');
+            assert!(read("application/json", &json).is_err());
+            json[at] = byte;
+        }
+    }
+}
+
 #[test]
 fn depth_is_limited() {
     let json = |depth: usize| ["[".repeat(depth), "1".to_owned(), "]".repeat(depth)].concat();
@@ -231,7 +297,7 @@ fn values(json: &serde_json::Value, found: &mut Vec<String>) {
 fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
     let hidden = |body: &[u8]| {
         let mut request = read("text/plain", "").unwrap();
-        request.read_hidden_body(body.to_vec()).unwrap();
+        run_to_end(request.read_hidden_body(body.to_vec())).unwrap();
         texts(&request.body.arguments)
     };
     assert_eq!(hidden(br#" {"a": "<x>"}"#), "json.a=<x>");
@@ -244,6 +310,7 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
     );
     assert_eq!(hidden(br"{'a': 'it\'s'}"), "json=a|json=it's");
     assert_eq!(hidden(b"[\"\xff\", \"b\"]"), "json.0=\u{fffd}|json.1=b");
+    assert_eq!(hidden(b"[\"\xc0\xa7\"]"), "json.0=\u{fffd}\u{fffd}|json.0='");
     let units = || "[\"é\"]".encode_utf16();
     assert_eq!(hidden(&units().flat_map(u16::to_le_bytes).collect::<Vec<_>>()), "json.0=é");
     assert_eq!(hidden(&units().map(u32::from).flat_map(u32::to_be_bytes).collect::<Vec<_>>()), "json.0=é");
@@ -251,14 +318,38 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
     assert_eq!(hidden(b"a=1&b=%3Cx%3E"), "a=1|b=<x>");
     assert_eq!(hidden(b"hello"), "");
     let mut request = read("text/plain", "").unwrap();
-    request.read_hidden_body(b"<!doctype html><a b='1'>2</a></b>".to_vec()).unwrap();
+    run_to_end(request.read_hidden_body(b"<!doctype html><a b='1'>2</a></b>".to_vec())).unwrap();
     assert_eq!((request.body.xml_texts.len(), request.body.xml_attributes.len()), (1, 1));
     let many = format!("[{}]", vec!["\"a\""; 20_001].join(","));
     let long_name = format!("{{\"{}\": [{}]}}", "a".repeat(2000), vec!["\"a\""; 1000].join(","));
     let entity = "<!DOCTYPE html [<!ENTITY b 'c'>]><a>&b;</a>";
     for body in [&*many, &long_name, &"[".repeat(200), &"<a>".repeat(200), entity] {
-        assert!(request.read_hidden_body(body.into()).is_err(), "{body:.50}");
+        assert!(run_to_end(request.read_hidden_body(body.into())).is_err(), "{body:.50}");
     }
+}
+
+#[test]
+fn the_beginning_of_xml_with_another_type_hides_nothing() {
+    let attributes = |xml: String| {
+        let mut request = read("text/plain", "").unwrap();
+        run_to_end(request.read_hidden_body(xml.into())).map(|()| request.body.xml_attributes.len())
+    };
+    assert_eq!(attributes("<?xml-stylesheet encoding?><a b='1'/>".to_owned()), Ok(1));
+    assert!(attributes("<?xml version='encoding'?><a b='1'/>".to_owned()).is_err());
+    // If two steps end with `-`, the library takes the next `>` for the end of the comment.
+    for first in 1_000..1_030 {
+        let comment = format!("<!--{}-{}-> <? -->", "a".repeat(first), "a".repeat(1_023));
+        assert!(attributes(format!("<!DOCTYPE a [{comment}<!ENTITY c 'd'>]><a b='1'/>")).is_err(), "{first}");
+        assert_eq!(attributes(format!("<a>{comment}<a b='1'/></a>")), Ok(1), "{first}");
+    }
+}
+
+#[test]
+fn a_charset_can_not_make_xml_much_longer() {
+    let read =
+        |letters| read("text/xml; charset=iso-8859-1", [b"<a>", &*vec![0xe9; letters], b"</a>"].concat());
+    assert_eq!(read(60_000).unwrap().body.xml_texts, ["é".repeat(60_000).as_bytes()]);
+    assert!(matches!(read(70_000), Err(Unsupported(_))));
 }
 
 #[test]

@@ -3,34 +3,51 @@
 //! Parsers that build a tree and resolve namespaces need quadratic time for elements with many
 //! attributes. So this reads one token after another.
 
+use std::borrow::Cow;
+
+use ahash::AHashSet;
 use encoding_rs::{Encoding, UTF_8};
 use quick_xml::{
-    Reader, XmlVersion,
-    events::{BytesStart, Event},
+    Error, Reader, XmlVersion,
+    errors::SyntaxError,
+    events::{BytesStart, BytesText, Event, attributes::Attribute},
+    name::QName,
 };
 
 use super::{DEPTH_MAX, TOO_DEEP, media_type};
-use crate::{request::Body, unclear::Unclear};
+use crate::{
+    pace::{Pace, PacedInput, pause},
+    request::Body,
+    unclear::Unclear,
+};
 
 /// The most texts and attributes of a document.
 const VALUES_MAX: usize = 20_000;
+/// The length from which a text is decoded and normalised in chunks, in bytes.
+const CHUNK_BYTES: usize = 2 << 10;
+/// In UTF-8, a document can be longer by this number of bytes, or by a quarter. Some steps can't
+/// pause, and must not take three times as long because of a charset.
+const GROWTH_BYTES_MAX: usize = 64 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid XML");
+const DEFINITION: Unclear = Unclear::Malformed("its body has a document type definition");
+const DECLARATION: Unclear = Unclear::Malformed("its body has a malformed XML declaration");
 const CHARSETS: Unclear = Unclear::Malformed("its body names another charset than its Content-Type");
 
 /// Reads the texts and attributes of a document. `charset` is that of `Content-Type`.
-pub(super) fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result<(), Unclear> {
-    read_events(raw, charset, false, body)
+pub(super) async fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result<(), Unclear> {
+    read_events(&decode(raw, charset).await?, false, body).await
 }
 
 /// Reads a body that may be XML or HTML, up to its first mistake. Parsers for XML stop there, too.
-pub(super) fn read_tolerantly(raw: &[u8], body: &mut Body) -> Result<(), Unclear> {
-    match read_events(raw, None, true, body) {
+pub(super) async fn read_tolerantly(raw: &[u8], body: &mut Body) -> Result<(), Unclear> {
+    match async { read_events(&decode(raw, None).await?, true, body).await }.await {
         Err(INVALID) => Ok(()),
         result => result,
     }
 }
 
-fn read_events(raw: &[u8], charset: Option<&str>, allows_html: bool, body: &mut Body) -> Result<(), Unclear> {
+/// Returns the document in UTF-8.
+async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>, Unclear> {
     let (raw, marked) = match raw.strip_prefix(b"\xef\xbb\xbf") {
         Some(raw) => (raw, Some(UTF_8)),
         None => (raw, None),
@@ -42,24 +59,49 @@ fn read_events(raw: &[u8], charset: Option<&str>, allows_html: bool, body: &mut 
     if encodings.any(|other| other != encoding) {
         return Err(CHARSETS);
     }
-    let text = encoding.decode_without_bom_handling_and_without_replacement(raw).ok_or(INVALID)?;
     // Parsers would read a text with zeros as UTF-16.
-    if text.contains('\0') {
+    if raw.contains(&0) {
         return Err(INVALID);
     }
-    let mut reader = Reader::from_str(&text);
+    if encoding == UTF_8 {
+        return std::str::from_utf8(raw).map(Cow::Borrowed).map_err(|_| INVALID);
+    }
+    // The other allowed charsets have one byte for each character.
+    let len_max = raw.len() + GROWTH_BYTES_MAX.max(raw.len() / 4);
+    let mut text = String::with_capacity(raw.len());
+    for chunk in raw.chunks(CHUNK_BYTES) {
+        text.push_str(&encoding.decode_without_bom_handling_and_without_replacement(chunk).ok_or(INVALID)?);
+        if text.len() > len_max {
+            return Err(Unclear::Unsupported("its body has too many letters that are not ASCII; use UTF-8"));
+        }
+        pause().await;
+    }
+    Ok(text.into())
+}
+
+async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(), Unclear> {
+    let (mut reader, mut buffer) = (Reader::from_reader(PacedInput::new(text.as_bytes())), Vec::new());
     let mut document = Document { body, text: String::new() };
     let mut depth = 0usize;
     loop {
-        match reader.read_event().map_err(|_| INVALID)? {
+        buffer.clear();
+        let event = reader.read_event_into_async(&mut buffer).await.map_err(|error| match error {
+            // The library can miss the end of a valid definition that it reads in several steps.
+            Error::Syntax(SyntaxError::UnclosedDoctype) => DEFINITION,
+            _ => INVALID,
+        })?;
+        if event.len() > CHUNK_BYTES {
+            pause().await;
+        }
+        match event {
             Event::Start(element) => {
                 depth += 1;
                 if depth > DEPTH_MAX {
                     return Err(TOO_DEEP);
                 }
-                document.element(&element)?;
+                document.element(&element).await?;
             }
-            Event::Empty(element) => document.element(&element)?,
+            Event::Empty(element) => document.element(&element).await?,
             Event::End(_) => {
                 depth = depth.saturating_sub(1);
                 document.end_text()?;
@@ -67,11 +109,11 @@ fn read_events(raw: &[u8], charset: Option<&str>, allows_html: bool, body: &mut 
             // A comment within a text does not divide it.
             Event::Comment(_) | Event::PI(_) | Event::Decl(_) => {}
             // Such a body may really be JSON or a form.
-            Event::Text(text) if depth == 0 && !text.xml10_content().trim_ascii().is_empty() => {
+            Event::Text(text) if depth == 0 && !text.trim_ascii().is_empty() => {
                 return Err(INVALID);
             }
-            Event::Text(text) => document.text.push_str(&text.xml10_content()),
-            Event::CData(text) => document.text.push_str(&text.xml10_content()),
+            Event::Text(text) => append_normalized(&text, false, &mut document.text).await?,
+            Event::CData(text) => append_normalized(&text, false, &mut document.text).await?,
             Event::GeneralRef(reference) => {
                 let character = match &*reference {
                     "lt" => '<',
@@ -83,8 +125,8 @@ fn read_events(raw: &[u8], charset: Option<&str>, allows_html: bool, body: &mut 
                 };
                 document.text.push(character);
             }
-            Event::DocType(kind) if allows_html && is_html(&kind.xml10_content()) => {}
-            Event::DocType(_) => return Err(Unclear::Malformed("its body has a document type definition")),
+            Event::DocType(kind) if allows_html && is_html(&kind) => {}
+            Event::DocType(_) => return Err(DEFINITION),
             Event::Eof if depth == 0 => return document.end_text(),
             Event::Eof => return Err(INVALID),
         }
@@ -99,16 +141,51 @@ fn is_html(kind: &str) -> bool {
 
 /// Returns the charset in `<?xml version="1.0" encoding="utf-8"?>`.
 fn declared_charset(raw: &[u8]) -> Result<Option<&'static Encoding>, Unclear> {
-    let Some(declaration) = raw.trim_ascii_start().strip_prefix(b"<?xml") else { return Ok(None) };
-    let end = memchr::memchr(b'>', declaration).ok_or(INVALID)?;
+    let declaration = raw.trim_ascii_start().strip_prefix(b"<?xml");
+    // `<?xml-stylesheet` is no declaration.
+    let declaration = declaration.filter(|rest| rest.first().is_some_and(u8::is_ascii_whitespace));
+    let Some(declaration) = declaration else { return Ok(None) };
+    let end = memchr::memchr(b'>', declaration).ok_or(DECLARATION)?;
     let declaration =
-        declaration.get(..end).and_then(|text| std::str::from_utf8(text).ok()).ok_or(INVALID)?;
+        declaration.get(..end).and_then(|text| std::str::from_utf8(text).ok()).ok_or(DECLARATION)?;
     let Some((_, after)) = declaration.split_once("encoding") else { return Ok(None) };
-    let value = after.trim_ascii_start().strip_prefix('=').ok_or(INVALID)?.trim_ascii_start();
-    let quote = value.chars().next().filter(|quote| matches!(quote, '"' | '\'')).ok_or(INVALID)?;
-    let name = value.split(quote).nth(1).ok_or(INVALID)?;
+    let value = after.trim_ascii_start().strip_prefix('=').ok_or(DECLARATION)?.trim_ascii_start();
+    let quote = value.chars().next().filter(|quote| matches!(quote, '"' | '\'')).ok_or(DECLARATION)?;
+    let name = value.split(quote).nth(1).ok_or(DECLARATION)?;
     media_type::check_charset(name.as_bytes())?;
     Ok(Encoding::for_label(name.as_bytes()))
+}
+
+/// Returns the first chunk of a text, and the rest. The cut is not in a reference or in `\r\n`.
+fn split_chunk(text: &str, has_references: bool) -> (&str, &str) {
+    if text.len() <= CHUNK_BYTES {
+        return (text, "");
+    }
+    let (chunk, rest) = text.split_at(text.floor_char_boundary(CHUNK_BYTES));
+    let is_in_reference =
+        has_references && chunk.rsplit_once('&').is_some_and(|(_, reference)| !reference.contains(';'));
+    let more = if is_in_reference { rest.find(';').map_or(rest.len(), |at| at + 1) } else { 0 };
+    let (chunk, rest) = text.split_at(chunk.len() + more);
+    text.split_at(chunk.len() + usize::from(chunk.ends_with('\r') && rest.starts_with('\n')))
+}
+
+/// Normalises a text, or the value of an attribute with its references. Pauses between chunks.
+async fn append_normalized(text: &str, is_attribute: bool, output: &mut String) -> Result<(), Unclear> {
+    let mut rest = text;
+    loop {
+        let (chunk, after) = split_chunk(rest, is_attribute);
+        output.push_str(&if is_attribute {
+            let attribute = Attribute { key: QName(""), value: chunk.into() };
+            attribute.normalized_value(XmlVersion::Implicit1_0).map_err(|_| INVALID)?
+        } else {
+            BytesText::from_escaped(chunk).xml10_content()
+        });
+        if after.is_empty() {
+            return Ok(());
+        }
+        rest = after;
+        pause().await;
+    }
 }
 
 #[derive(Debug)]
@@ -119,13 +196,23 @@ struct Document<'a> {
 }
 
 impl Document<'_> {
-    fn element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
+    async fn element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
         self.end_text()?;
-        for attribute in element.attributes() {
-            let attribute = attribute.map_err(|_| INVALID)?;
-            let value = attribute.normalized_value(XmlVersion::Implicit1_0).map_err(|_| INVALID)?;
+        let (mut pace, mut read) = (Pace::default(), 0);
+        // The library finds repeated names with a hash function for which attackers can compute
+        // collisions.
+        let mut names = AHashSet::new();
+        for attribute in element.attributes().with_checks(false) {
+            let Attribute { key, value } = attribute.map_err(|_| INVALID)?;
+            if !names.insert(key) {
+                return Err(INVALID);
+            }
+            let mut text = String::new();
+            append_normalized(&value, true, &mut text).await?;
             self.count()?;
-            self.body.xml_attributes.push(value.as_bytes().to_vec());
+            self.body.xml_attributes.push(text.into_bytes());
+            read += key.as_ref().len() + value.len();
+            pace.reach(read).await;
         }
         Ok(())
     }

@@ -71,6 +71,10 @@ const ADDRESSES: [&[u8]; 16] = [
 /// The beginnings of addresses that run scripts, or that hide a document.
 const SCHEMES: [&[u8]; 4] = [b"data", b"java", b"vbscript", b"view-source"];
 
+/// The most parts between the zeros of a name that are looked up. This can't pause, so a name with
+/// more parts counts as an attack.
+const NAME_PARTS_MAX: usize = 1_000;
+
 /// What an attribute can do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
@@ -96,9 +100,13 @@ impl Letters {
     const MAX: usize = 24;
 
     fn new(name: &[u8]) -> Self {
+        Self::from_bytes(name.iter().copied().filter(|byte| *byte != 0))
+    }
+
+    fn from_bytes(bytes: impl Iterator<Item = u8>) -> Self {
         let mut letters = [0; Self::MAX];
         let mut len = 0;
-        for (to, from) in letters.iter_mut().zip(name.iter().filter(|byte| **byte != 0)) {
+        for (to, from) in letters.iter_mut().zip(bytes) {
             *to = from.to_ascii_lowercase();
             len += 1;
         }
@@ -135,8 +143,9 @@ pub(super) fn effect(name: &[u8]) -> Effect {
         return effect;
     }
     // Some browsers ignored zeros, and others began a new attribute.
-    let parts = name.split(|byte| *byte == 0).map(effect_of);
-    parts.into_iter().find(|effect| *effect != Effect::None).unwrap_or(Effect::None)
+    let mut parts = name.split(|byte| *byte == 0).filter(|part| part.len() > 1);
+    let found = parts.by_ref().take(NAME_PARTS_MAX).map(effect_of).find(|effect| *effect != Effect::None);
+    found.unwrap_or_else(|| if parts.next().is_some() { Effect::Script } else { Effect::None })
 }
 
 fn effect_of(name: &[u8]) -> Effect {
@@ -162,18 +171,16 @@ fn effect_of(name: &[u8]) -> Effect {
 /// True if an address can run a script.
 pub(super) fn is_dangerous_address(address: &[u8]) -> bool {
     let start = address.iter().position(|byte| (33..127).contains(byte)).unwrap_or(address.len());
-    let address = address.get(start..).unwrap_or_default();
-    SCHEMES.iter().any(|scheme| {
-        let mut rest = address;
-        let characters = std::iter::from_fn(|| {
-            let (character, len) = character(rest)?;
-            rest = rest.get(len..)?;
-            Some(character)
-        });
-        // Browsers ignore tabs and line breaks in addresses, and spaces before them.
-        let mut characters = characters.filter(|character| *character > 32);
-        scheme.iter().all(|expected| characters.next() == Some(u32::from(*expected)))
-    })
+    let mut rest = address.get(start..).unwrap_or_default();
+    let characters = std::iter::from_fn(|| {
+        let (character, len) = character(rest)?;
+        rest = rest.get(len..)?;
+        Some(character)
+    });
+    // Browsers ignore tabs and line breaks in addresses, and spaces before them.
+    let characters = characters.filter(|character| *character > 32);
+    let letters = Letters::from_bytes(characters.map_while(|character| u8::try_from(character).ok()));
+    SCHEMES.iter().any(|scheme| letters.get().starts_with(scheme))
 }
 
 /// True for comments that old browsers read as code.

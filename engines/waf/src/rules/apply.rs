@@ -67,19 +67,17 @@ impl Run<'_> {
     /// Returns the changed content of a variable, and the value of the request that led to it.
     fn changed(&mut self, before: Content, change: &Change) -> (Content, Origin) {
         let origin = self.state.matches.last().map(|found| found.origin).unwrap_or_default();
-        let sum = |sign: i64, amount: &[u8]| {
-            Content::Number(
-                before.number(&self.state.texts).saturating_add(sign.saturating_mul(number(amount))),
-            )
-        };
         let content = match change {
             Change::Set(template) => {
                 let value = self.render(template);
                 self.state.texts.work.add(value.len() * MACRO_BYTE_COST);
                 Content::Text(self.state.texts.store(&value))
             }
-            Change::Add(template) => sum(1, &self.render(template)),
-            Change::Subtract(template) => sum(-1, &self.render(template)),
+            Change::Add(template) | Change::Subtract(template) => {
+                let sign = if matches!(change, Change::Add(_)) { 1 } else { -1 };
+                let amount = number(&self.render(template)).saturating_mul(sign);
+                Content::Number(before.number(&self.state.texts).saturating_add(amount))
+            }
             Change::Unset => Content::Absent,
         };
         (content, origin)
@@ -109,10 +107,9 @@ impl Run<'_> {
         if !is_reported || self.state.findings.len() >= FINDINGS_MAX {
             return;
         }
-        let texts = &self.state.texts;
         let start = |text: &[u8]| text.get(..VALUE_MAX).unwrap_or(text).to_vec();
         let message = String::from_utf8_lossy(&start(&self.render(&rule.message))).into_owned();
-        let found = self.state.matches.last();
+        let (texts, found) = (&self.state.texts, self.state.matches.last());
         let origin = found.map(|found| found.origin).unwrap_or_default();
         // A count without a name, as `&ARGS`, is about all values.
         let target = match texts.bytes(origin.name) {
@@ -131,19 +128,20 @@ impl Run<'_> {
     }
 
     /// Returns a text with the values of its macros.
-    pub(super) fn render<'t>(&self, template: &'t Template) -> Cow<'t, [u8]> {
+    pub(super) fn render<'t>(&mut self, template: &'t Template) -> Cow<'t, [u8]> {
         template.render(|target, output| self.append(target, output))
     }
 
     /// Appends the first value of a target.
-    fn append(&self, target: &Target, output: &mut Vec<u8>) {
-        let texts = &self.state.texts;
+    fn append(&mut self, target: &Target, output: &mut Vec<u8>) {
+        let texts = &mut self.state.texts;
         match (target.source, &target.selector) {
             (Source::Request(lists), _) => {
                 let mut values = lists.iter().flat_map(|list| self.state.values.range(*list));
                 let first = values.find_map(|index| {
                     let value = self.state.values.get(index)?;
-                    target.selects(texts.bytes(value.name)).then_some(value.text)
+                    let (name, work) = texts.bytes_and_work(value.name);
+                    target.selects_counting(name, work).then_some(value.text)
                 });
                 output.extend(first.map(|text| texts.bytes(texts.span(text))).unwrap_or_default());
             }

@@ -9,9 +9,10 @@ use super::{
     rule::Link,
     run::{Match, Origin, Run, State},
     target::{List, Selector, Source, Target, lists_of},
-    texts::{Span, TextId},
+    texts::{Span, TextId, Texts},
     variables::Content,
 };
+use crate::work::Paused;
 
 /// The time for looking at a variable, and for each byte of its name, in nanoseconds.
 const VARIABLE_COST: usize = 60;
@@ -28,8 +29,27 @@ pub(super) struct Candidate {
     pub origin: Origin,
 }
 
-/// Values that rules have computed.
-pub(super) type Candidates = SmallVec<[Candidate; 1]>;
+/// The values of a target that rules have computed, or the number of its values. Collecting them
+/// can pause.
+#[derive(Debug, Default)]
+pub(super) struct Derived {
+    candidates: SmallVec<[Candidate; 1]>,
+    /// The number of values that the target selects.
+    count: usize,
+    /// The index of the next value, match or variable.
+    next: usize,
+    is_complete: bool,
+}
+
+impl Derived {
+    /// Counts a value, and stores it unless only the number is needed.
+    fn add(&mut self, target: &Target, store: impl FnOnce() -> Option<Candidate>) {
+        self.count += 1;
+        if !target.is_count {
+            self.candidates.extend(store());
+        }
+    }
+}
 
 impl Run<'_> {
     /// Returns a value of the request if the target selects it.
@@ -44,87 +64,111 @@ impl Run<'_> {
         Some(Candidate { variable, name, text: value.text, list: Some(list), origin })
     }
 
-    /// Returns the number of values that a target selects, unless that number can't match.
-    pub(super) fn count(&mut self, link: &Link, target: &Target, parameter: &[u8]) -> Option<Candidate> {
-        let rule = &self.step.rule;
-        let work = &mut self.state.texts.work;
-        let ignores =
-            |exception: &Exception| exception.applies_to(rule) && exception.excludes_count(target, work);
-        if self.exceptions.iter().any(ignores) {
-            return None;
-        }
-        let count = match (target.source, &target.selector) {
-            (Source::Request(lists), _) => {
-                let values = lists.iter().flat_map(|list| self.state.values.range(*list));
-                let names = values.filter_map(|index| self.state.values.get(index)).map(|value| value.name);
-                let is_selected = |name: &Span| {
-                    let (name, work) = self.state.texts.bytes_and_work(*name);
-                    target.selects_counting(name, work)
-                };
-                names.filter(is_selected).count()
+    /// Returns the values of a target that rules have computed, or the number of its values. After
+    /// a pause, call it again with the same `derived`.
+    pub(super) fn derive<'d>(
+        &mut self,
+        link: &Link,
+        target: &Target,
+        parameter: &[u8],
+        derived: &'d mut Derived,
+    ) -> Result<&'d [Candidate], Paused> {
+        if !derived.is_complete {
+            match (target.source, &target.selector) {
+                (Source::Request(lists), _) => self.count_values(target, lists, derived)?,
+                (Source::Matched { all, names }, _) => self.add_matches(target, all, names, derived)?,
+                (Source::Tx, Selector::Tx(id)) => {
+                    let (content, origin) = self.variable(*id);
+                    let (name, texts) = (self.program.names.name(*id), &mut self.state.texts);
+                    if content != Content::Absent {
+                        derived.add(target, || store_variable(target, name, content, origin, texts));
+                    }
+                }
+                (Source::Tx, _) => self.add_variables(target, derived)?,
             }
-            (Source::Tx, Selector::Tx(id)) => usize::from(self.variable(*id).0 != Content::Absent),
-            _ => self.derived(target).len(),
-        };
+            if target.is_count {
+                derived.candidates.extend(self.store_count(link, target, parameter, derived.count));
+            }
+            derived.is_complete = true;
+        }
+        Ok(&derived.candidates)
+    }
+
+    fn count_values(&mut self, target: &Target, lists: &[List], derived: &mut Derived) -> Result<(), Paused> {
+        let State { texts, values, .. } = &mut *self.state;
+        // The lists of a variable were added in this order, so the indexes rise.
+        for range in lists.iter().map(|list| values.range(*list)) {
+            for index in range.start.max(derived.next)..range.end {
+                texts.work.check().inspect_err(|_| derived.next = index)?;
+                let Some(value) = values.get(index) else { break };
+                let (name, work) = texts.bytes_and_work(value.name);
+                derived.count += usize::from(target.selects_counting(name, work));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the last match, or every match if `all` is true. With `names`, adds their names.
+    fn add_matches(
+        &mut self,
+        target: &Target,
+        all: bool,
+        names: bool,
+        derived: &mut Derived,
+    ) -> Result<(), Paused> {
+        let State { texts, matches, .. } = &mut *self.state;
+        let first = if all { derived.next } else { matches.len().saturating_sub(1) };
+        derived.candidates.reserve(matches.len() - first);
+        for (index, found) in matches.iter().enumerate().skip(first) {
+            texts.work.check().inspect_err(|_| derived.next = index)?;
+            let Match { variable, name, value, origin, .. } = *found;
+            derived.add(target, || {
+                let value = if names { texts.store_label(variable, name) } else { value };
+                Some(Candidate { variable, name, text: texts.add(value), list: None, origin })
+            });
+        }
+        Ok(())
+    }
+
+    /// Adds the variables whose names a pattern selects.
+    fn add_variables(&mut self, target: &Target, derived: &mut Derived) -> Result<(), Paused> {
+        let State { texts, variables, .. } = &mut *self.state;
+        for (index, name, content, origin) in variables.changed(&self.program.names, derived.next) {
+            texts.work.check().inspect_err(|_| derived.next = index)?;
+            texts.work.add(VARIABLE_COST + name.len() * NAME_BYTE_COST);
+            if target.selects_counting(name, &mut texts.work) {
+                derived.add(target, || store_variable(target, name, content, origin, texts));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the number of values of a target, unless it can't match or has an exception.
+    fn store_count(
+        &mut self,
+        link: &Link,
+        target: &Target,
+        parameter: &[u8],
+        count: usize,
+    ) -> Option<Candidate> {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         if let Operator::Number(test, _) = &link.operator
             && test.is_match(count, number(parameter)) == link.is_negated
         {
             return None;
         }
-        let value = self.state.texts.store_number(count);
-        let name = if let Selector::Name(name) = &target.selector {
-            self.state.texts.store(name)
-        } else {
-            Span::default()
+        let (rule, texts) = (&self.step.rule, &mut self.state.texts);
+        let ignores = |exception: &Exception| {
+            exception.applies_to(rule) && exception.excludes_count(target, &mut texts.work)
         };
-        let origin = Origin { variable: target.variable, name, value, is_count: true };
-        let text = self.state.texts.add(value);
-        Some(Candidate { variable: target.variable, name, text, list: None, origin })
-    }
-
-    /// Returns the values of a target that rules have computed.
-    pub(super) fn derived(&mut self, target: &Target) -> Candidates {
-        let State { texts, variables, matches, .. } = &mut *self.state;
-        match (target.source, &target.selector) {
-            (Source::Matched { all, names }, _) => {
-                let first = if all { 0 } else { matches.len().saturating_sub(1) };
-                let matches = matches.get(first..).unwrap_or_default().iter();
-                let candidate = |found: &Match| {
-                    let value =
-                        if names { texts.store_label(found.variable, found.name) } else { found.value };
-                    let text = texts.add(value);
-                    Candidate {
-                        variable: found.variable,
-                        name: found.name,
-                        text,
-                        list: None,
-                        origin: found.origin,
-                    }
-                };
-                matches.map(candidate).collect()
-            }
-            (_, Selector::Tx(id)) => {
-                let (content, origin) = self.variable(*id);
-                let name = self.program.names.name(*id);
-                let texts = &mut self.state.texts;
-                let Some(value) = content.store(texts) else { return SmallVec::new() };
-                let (name, text) = (texts.store(name), texts.add(value));
-                SmallVec::from_iter([Candidate { variable: target.variable, name, text, list: None, origin }])
-            }
-            _ => {
-                let found = variables.find(&self.program.names, |name| {
-                    texts.work.add(VARIABLE_COST + name.len() * NAME_BYTE_COST);
-                    target.selects_counting(name, &mut texts.work)
-                });
-                let candidate = |(name, content, origin): (Vec<u8>, Content, Origin)| {
-                    let value = content.store(texts)?;
-                    let (name, text) = (texts.store(&name), texts.add(value));
-                    Some(Candidate { variable: target.variable, name, text, list: None, origin })
-                };
-                found.into_iter().filter_map(candidate).collect()
-            }
+        if self.exceptions.iter().any(ignores) {
+            return None;
         }
+        let value = texts.store_number(count);
+        let name =
+            if let Selector::Name(name) = &target.selector { texts.store(name) } else { Span::default() };
+        let origin = Origin { variable: target.variable, name, value, is_count: true };
+        Some(Candidate { variable: target.variable, name, text: texts.add(value), list: None, origin })
     }
 
     /// True if the rule must ignore this value.
@@ -151,4 +195,16 @@ impl Run<'_> {
                 .iter()
                 .any(|exception| exception.applies_to(rule) && exception.excludes(list, name, work))
     }
+}
+
+fn store_variable(
+    target: &Target,
+    name: &[u8],
+    content: Content,
+    origin: Origin,
+    texts: &mut Texts,
+) -> Option<Candidate> {
+    let value = content.store(texts)?;
+    let (name, text) = (texts.store(name), texts.add(value));
+    Some(Candidate { variable: target.variable, name, text, list: None, origin })
 }

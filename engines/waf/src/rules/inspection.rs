@@ -11,8 +11,10 @@ use super::{
     scratch::Scratch,
     texts::Texts,
 };
-use crate::request::{Request, Response};
-use crate::work::{Paused, Progress};
+use crate::{
+    request::Request,
+    work::{Paused, Progress},
+};
 
 /// The inspection of one request. Begin a phase, and then call [`advance`](Self::advance) until the
 /// phase is done.
@@ -39,45 +41,27 @@ impl Inspection {
         self
     }
 
-    /// Begins the rules for the head of the request.
-    pub fn begin_head(&mut self, request: &Request) {
-        self.state.values.add_head(&mut self.state.texts, request);
-        self.begin(Phase::Head);
-    }
-
-    /// Begins the rules for the body of the request.
-    pub fn begin_body(&mut self, request: &Request) {
-        self.state.values.add_body(&mut self.state.texts, request);
-        self.begin(Phase::Body);
-    }
-
-    /// Begins the rules for the head of the response.
-    pub fn begin_response_head(&mut self, response: &Response) {
-        self.state.values.add_response_head(&mut self.state.texts, response);
-        self.begin(Phase::ResponseHead);
-    }
-
-    /// Begins the rules for the body of the response.
-    pub fn begin_response_body(&mut self, response: &Response) {
-        self.state.values.add_response_body(&mut self.state.texts, response);
-        self.begin(Phase::ResponseBody);
-    }
-
-    /// Begins the rules that sum up the others.
-    pub fn begin_end(&mut self) {
-        self.begin(Phase::End);
-    }
-
-    fn begin(&mut self, phase: Phase) {
-        self.state.survey.prepare(self.state.values.len(), &self.program.filter);
+    /// Begins a phase. If the phase before is not done, its remaining rules are skipped.
+    pub fn begin(&mut self, phase: Phase) {
+        if self.state.is_paused() {
+            self.state.abandon_rule();
+        }
+        self.state.texts.abandon();
+        self.state.values.begin(phase);
         let steps = self.program.phase(phase);
         (self.next_step, self.end) = (steps.start, steps.end);
     }
 
-    /// Continues the phase, and returns after about this work, in nanoseconds.
-    pub fn advance(&mut self, scratch: &mut Scratch, work: usize) -> Progress {
+    /// Continues the phase, and returns after about this work, in nanoseconds. The part of the
+    /// request that the phase inspects must not change until the phase is done.
+    pub fn advance(&mut self, request: &Request, scratch: &mut Scratch, work: usize) -> Progress {
         scratch.prepare(&self.program);
-        self.state.texts.work.begin_turn(work);
+        let State { survey, values, texts, .. } = &mut self.state;
+        texts.work.begin_turn(work);
+        // If adding pauses, the loop below returns `More` or `TooMuch`.
+        if values.is_adding() && values.advance(request, texts).is_ok() {
+            survey.prepare(values.len(), &self.program.filter);
+        }
         loop {
             if self.state.texts.work.is_exhausted() {
                 return Progress::TooMuch;
@@ -87,7 +71,6 @@ impl Inspection {
             }
             let State { survey, values, texts, .. } = &mut self.state;
             if let Some(value) = values.get(survey.next_value()) {
-                // After a pause, the checks above decide how to go on.
                 let _ = survey.add(value, texts, &self.program, scratch);
             } else if self.next_step < self.end && (!self.state.is_stopped || self.state.is_paused()) {
                 self.run_step(scratch);

@@ -5,7 +5,7 @@ use std::{borrow::Cow, mem::take};
 use smallvec::SmallVec;
 
 use super::{
-    candidates::{Candidate, Candidates},
+    candidates::{Candidate, Derived},
     effect::Effect,
     exception::Exception,
     finding::Finding,
@@ -88,7 +88,7 @@ struct Position {
     parameter: Option<Vec<u8>>,
     target: usize,
     list: usize,
-    derived: Option<Box<Candidates>>,
+    derived: Option<Box<Derived>>,
     value: usize,
     /// The value, once its name was compared. Long names must not be compared again after each
     /// pause.
@@ -123,6 +123,11 @@ impl State {
     /// True if a rule has begun, and is not complete.
     pub(super) fn is_paused(&self) -> bool {
         self.position.link.is_some()
+    }
+
+    /// Drops a rule that has paused.
+    pub(super) fn abandon_rule(&mut self) {
+        self.position = Position::default();
     }
 
     /// True if a value meets the condition of a rule, or the rule has none.
@@ -205,20 +210,23 @@ impl Run<'_> {
             }
             return Ok(());
         }
-        let candidates = match self.state.position.derived.take() {
-            Some(candidates) => *candidates,
-            None if target.is_count => {
-                self.count(comparison.link, target, &comparison.parameter).into_iter().collect()
-            }
-            None => self.derived(target),
-        };
-        let mut rest = candidates.iter().enumerate().skip(take(&mut self.state.position.value));
-        let Some((index, _)) = rest.find(|(_, candidate)| self.compare(comparison, **candidate).is_err())
-        else {
-            return Ok(());
-        };
-        (self.state.position.value, self.state.position.derived) = (index, Some(Box::new(candidates)));
-        Err(Paused)
+        let mut derived = self.state.position.derived.take().map(|derived| *derived).unwrap_or_default();
+        let compared = self.compare_derived(comparison, target, &mut derived);
+        compared.inspect_err(|_| self.state.position.derived = Some(Box::new(derived)))
+    }
+
+    /// Compares the values of a target that rules have computed, or the number of its values.
+    fn compare_derived(
+        &mut self,
+        comparison: &Comparison<'_>,
+        target: &Target,
+        derived: &mut Derived,
+    ) -> Result<(), Paused> {
+        let candidates = self.derive(comparison.link, target, &comparison.parameter, derived)?;
+        for (index, candidate) in candidates.iter().enumerate().skip(take(&mut self.state.position.value)) {
+            self.compare(comparison, *candidate).inspect_err(|_| self.state.position.value = index)?;
+        }
+        Ok(())
     }
 
     fn compare_list(
@@ -268,8 +276,9 @@ impl Run<'_> {
         }
         for (index, transform) in link.transforms.iter().enumerate() {
             let before = text;
-            self.state.texts.work.check().inspect_err(|_| self.state.position.tested = tested.max(index))?;
-            text = self.state.texts.transform(text, *transform);
+            let texts = &mut self.state.texts;
+            let transformed = texts.work.check().and_then(|()| texts.transform(text, *transform));
+            text = transformed.inspect_err(|_| self.state.position.tested = tested.max(index))?;
             // With `multiMatch`, a text is also compared before a transformation changes it.
             if link.is_multi_match && text != before && index >= tested {
                 self.test(comparison, candidate, before)
@@ -347,7 +356,11 @@ impl Run<'_> {
                 self.state.matches.retain(|known| (known.value, known.origin) != (found.value, found.origin));
             }
             self.state.texts.work.add(MATCH_COST);
-            self.state.matches.push(found);
+            let State { matches, texts, .. } = &mut *self.state;
+            if matches.len() == matches.capacity() {
+                matches.reserve(texts.work.items_to_reserve::<Match>(matches.len(), 1, MATCH_COST));
+            }
+            matches.push(found);
             if link.captures {
                 self.set_captures(found, groups);
             }

@@ -69,7 +69,7 @@ impl Survey {
     /// Prepares for the values that were added to the request. `values` is their total number.
     pub(super) fn prepare(&mut self, values: usize, filter: &Filter) {
         self.width = filter.len();
-        self.words.resize(values.div_ceil(WORD_VALUES) * self.width, 0);
+        self.words.reserve((values.div_ceil(WORD_VALUES) * self.width).saturating_sub(self.words.len()));
         if values >= CACHED_VALUES_MIN {
             self.recent.get_or_insert_default();
         }
@@ -106,6 +106,7 @@ impl Survey {
         program: &Program,
         scratch: &mut Scratch,
     ) -> Result<(), Paused> {
+        self.words.resize((self.len / WORD_VALUES + 1) * self.width, 0);
         let readers = program.readers.get(value.list as usize);
         if let Some((number, group)) = readers.map(|readers| readers.group(texts.bytes(value.name))) {
             let is_shared = is_shared(value.list, texts.bytes(value.name));
@@ -233,6 +234,8 @@ impl ValueSurvey {
         if let Some(mark) = self.mark.take() {
             texts.drop_transformations(value, mark);
         }
+        // The cache of another thread can end a value that has paused.
+        texts.abandon();
         self.unchecked.clear();
         (self.has_begun, self.next_sequence, self.searched, self.met) = (false, 0, None, Bits::default());
     }

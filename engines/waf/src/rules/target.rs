@@ -11,6 +11,8 @@ use crate::work::Work;
 const NAME_COST: usize = 4;
 const SEARCH_COST: usize = 3;
 const REWRITING_COST: usize = 8;
+/// The longest name that is also compared in the form of other engines, in bytes.
+const REWRITTEN_BYTES_MAX: usize = 4 << 10;
 
 /// A list of values of a request. Some variables of rules are several lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -189,7 +191,8 @@ impl Target {
             return true;
         }
         // The other form of a name is longer.
-        let is_too_long = matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
+        let is_too_long = name.len() > REWRITTEN_BYTES_MAX
+            || matches!(&self.selector, Selector::Name(wanted) if wanted.len() <= name.len());
         if is_too_long || !name.starts_with(b"json.") {
             return false;
         }

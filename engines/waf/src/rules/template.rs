@@ -77,7 +77,7 @@ impl Template {
     }
 
     /// Returns the text. `add` appends the value of a target.
-    pub(super) fn render(&self, add: impl Fn(&Target, &mut Vec<u8>)) -> Cow<'_, [u8]> {
+    pub(super) fn render(&self, mut add: impl FnMut(&Target, &mut Vec<u8>)) -> Cow<'_, [u8]> {
         if let Some(text) = self.constant() {
             return Cow::Borrowed(text);
         }

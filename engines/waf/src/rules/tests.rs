@@ -9,7 +9,7 @@ mod values;
 
 use std::sync::Arc;
 
-use super::{Files, Finding, Inspection, Problem, Program, RuleSet, Scratch, Settings};
+use super::{Files, Finding, Inspection, Phase, Problem, Program, RuleSet, Scratch, Settings};
 use crate::{
     Progress,
     request::{Body, Field, File, Request, Syntax},
@@ -40,6 +40,7 @@ fn request() -> Request {
             xml_texts: vec![b"text".to_vec()],
             xml_attributes: vec![b"attribute".to_vec()],
         },
+        ..Request::default()
     }
 }
 
@@ -57,10 +58,10 @@ fn compile(rules: &str) -> Result<Program, Vec<Problem>> {
 fn inspect_with(program: Program, exceptions: Vec<super::Exception>, request: &Request) -> Inspection {
     let mut inspection = Inspection::new(Arc::new(program), exceptions.into(), 5);
     let mut scratch = Scratch::default();
-    inspection.begin_head(request);
-    while inspection.advance(&mut scratch, 1) != Progress::Done {}
-    inspection.begin_body(request);
-    while inspection.advance(&mut scratch, 1) != Progress::Done {}
+    inspection.begin(Phase::Head);
+    while inspection.advance(request, &mut scratch, 1) != Progress::Done {}
+    inspection.begin(Phase::Body);
+    while inspection.advance(request, &mut scratch, 1) != Progress::Done {}
     inspection
 }
 

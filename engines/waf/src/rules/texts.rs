@@ -8,11 +8,18 @@ use super::{
     filter::Bits,
     transform::{Transform, TransformSet},
 };
-use crate::work::{Paused, Work};
+use crate::{
+    conversion::Conversion,
+    work::{Paused, Work},
+};
 
 /// The time for storing a text, and for each of its bytes, in nanoseconds.
 const STORING_COST: usize = 40;
 const BYTE_COST: usize = 1;
+/// The least time for a text, including the rule that reads it.
+const TEXT_COST_MIN: usize = 90;
+/// The most bytes of a text that are stored without a pause.
+const STORED_BYTES_MAX: usize = 8 << 10;
 
 /// A part of the memory of [`Texts`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -68,6 +75,12 @@ pub(super) struct Texts {
     texts: Vec<Text>,
     results: Vec<Transformed>,
     conditions: Vec<Bits>,
+    /// The latest transformation.
+    conversion: Conversion,
+    /// The transformation that has paused, and its input.
+    paused_transform: Option<(TextId, Transform)>,
+    /// The stored beginning of a text and its set of bytes, if [`insert`](Self::insert) has paused.
+    paused_insert: Option<(Span, ByteSet)>,
     pub work: Work,
 }
 
@@ -80,17 +93,13 @@ impl Texts {
         Self { work, ..Self::default() }
     }
 
-    /// Makes room for more bytes and texts. Growing would copy megabytes, and unused room costs no
-    /// memory.
-    pub(super) fn reserve(&mut self, bytes: usize, texts: usize) {
-        self.buffer.reserve(bytes);
-        self.texts.reserve(texts);
-    }
-
     pub(super) fn store(&mut self, bytes: &[u8]) -> Span {
-        let start = self.len();
+        let start = self.buffer.len();
+        if bytes.len() > self.buffer.capacity() - start {
+            self.buffer.reserve(self.work.items_to_reserve::<u8>(start, bytes.len(), BYTE_COST));
+        }
         self.buffer.extend_from_slice(bytes);
-        Span { start, end: self.len() }
+        Span { start: index(start), end: index(self.buffer.len()) }
     }
 
     pub(super) fn store_number(&mut self, number: i64) -> Span {
@@ -112,10 +121,6 @@ impl Texts {
         }
     }
 
-    fn len(&self) -> u32 {
-        index(self.buffer.len())
-    }
-
     pub(super) fn bytes(&self, span: Span) -> &[u8] {
         self.buffer.get(span.start as usize..span.end as usize).unwrap_or_default()
     }
@@ -133,11 +138,39 @@ impl Texts {
         Span { start: at(range.start), end: at(range.end) }
     }
 
+    /// Stores and adds a text. After a pause, call it again before anything else is stored.
+    #[inline]
+    pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Paused> {
+        let (mut span, mut bytes) =
+            self.paused_insert.take().unwrap_or_else(|| (self.store(b""), ByteSet::EMPTY));
+        for chunk in text.get(span.len()..).unwrap_or_default().chunks(STORED_BYTES_MAX) {
+            if span.len() > 0 {
+                self.work.check().inspect_err(|_| self.paused_insert = Some((span, bytes)))?;
+            }
+            (span.end, bytes) = (self.store(chunk).end, bytes.union(ByteSet::scan(chunk)));
+            self.work.add(chunk.len() * BYTE_COST);
+        }
+        Ok(self.push(span, bytes))
+    }
+
+    /// Forgets a transformation or text that has paused.
+    pub(super) fn abandon(&mut self) {
+        (self.paused_transform, self.paused_insert) = (None, None);
+    }
+
+    /// Adds a text that is stored already.
     pub(super) fn add(&mut self, span: Span) -> TextId {
-        let bytes = ByteSet::scan(self.bytes(span));
-        self.work.add(STORING_COST + span.len() * BYTE_COST);
+        self.work.add(span.len() * BYTE_COST);
+        self.push(span, ByteSet::scan(self.bytes(span)))
+    }
+
+    fn push(&mut self, span: Span, bytes: ByteSet) -> TextId {
+        self.work.add(STORING_COST);
         let id = TextId(index(self.texts.len()));
         let changed_by = TransformSet::triggered_by(bytes);
+        if self.texts.len() == self.texts.capacity() {
+            self.texts.reserve(self.work.items_to_reserve::<Text>(self.texts.len(), 1, TEXT_COST_MIN));
+        }
         self.texts.push(Text {
             span,
             bytes,
@@ -163,16 +196,17 @@ impl Texts {
         self.texts.get(id.0 as usize).map_or(Span::default(), |text| text.span)
     }
 
+    /// Returns the transformation of a text. After a pause, call it again to continue.
     #[inline]
-    pub(super) fn transform(&mut self, id: TextId, transform: Transform) -> TextId {
-        let Some(text) = self.texts.get(id.0 as usize) else { return id };
+    pub(super) fn transform(&mut self, id: TextId, transform: Transform) -> Result<TextId, Paused> {
+        let Some(text) = self.texts.get(id.0 as usize) else { return Ok(id) };
         if !text.changed_by.contains(transform) {
-            return id;
+            return Ok(id);
         }
         let mut next = text.latest_result;
         while let Some(result) = next.and_then(|index| self.results.get(index as usize)) {
             if result.transform == transform {
-                return result.text;
+                return Ok(result.text);
             }
             next = result.earlier;
         }
@@ -181,21 +215,29 @@ impl Texts {
 
     /// Applies a transformation, and remembers the result.
     #[inline(never)]
-    fn compute(&mut self, id: TextId, transform: Transform) -> TextId {
-        let Some(text) = self.texts.get_mut(id.0 as usize) else { return id };
+    fn compute(&mut self, id: TextId, transform: Transform) -> Result<TextId, Paused> {
+        let Some(text) = self.texts.get_mut(id.0 as usize) else { return Ok(id) };
         let before = self.buffer.get(text.span.start as usize..text.span.end as usize).unwrap_or_default();
-        let mut after = None;
-        if transform.may_change(before, text.bytes) {
-            self.work.add(transform.cost(before));
-            after = Some(transform.apply(before)).filter(|after| after != before);
+        if self.paused_transform.take() != Some((id, transform)) {
+            if !transform.may_change(before, text.bytes) {
+                text.changed_by.remove(transform);
+                return Ok(id);
+            }
+            self.conversion.clear();
+            self.work.add(transform.cost(self.conversion.step(transform.convert(), before)));
         }
-        let Some(after) = after else {
+        while !self.conversion.is_complete(before) {
+            self.work.check().inspect_err(|_| self.paused_transform = Some((id, transform)))?;
+            self.work.add(transform.cost(self.conversion.step(transform.convert(), before)));
+        }
+        if self.paused_insert.is_none() && self.conversion.output == before {
             text.changed_by.remove(transform);
-            return id;
-        };
-        let same_letters = text.same_letters;
-        let span = self.store(&after);
-        let result = self.add(span);
+            return Ok(id);
+        }
+        let (same_letters, after) = (text.same_letters, std::mem::take(&mut self.conversion.output));
+        let result = self.insert(&after);
+        self.conversion.output = after;
+        let result = result.inspect_err(|_| self.paused_transform = Some((id, transform)))?;
         if matches!(transform, Transform::Lowercase | Transform::Uppercase)
             && let Some(changed) = self.texts.get_mut(result.0 as usize)
         {
@@ -205,7 +247,7 @@ impl Texts {
             let earlier = text.latest_result.replace(index(self.results.len()));
             self.results.push(Transformed { transform, text: result, earlier });
         }
-        result
+        Ok(result)
     }
 
     /// Applies several transformations. After a pause, finished transformations cost nothing.
@@ -219,7 +261,7 @@ impl Texts {
         for transform in transforms {
             if changed_by.contains(*transform) {
                 self.work.check()?;
-                id = self.transform(id, *transform);
+                id = self.transform(id, *transform)?;
                 changed_by = self.changed_by(id);
             }
         }

@@ -1,14 +1,18 @@
 //! Transformations of values before they are compared: `t:urlDecodeUni,t:lowercase`.
 //!
-//! The results are those of ModSecurity 2, for which the Core Rule Set is written.
+//! The results are those of ModSecurity 2, for which the Core Rule Set is written. Most
+//! transformations read a long value in chunks, so that an inspection can pause between them.
 
 mod decode;
 mod escape;
 mod set;
 mod text;
 
+use std::ops::Range;
+
 pub(super) use self::set::TransformSet;
 use super::{bytes::ByteSet, problem::Problem};
+use crate::conversion::{self, Convert, slice};
 
 const SPACES: &[u8] = b" \t\n\x0b\x0c\r";
 const SPACES_AND_NBSP: &[u8] = b" \t\n\x0b\x0c\r\xa0";
@@ -20,7 +24,7 @@ const SIGN_COST: usize = 16;
 const COUNTED_BYTES_MIN: usize = 64;
 
 macro_rules! transforms {
-    ($($variant:ident $names:pat, $triggers:expr, $apply:expr;)*) => {
+    ($($variant:ident $names:pat, $triggers:expr, $convert:expr;)*) => {
         /// One transformation.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[repr(u8)]
@@ -44,49 +48,48 @@ macro_rules! transforms {
             /// changes.
             const TRIGGERS: [ByteSet; Self::COUNT] = [$($triggers),*];
 
-            /// Returns the changed value.
-            pub(super) fn apply(self, value: &[u8]) -> Vec<u8> {
-                let apply: fn(&[u8]) -> Vec<u8> = match self {
-                    $(Self::$variant => $apply,)*
-                };
-                apply(value)
+            /// Returns the function that transforms a chunk of a value.
+            pub(super) fn convert(self) -> Convert {
+                match self {
+                    $(Self::$variant => $convert,)*
+                }
             }
         }
     };
 }
 
 transforms! {
-    Lowercase "lowercase", ByteSet::range(b'A', b'Z'), <[u8]>::to_ascii_lowercase;
-    Uppercase "uppercase", ByteSet::range(b'a', b'z'), <[u8]>::to_ascii_uppercase;
-    UrlDecode "urldecode", ByteSet::of(b"%+"), |value| decode::url(value, false);
-    UrlDecodeUni "urldecodeuni", ByteSet::of(b"%+"), |value| decode::url(value, true);
+    Lowercase "lowercase", ByteSet::range(b'A', b'Z'), text::lowercase;
+    Uppercase "uppercase", ByteSet::range(b'a', b'z'), text::uppercase;
+    UrlDecode "urldecode", ByteSet::of(b"%+"), decode::url::<false>;
+    UrlDecodeUni "urldecodeuni", ByteSet::of(b"%+"), decode::url::<true>;
     UrlEncode "urlencode", ByteSet::ALL, decode::url_encode;
     HtmlEntityDecode "htmlentitydecode", ByteSet::of(b"&"), decode::html;
     JsDecode "jsdecode", ByteSet::of(b"\\"), escape::javascript;
     CssDecode "cssdecode", ByteSet::of(b"\\"), escape::css;
     EscapeSeqDecode "escapeseqdecode", ByteSet::of(b"\\"), escape::c;
     Utf8ToUnicode "utf8tounicode", ByteSet::range(0x80, 0xff), decode::utf8;
-    Base64Decode "base64decode", ByteSet::ALL, |value| decode::base64(value, false);
-    Base64DecodeExt "base64decodeext", ByteSet::ALL, |value| decode::base64(value, true);
+    Base64Decode "base64decode", ByteSet::ALL, decode::base64;
+    Base64DecodeExt "base64decodeext", ByteSet::ALL, decode::base64_among_others;
     Base64Encode "base64encode", ByteSet::ALL, decode::base64_encode;
     HexDecode "hexdecode", ByteSet::ALL, decode::hex;
     HexEncode "hexencode", ByteSet::ALL, decode::hex_encode;
     SqlHexDecode "sqlhexdecode", ByteSet::of(b"xX"), decode::sql_hex;
     Sha1 "sha1", ByteSet::ALL, decode::sha1;
-    Length "length", ByteSet::ALL, |value| value.len().to_string().into_bytes();
+    Length "length", ByteSet::ALL, |value, _, output| append_whole(value, value.len().to_string().as_bytes(), output);
     RemoveNulls "removenulls", ByteSet::of(b"\0"), text::remove_nulls;
     ReplaceNulls "replacenulls", ByteSet::of(b"\0"), text::replace_nulls;
     RemoveWhitespace "removewhitespace", ByteSet::of(SPACES_AND_NBSP), text::remove_spaces;
     CompressWhitespace "compresswhitespace", ByteSet::of(SPACES_AND_NBSP), text::compress_spaces;
-    Trim "trim", ByteSet::of(SPACES), |value| value.trim_ascii().to_vec();
-    TrimLeft "trimleft", ByteSet::of(SPACES), |value| value.trim_ascii_start().to_vec();
-    TrimRight "trimright", ByteSet::of(SPACES), |value| value.trim_ascii_end().to_vec();
+    Trim "trim", ByteSet::of(SPACES), |value, _, output| append_whole(value, value.trim_ascii(), output);
+    TrimLeft "trimleft", ByteSet::of(SPACES), |value, _, output| append_whole(value, value.trim_ascii_start(), output);
+    TrimRight "trimright", ByteSet::of(SPACES), |value, _, output| append_whole(value, value.trim_ascii_end(), output);
     ReplaceComments "replacecomments", ByteSet::of(b"/"), text::replace_comments;
     RemoveComments "removecomments", ByteSet::of(b"/<-#"), text::remove_comments;
     RemoveCommentsChar "removecommentschar", ByteSet::of(b"/*<-#"), text::remove_comment_signs;
     CommandLine "cmdline", text::COMMAND_LINE_TRIGGERS, text::command_line;
-    NormalizePath "normalizepath" | "normalisepath", ByteSet::of(b"/."), text::normalize_path;
-    NormalizePathWin "normalizepathwin" | "normalisepathwin", ByteSet::of(b"/.\\"), text::normalize_windows_path;
+    NormalizePath "normalizepath" | "normalisepath", ByteSet::of(b"/."), text::normalize_path::<false>;
+    NormalizePathWin "normalizepathwin" | "normalisepathwin", ByteSet::of(b"/.\\"), text::normalize_path::<true>;
 }
 
 impl Transform {
@@ -95,6 +98,11 @@ impl Transform {
             let message = format!("the transformation t:{name} is not supported; remove the rule, or import with --skip-unsupported");
             Problem::unsupported(message)
         })
+    }
+
+    /// Returns the changed value.
+    pub(super) fn apply(self, value: &[u8]) -> Vec<u8> {
+        conversion::run(self.convert(), value)
     }
 
     /// False if the transformation leaves a value unchanged, although one of its triggers occurs.
@@ -111,7 +119,7 @@ impl Transform {
         }
     }
 
-    /// Estimates the time for transforming a value, in nanoseconds.
+    /// Estimates the time for transforming a value or a chunk of it, in nanoseconds.
     pub(super) fn cost(self, value: &[u8]) -> usize {
         if value.len() < COUNTED_BYTES_MIN {
             return FIXED_COST + value.len() * SIGN_COST / 4;
@@ -145,6 +153,24 @@ impl Transform {
             _ => output,
         }
     }
+}
+
+/// Appends the result of a transformation that is too fast to need chunks.
+fn append_whole(value: &[u8], result: &[u8], output: &mut Vec<u8>) -> usize {
+    output.extend(result);
+    value.len()
+}
+
+/// Replaces each byte of a chunk by some bytes.
+#[inline]
+fn map<R: IntoIterator<Item = u8>>(
+    value: &[u8],
+    chunk: Range<usize>,
+    output: &mut Vec<u8>,
+    change: impl Fn(u8) -> R,
+) -> usize {
+    output.extend(slice(value, chunk.clone()).iter().flat_map(|byte| change(*byte)));
+    chunk.end
 }
 
 /// True if a byte occurs twice in a row.

@@ -5,15 +5,37 @@ use std::ops::Range;
 use ahash::AHashSet;
 
 use super::{
+    rule::Phase,
     target::List,
     texts::{Span, TextId, Texts},
-    transform::Transform,
 };
-use crate::request::{Field, Request, Response, Syntax};
+use crate::{
+    escapes::decode_path,
+    request::{Field, Request, Syntax},
+    work::{Paused, Work},
+};
 
-/// The room for the transformations of a body, as a multiple of its size and in bytes.
-const ROOM_FACTOR: usize = 48;
-const ROOM_BYTES_MAX: usize = 16 << 20;
+/// The time for a segment that is not added, and for each byte of a name that is shortened, in
+/// nanoseconds.
+const SEGMENT_COST: usize = 20;
+const NAME_BYTE_COST: usize = 4;
+/// The longest name whose indexes are removed, in bytes.
+const SHORTENED_BYTES_MAX: usize = 16 << 10;
+
+/// The lists that the phases add. Names come after their values, and segments after their path.
+#[rustfmt::skip]
+const HEAD: &[List] = &[
+    List::RequestLine, List::Method, List::Protocol, List::Uri, List::Path, List::LastSegment, List::Query,
+    List::ClientAddress, List::RequestId, List::BodySyntax, List::Headers, List::HeaderNames, List::Cookies,
+    List::CookieNames, List::QueryArguments, List::QueryNames,
+];
+#[rustfmt::skip]
+const BODY: &[List] = &[
+    List::BodyArguments, List::BodyNames, List::ArgumentsSize, List::Files, List::FileFields, List::FilesSize,
+    List::PartHeaders, List::XmlTexts, List::XmlAttributes, List::Body, List::BodySize,
+];
+const RESPONSE_HEAD: &[List] = &[List::ResponseStatus, List::ResponseHeaders, List::ResponseHeaderNames];
+const RESPONSE_BODY: &[List] = &[List::ResponseBody];
 
 /// One value, with its name if it has one.
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +50,14 @@ pub(super) struct Value {
 pub(super) struct Values {
     values: Vec<Value>,
     lists: [Range<u32>; List::COUNT],
+    /// The lists of the phase that are not complete.
+    missing: &'static [List],
+    /// The index of the first value of the first missing list.
+    start: u32,
+    /// The number of items of that list that were read. For segments, it is a number of bytes.
+    read: usize,
+    short_names: ShortNames,
+    known_names: AHashSet<Vec<u8>>,
 }
 
 impl Values {
@@ -43,177 +73,227 @@ impl Values {
         self.lists.get(list as usize).map_or(0..0, |range| range.start as usize..range.end as usize)
     }
 
-    /// Adds a list of names and values. A list is added once.
-    fn add<'a>(
-        &mut self,
-        texts: &mut Texts,
-        list: List,
-        values: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
-    ) {
-        let start = self.count();
-        for (name, value) in values {
-            let name = texts.store(name);
-            let value = texts.store(value);
-            self.values.push(Value { list, name, text: texts.add(value) });
-        }
-        self.end_list(list, start);
+    /// Begins to add the values of a phase.
+    pub(super) fn begin(&mut self, phase: Phase) {
+        self.begin_lists(match phase {
+            Phase::Head => HEAD,
+            Phase::Body => BODY,
+            Phase::ResponseHead => RESPONSE_HEAD,
+            Phase::ResponseBody => RESPONSE_BODY,
+            Phase::End => &[],
+        });
     }
 
-    /// Notes that the values from `start` on are a list.
-    fn end_list(&mut self, list: List, start: u32) {
-        let end = self.count();
-        if let Some(range) = self.lists.get_mut(list as usize) {
-            *range = start..end;
+    fn begin_lists(&mut self, lists: &'static [List]) {
+        (self.missing, self.start, self.read) = (lists, u32::try_from(self.len()).unwrap_or(u32::MAX), 0);
+        if !self.known_names.is_empty() {
+            self.known_names = AHashSet::new();
         }
     }
 
-    fn count(&self) -> u32 {
-        u32::try_from(self.values.len()).unwrap_or(u32::MAX)
+    /// True if values of the phase are missing.
+    pub(super) fn is_adding(&self) -> bool {
+        !self.missing.is_empty()
     }
 
-    fn add_one(&mut self, texts: &mut Texts, list: List, value: &[u8]) {
-        self.add(texts, list, [(&b""[..], value)]);
-    }
-
-    /// Adds the values of fields, and their names as values. Names that differ only in the indexes
-    /// of JSON lists are added once, since bulk requests have thousands of them.
-    fn add_fields(&mut self, texts: &mut Texts, lists: [List; 2], fields: &[Field]) {
-        let [values, names] = lists;
-        let first = self.len();
-        self.add(texts, values, fields.iter().map(|field| (field.name.as_slice(), field.value.as_slice())));
-        let (start, mut known, mut short) = (self.count(), AHashSet::new(), ShortNames::default());
-        for (field, index) in fields.iter().zip(first..) {
-            let Some(Value { name, .. }) = self.get(index) else { continue };
-            let text = match short.shorten(&field.name) {
-                None => name,
-                Some(short) if known.contains(short) => continue,
-                Some(short) => {
-                    known.insert(short.to_vec());
-                    texts.store(short)
-                }
-            };
-            self.values.push(Value { list: names, name, text: texts.add(text) });
+    /// Adds the missing values.
+    pub(super) fn advance(&mut self, request: &Request, texts: &mut Texts) -> Result<(), Paused> {
+        while let Some((list, rest)) = self.missing.split_first() {
+            texts.work.check()?;
+            self.add_list(*list, request, texts)?;
+            let start = self.start;
+            self.begin_lists(rest);
+            if let Some(range) = self.lists.get_mut(*list as usize) {
+                *range = start..self.start;
+            }
         }
-        self.end_list(names, start);
+        Ok(())
     }
 
-    pub(super) fn add_head(&mut self, texts: &mut Texts, request: &Request) {
-        let target = request.target.as_slice();
-        let (path, query) = split_once(target, b'?');
-        let path = percent_decode(path);
-        let line = [&request.method, target, request.protocol.as_bytes()].join(&b' ');
-        self.add_one(texts, List::RequestLine, &line);
-        self.add_one(texts, List::Method, &request.method);
-        self.add_one(texts, List::Protocol, request.protocol.as_bytes());
-        self.add_one(texts, List::Uri, target);
-        self.add_one(texts, List::Path, &path);
-        self.add(texts, List::LastSegment, segments(&path).map(|segment| (&b""[..], segment)));
-        self.add_one(texts, List::Query, query);
-        self.add_one(texts, List::ClientAddress, request.client_address.as_bytes());
-        self.add_one(texts, List::RequestId, request.id.as_bytes());
-        // The body may not have been read yet.
-        let has_type = request.headers.iter().any(|header| header.name == b"content-type");
-        let syntax = match request.body.syntax {
-            Syntax::None if has_type => request.body_syntax().unwrap_or_default(),
-            syntax => syntax,
-        };
-        let syntax = match syntax {
-            Syntax::None => "",
-            Syntax::Form => "URLENCODED",
-            Syntax::Multipart => "MULTIPART",
-            Syntax::Json => "JSON",
-            Syntax::Xml => "XML",
-        };
-        self.add_one(texts, List::BodySyntax, syntax.as_bytes());
-        self.add_fields(texts, [List::Headers, List::HeaderNames], &request.headers);
-        self.add_fields(texts, [List::Cookies, List::CookieNames], &request.cookies);
-        self.add_fields(texts, [List::QueryArguments, List::QueryNames], &request.query);
-    }
-
-    pub(super) fn add_body(&mut self, texts: &mut Texts, request: &Request) {
-        let body = &request.body;
-        let count = 2 * body.arguments.len() + body.xml_texts.len() + body.xml_attributes.len();
-        texts.reserve((body.raw.len() * ROOM_FACTOR).min(ROOM_BYTES_MAX), count + count / 4);
-        self.values.reserve(count + List::COUNT);
-        self.add_fields(texts, [List::BodyArguments, List::BodyNames], &body.arguments);
-        let arguments = request.query.iter().chain(&body.arguments);
-        let size: usize = arguments.map(|field| field.name.len() + field.value.len()).sum();
-        self.add_one(texts, List::ArgumentsSize, size.to_string().as_bytes());
-        self.add(
-            texts,
-            List::Files,
-            body.files.iter().map(|file| (file.field.as_slice(), file.name.as_slice())),
-        );
-        self.add(
-            texts,
-            List::FileFields,
-            body.files.iter().map(|file| (file.field.as_slice(), file.field.as_slice())),
-        );
-        let size: usize = body.files.iter().map(|file| file.len).sum();
-        self.add_one(texts, List::FilesSize, size.to_string().as_bytes());
-        let headers = body.part_headers.iter();
-        self.add(
-            texts,
-            List::PartHeaders,
-            headers.map(|field| (field.name.as_slice(), field.value.as_slice())),
-        );
-        self.add(texts, List::XmlTexts, body.xml_texts.iter().map(|text| (&b""[..], text.as_slice())));
-        self.add(
-            texts,
-            List::XmlAttributes,
-            body.xml_attributes.iter().map(|text| (&b""[..], text.as_slice())),
-        );
-        // As in ModSecurity 2, bodies that were taken apart are not inspected again as a whole.
-        if matches!(body.syntax, Syntax::None | Syntax::Form) && !body.raw.is_empty() {
-            self.add_one(texts, List::Body, &body.raw);
+    fn add_list(&mut self, list: List, request: &Request, texts: &mut Texts) -> Result<(), Paused> {
+        let Request { body, response, .. } = request;
+        let mut adder = Adder { values: self, texts, list };
+        match list {
+            List::RequestLine => adder
+                .add_computed(&[&request.method, &request.target, request.protocol.as_bytes()].join(&b' ')),
+            List::Method => adder.add_one(&request.method),
+            List::Protocol => adder.add_one(request.protocol.as_bytes()),
+            List::Uri => adder.add_one(&request.target),
+            List::Path => adder.add_computed(&decode_path(request.path())),
+            List::LastSegment => adder.add_segments(),
+            List::Query => adder.add_one(request.raw_query()),
+            List::ClientAddress => adder.add_one(request.client_address.as_bytes()),
+            List::RequestId => adder.add_one(request.id.as_bytes()),
+            List::BodySyntax => adder.add_one(syntax_name(request).as_bytes()),
+            List::Headers => adder.add_fields(&request.headers),
+            List::HeaderNames => adder.add_names(List::Headers),
+            List::Cookies => adder.add_fields(&request.cookies),
+            List::CookieNames => adder.add_names(List::Cookies),
+            List::QueryArguments => adder.add_fields(&request.query),
+            List::QueryNames => adder.add_names(List::QueryArguments),
+            List::BodyArguments => adder.add_fields(&body.arguments),
+            List::BodyNames => adder.add_names(List::BodyArguments),
+            List::ArgumentsSize => {
+                let arguments = request.query.iter().chain(&body.arguments);
+                adder.add_number(arguments.map(|field| field.name.len() + field.value.len()).sum())
+            }
+            List::Files => adder.add_all(&body.files, |file| (&file.field, &file.name)),
+            List::FileFields => adder.add_all(&body.files, |file| (&file.field, &file.field)),
+            List::FilesSize => adder.add_number(body.files.iter().map(|file| file.len).sum()),
+            List::PartHeaders => adder.add_fields(&body.part_headers),
+            List::XmlTexts => adder.add_all(&body.xml_texts, |text| (b"", text)),
+            List::XmlAttributes => adder.add_all(&body.xml_attributes, |text| (b"", text)),
+            // As in ModSecurity 2, bodies that were taken apart are not inspected again as a whole.
+            List::Body if body.raw.is_empty() || !matches!(body.syntax, Syntax::None | Syntax::Form) => {
+                Ok(())
+            }
+            List::Body => adder.add_one(&body.raw),
+            List::BodySize => adder.add_number(body.raw.len()),
+            List::ResponseStatus => adder.add_number(response.status.into()),
+            List::ResponseHeaders => adder.add_fields(&response.headers),
+            List::ResponseHeaderNames => adder.add_names(List::ResponseHeaders),
+            List::ResponseBody => adder.add_one(&response.body),
         }
-        self.add_one(texts, List::BodySize, body.raw.len().to_string().as_bytes());
-    }
-
-    pub(super) fn add_response_head(&mut self, texts: &mut Texts, response: &Response) {
-        self.add_one(texts, List::ResponseStatus, response.status.to_string().as_bytes());
-        self.add_fields(texts, [List::ResponseHeaders, List::ResponseHeaderNames], &response.headers);
-    }
-
-    pub(super) fn add_response_body(&mut self, texts: &mut Texts, response: &Response) {
-        self.add_one(texts, List::ResponseBody, &response.body);
     }
 }
 
-/// Returns the last segment of a path. Since many applications have values in their paths, it also
-/// returns the segments before that could be an attack, which ModSecurity does not inspect by
-/// themselves.
-fn segments(path: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let is_usual = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
-    let segments = path.rsplit(|byte| *byte == b'/').enumerate();
-    let wanted = segments.filter(move |(index, segment)| *index == 0 || !segment.iter().all(is_usual));
-    wanted.map(|(_, segment)| segment)
+/// Adds the values of one list.
+struct Adder<'a> {
+    values: &'a mut Values,
+    texts: &'a mut Texts,
+    list: List,
+}
+
+impl Adder<'_> {
+    fn push(&mut self, name: Span, value: Span) {
+        self.values.values.push(Value { list: self.list, name, text: self.texts.add(value) });
+    }
+
+    fn add_one(&mut self, value: &[u8]) -> Result<(), Paused> {
+        self.add_named(b"", value)
+    }
+
+    /// Adds a value without a pause, after which it would have to be computed again.
+    fn add_computed(&mut self, value: &[u8]) -> Result<(), Paused> {
+        self.texts.work.check()?;
+        let value = self.texts.store(value);
+        self.push(Span::default(), value);
+        Ok(())
+    }
+
+    fn add_named(&mut self, name: &[u8], value: &[u8]) -> Result<(), Paused> {
+        let text = self.texts.insert(value)?;
+        self.values.values.push(Value { list: self.list, name: self.texts.store(name), text });
+        Ok(())
+    }
+
+    fn add_number(&mut self, number: usize) -> Result<(), Paused> {
+        self.add_computed(number.to_string().as_bytes())
+    }
+
+    fn add_fields(&mut self, fields: &[Field]) -> Result<(), Paused> {
+        self.add_all(fields, |field| (&field.name, &field.value))
+    }
+
+    /// Adds a name and a value for each item.
+    fn add_all<T>(&mut self, items: &[T], read: impl Fn(&T) -> (&[u8], &[u8])) -> Result<(), Paused> {
+        for (name, value) in items.get(self.values.read..).unwrap_or_default().iter().map(read) {
+            self.texts.work.check()?;
+            self.add_named(name, value)?;
+            self.values.read += 1;
+        }
+        Ok(())
+    }
+
+    /// Adds the names of a list as values. Names that differ only in the indexes of JSON lists are
+    /// added once, since bulk requests have thousands of them.
+    fn add_names(&mut self, list: List) -> Result<(), Paused> {
+        for index in self.values.range(list).skip(self.values.read) {
+            self.texts.work.check()?;
+            self.values.read += 1;
+            let Some(Value { name, .. }) = self.values.get(index) else { break };
+            let Values { short_names, known_names, .. } = &mut *self.values;
+            let (bytes, work) = self.texts.bytes_and_work(name);
+            match short_names.shorten(bytes, work) {
+                None => self.push(name, name),
+                Some(short) if known_names.contains(short) => {}
+                Some(short) => {
+                    known_names.insert(short.to_vec());
+                    let short = self.texts.store(short);
+                    self.push(name, short);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the last segment of the path. Since many applications have values in their paths, it
+    /// also adds the segments before that could be an attack, which ModSecurity does not inspect by
+    /// themselves.
+    fn add_segments(&mut self) -> Result<(), Paused> {
+        let is_usual =
+            |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
+        let Some(path) = self.values.get(self.values.range(List::Path).start) else { return Ok(()) };
+        let path = self.texts.span(path.text);
+        while let Some(end) = path.len().checked_sub(self.values.read) {
+            self.texts.work.check()?;
+            let before = self.texts.bytes(Texts::part(path, &(0..end)));
+            let segment = before.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+            let (len, is_wanted) = (segment.len(), end == path.len() || !segment.iter().all(is_usual));
+            if is_wanted {
+                self.push(Span::default(), Texts::part(path, &(end - len..end)));
+            } else {
+                self.texts.work.add(SEGMENT_COST);
+            }
+            self.values.read += len + 1;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the name that rules have for the syntax of a body. The body may not have been read yet.
+fn syntax_name(request: &Request) -> &'static str {
+    let has_type = request.headers.iter().any(|header| header.name == b"content-type");
+    let syntax = match request.body.syntax {
+        Syntax::None if has_type => request.body_syntax().unwrap_or_default(),
+        syntax => syntax,
+    };
+    match syntax {
+        Syntax::None => "",
+        Syntax::Form => "URLENCODED",
+        Syntax::Multipart => "MULTIPART",
+        Syntax::Json => "JSON",
+        Syntax::Xml => "XML",
+    }
 }
 
 /// Removes the indexes from the names of a JSON document: `json.users.7.roles.0` becomes
 /// `json.users.roles`.
 ///
 /// Each name begins like the one before, so the names can be a hundred times as long as the
-/// document. Only the parts that differ are read.
-#[derive(Default)]
-struct ShortNames<'a> {
-    previous: &'a [u8],
+/// document. Only the parts that differ are split again.
+#[derive(Debug, Default)]
+struct ShortNames {
+    previous: Vec<u8>,
     short: Vec<u8>,
     /// For each part of the previous name: its end in that name, and in the short one.
     ends: Vec<(usize, usize)>,
 }
 
-impl<'a> ShortNames<'a> {
-    /// Returns `None` if the name has no index.
-    fn shorten(&mut self, name: &'a [u8]) -> Option<&[u8]> {
-        name.strip_prefix(b"json.")?;
-        let previous = std::mem::replace(&mut self.previous, name);
+impl ShortNames {
+    /// Returns `None` if the name has no index, or is too long to read without a pause.
+    fn shorten(&mut self, name: &[u8], work: &mut Work) -> Option<&[u8]> {
+        if !name.starts_with(b"json.") || name.len() > SHORTENED_BYTES_MAX {
+            return None;
+        }
         // A part is the same if the dot after it is, too.
-        let same = self
-            .ends
-            .partition_point(|(end, _)| name.get(..=*end).is_some_and(|start| previous.starts_with(start)));
+        let same = self.ends.partition_point(|(end, _)| {
+            name.get(..=*end).is_some_and(|start| self.previous.starts_with(start))
+        });
+        name.clone_into(&mut self.previous);
         self.ends.truncate(same);
         let (mut end, short_end) = self.ends.last().copied().unwrap_or(("json".len(), 0));
+        work.add(name.len() / 4 + (name.len() - end) * NAME_BYTE_COST);
         self.short.truncate(short_end);
         if short_end == 0 {
             self.short.extend(b"json");
@@ -230,27 +310,18 @@ impl<'a> ShortNames<'a> {
     }
 }
 
-fn split_once(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
-    let mut parts = text.splitn(2, |byte| *byte == separator);
-    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
-}
-
-/// Decodes a path. `+` is no space in it.
-fn percent_decode(path: &[u8]) -> Vec<u8> {
-    let mut parts = path.split(|byte| *byte == b'+');
-    let mut output = Transform::UrlDecode.apply(parts.next().unwrap_or_default());
-    for part in parts {
-        output.push(b'+');
-        output.extend(Transform::UrlDecode.apply(part));
-    }
-    output
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prop_assert_eq, proptest};
 
     use super::*;
+
+    #[test]
+    fn each_list_is_added_in_one_phase() {
+        let mut lists: Vec<_> = [HEAD, BODY, RESPONSE_HEAD, RESPONSE_BODY].concat();
+        lists.sort_by_key(|list| *list as usize);
+        assert!(lists.into_iter().map(|list| list as usize).eq(0..List::COUNT));
+    }
 
     proptest! {
         #[test]
@@ -259,7 +330,7 @@ mod tests {
             for name in &names {
                 let parts = name.split('.').filter(|part| part.parse::<u8>().is_err());
                 let expected = Some(parts.collect::<Vec<_>>().join(".")).filter(|short| short != name && name != "a.1");
-                prop_assert_eq!(short.shorten(name.as_bytes()), expected.as_ref().map(String::as_bytes));
+                prop_assert_eq!(short.shorten(name.as_bytes(), &mut Work::unlimited()), expected.as_ref().map(String::as_bytes));
             }
         }
     }

@@ -57,20 +57,20 @@ impl Variables {
         self.others.push((name.into(), content, origin));
     }
 
-    /// Returns the changed variables whose names meet a condition.
-    pub(super) fn find(
-        &self,
-        names: &Names,
-        mut is_match: impl FnMut(&[u8]) -> bool,
-    ) -> Vec<(Vec<u8>, Content, Origin)> {
-        let fixed = names.all().zip(&self.fixed).filter_map(|((_, name), variable)| {
-            let (content, origin) = variable.as_ref()?;
-            Some((name, *content, *origin))
+    /// Returns the variables that rules have set, with their indexes and names, from an index on.
+    pub(super) fn changed<'a>(
+        &'a self,
+        names: &'a Names,
+        first: usize,
+    ) -> impl Iterator<Item = (usize, &'a [u8], Content, Origin)> {
+        let fixed = names.all().zip(&self.fixed).enumerate().skip(first);
+        let fixed = fixed.filter_map(|(index, ((_, name), variable))| {
+            variable.map(|(content, origin)| (index, name, content, origin))
         });
-        let others = self.others.iter().map(|(name, content, origin)| (&**name, *content, *origin));
-        let found =
-            fixed.chain(others).filter(|(name, content, _)| *content != Content::Absent && is_match(name));
-        found.map(|(name, content, origin)| (name.to_vec(), content, origin)).collect()
+        let others = self.others.iter().enumerate().skip(first.saturating_sub(self.fixed.len()));
+        let others = others
+            .map(|(index, (name, content, origin))| (self.fixed.len() + index, &**name, *content, *origin));
+        fixed.chain(others).filter(|(_, _, content, _)| *content != Content::Absent)
     }
 }
 

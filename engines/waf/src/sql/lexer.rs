@@ -1,11 +1,12 @@
 //! Splits a value into the tokens of SQL.
 
-use memchr::{memchr, memchr_iter, memmem};
+use memchr::{memchr, memchr_iter, memchr2, memmem};
 
 use super::{
     token::{Kind, TEXT_MAX, Token},
     words,
 };
+use crate::byte_table::byte_table;
 
 /// Where a value stands in a statement, and the database that reads it.
 #[derive(Debug, Clone, Copy)]
@@ -128,8 +129,8 @@ impl<'a> Lexer<'a> {
             && !ends_word(*byte)
         {
             // `SELECT.1` and "SELECT`name`" are two tokens.
-            if matches!(byte, b'.' | b'`')
-                && len < TEXT_MAX
+            if len < TEXT_MAX
+                && matches!(byte, b'.' | b'`')
                 && let Some(kind) = rest.get(..len).and_then(words::kind)
                 && kind != Kind::Word
             {
@@ -146,18 +147,14 @@ impl<'a> Lexer<'a> {
 
     /// Text that ends with this quote, unless the quote is doubled or has a backslash before.
     fn quoted(&self, start: usize, quote: u8, opening: u8) -> (Token<'a>, usize) {
-        let mut from = start;
-        while let Some(found) = memchr(quote, self.rest(from)) {
-            let end = from + found;
-            let before = self.value.get(start..end).unwrap_or_default();
-            let is_escaped = before.iter().rev().take_while(|byte| **byte == b'\\').count() % 2 == 1;
-            if is_escaped {
-                from = end + 1;
-            } else if self.byte(end + 1) == Some(quote) {
-                from = end + 2;
+        let mut at = start;
+        while let Some(byte) = self.byte(at) {
+            if byte == b'\\' || (byte == quote && self.byte(at + 1) == Some(quote)) {
+                at += 2;
+            } else if byte == quote {
+                return (Token::new(Kind::Text, self.value, start, at).with_quotes(opening, quote), at + 1);
             } else {
-                let token = Token::new(Kind::Text, self.value, start, end);
-                return (token.with_quotes(opening, quote), end + 1);
+                at = memchr2(quote, b'\\', self.rest(at)).map_or(self.value.len(), |found| at + found);
             }
         }
         let end = self.value.len();
@@ -362,10 +359,18 @@ fn is_skipped(byte: u8) -> bool {
 }
 
 fn ends_word(byte: u8) -> bool {
-    ends_variable(byte) && !matches!(byte, b'`') || matches!(byte, b'[' | b']' | b'{' | b'}' | 0xa0)
+    const ENDS: [bool; 256] = byte_table!(
+        |byte| (is_separator(byte) && byte != b'`') || matches!(byte, b'[' | b']' | b'{' | b'}' | 0xa0)
+    );
+    ENDS.get(usize::from(byte)) == Some(&true)
 }
 
 fn ends_variable(byte: u8) -> bool {
+    const ENDS: [bool; 256] = byte_table!(|byte| is_separator(byte));
+    ENDS.get(usize::from(byte)) == Some(&true)
+}
+
+const fn is_separator(byte: u8) -> bool {
     matches!(
         byte,
         b' ' | b'<'

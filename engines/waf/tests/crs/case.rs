@@ -167,8 +167,8 @@ fn build(method: Vec<u8>, target: Vec<u8>, protocol: &str, headers: Vec<Field>, 
         headers,
         cookies,
         query,
-        excess: None,
         body,
+        ..Request::default()
     }
 }
 

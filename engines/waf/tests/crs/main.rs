@@ -19,6 +19,7 @@ use std::{
 
 use waf::{
     Progress,
+    request::Request,
     rules::{Exception, Files, Inspection, Phase, Program, RuleSet, Scratch, Settings},
 };
 
@@ -70,16 +71,10 @@ fn inspect(
     scratch: &mut Scratch,
 ) -> Inspection {
     let mut inspection = Inspection::new(program.clone(), exceptions.into(), 5);
-    let response = case.response();
+    let request = Request { response: case.response(), ..case.request.clone() };
     for phase in [Phase::Head, Phase::Body, Phase::ResponseHead, Phase::ResponseBody, Phase::End] {
-        match phase {
-            Phase::Head => inspection.begin_head(&case.request),
-            Phase::Body => inspection.begin_body(&case.request),
-            Phase::ResponseHead => inspection.begin_response_head(&response),
-            Phase::ResponseBody => inspection.begin_response_body(&response),
-            Phase::End => inspection.begin_end(),
-        }
-        while inspection.advance(scratch, 100_000) == Progress::More {}
+        inspection.begin(phase);
+        while inspection.advance(&request, scratch, 100_000) == Progress::More {}
     }
     inspection
 }

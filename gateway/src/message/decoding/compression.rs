@@ -1,10 +1,13 @@
-//! Decompresses bodies. A small body can unpack to gigabytes, so memory is only taken for a result that is
-//! known to fit.
+//! Decompresses bodies, at once or in short steps. A small body can unpack to gigabytes, so memory
+//! is only taken for a result that is known to fit.
 
-use std::io::{self, Read};
+use std::{
+    io::{self, BufRead, Chain, Cursor, ErrorKind, Read},
+    mem::take,
+};
 
-use bytes::Bytes;
-use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
+use bytes::{Buf, Bytes};
+use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use http::HeaderValue;
 
 use super::DecodeError;
@@ -13,36 +16,212 @@ use super::DecodeError;
 const UNMEASURED_BYTES_MAX: usize = 128 << 10;
 /// The largest window of zstd, as a power of two (RFC 9659).
 const ZSTD_WINDOW_BITS: u32 = 23;
+/// The most bytes that [`Decompression::step`] reads. A few bytes can make a decoder build large
+/// tables.
+const STEP_INPUT_BYTES: usize = 256;
+/// The most bytes that a step takes from the decoder. The decoder itself can do more in a step:
+/// Brotli fills its whole window, and zstd decodes a block of 128 KiB.
+const STEP_OUTPUT_BYTES: usize = 8 << 10;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Gzip,
+    Zlib,
+    Deflate,
+    Brotli,
+    Zstd,
+}
+
+/// Removes the compression of a body in steps.
+pub(crate) struct Decompression {
+    /// `Ok(None)` if the body is not compressed.
+    format: Result<Option<Format>, DecodeError>,
+    body: Bytes,
+    bytes_max: usize,
+    step_input_bytes: usize,
+    /// True if no bytes may follow the compressed data.
+    is_strict: bool,
+    /// `None` before the first step of a pass.
+    decoder: Option<Box<dyn Decoder>>,
+    /// The number of bytes that this pass has decompressed.
+    len: usize,
+    /// The first of these bytes, up to `kept_max`.
+    kept: Vec<u8>,
+    kept_max: usize,
+}
+
+trait Decoder: Read + Send {
+    /// True if no input is left after the end of the compressed data.
+    fn has_read_all(&mut self) -> bool;
+}
+
+/// The input of a decoder. It fails with `WouldBlock` to end a step.
+struct Input {
+    rest: Bytes,
+    step_bytes: usize,
+    /// The bytes that are left for this step.
+    left: usize,
+}
 
 /// Returns the body without compression. `encoding` is the value of `Content-Encoding`.
-pub(super) fn decompress(
+pub(crate) fn decompress(
     encoding: Option<&HeaderValue>,
     body: Bytes,
     bytes_max: usize,
 ) -> Result<Bytes, DecodeError> {
-    let encoding = encoding.map(|value| value.to_str().unwrap_or_default().trim().to_ascii_lowercase());
-    match encoding.as_deref() {
-        None | Some("" | "identity") => Ok(body),
-        Some("gzip" | "x-gzip") => read(|| Ok(MultiGzDecoder::new(&*body)), bytes_max),
-        // Many servers leave out the zlib header, which RFC 9110, section 8.4.1.2, demands.
-        Some("deflate") => match read(|| Ok(ZlibDecoder::new(&*body)), bytes_max) {
-            Err(DecodeError::Invalid) => read(|| Ok(DeflateDecoder::new(&*body)), bytes_max),
-            decoded => decoded,
-        },
-        Some("br") => {
-            let (first, rest) = body.split_first().ok_or(DecodeError::Invalid)?;
-            let first = [with_small_window(*first, bytes_max)?];
-            read(|| Ok(brotli::Decompressor::new(Read::chain(&first[..], rest), 4096)), bytes_max)
+    let mut decompression =
+        Decompression { step_input_bytes: usize::MAX, ..Decompression::new(encoding, body, bytes_max) };
+    loop {
+        if let Some(body) = decompression.step()? {
+            return Ok(body);
         }
-        Some("zstd") => {
-            let open = || -> io::Result<_> {
-                let mut decoder = zstd::Decoder::new(&*body)?;
-                decoder.window_log_max(ZSTD_WINDOW_BITS)?;
-                Ok(decoder)
-            };
-            read(open, bytes_max)
+    }
+}
+
+impl Decompression {
+    pub(crate) fn new(encoding: Option<&HeaderValue>, body: Bytes, bytes_max: usize) -> Self {
+        let encoding = encoding.map(|value| value.as_bytes().trim_ascii().to_ascii_lowercase());
+        let format = match encoding.as_deref() {
+            None | Some(b"" | b"identity") => Ok(None),
+            Some(b"gzip" | b"x-gzip") => Ok(Some(Format::Gzip)),
+            Some(b"deflate") => Ok(Some(Format::Zlib)),
+            Some(b"br") => Ok(Some(Format::Brotli)),
+            Some(b"zstd") => Ok(Some(Format::Zstd)),
+            Some(_) => Err(DecodeError::Invalid),
+        };
+        Self {
+            format,
+            body,
+            bytes_max,
+            step_input_bytes: STEP_INPUT_BYTES,
+            is_strict: false,
+            decoder: None,
+            len: 0,
+            kept: Vec::new(),
+            kept_max: UNMEASURED_BYTES_MAX,
         }
-        Some(_) => Err(DecodeError::Invalid),
+    }
+
+    /// Refuses bytes after the compressed data. A reader that ignores the compression could find
+    /// something in them.
+    pub(crate) fn strict(self) -> Self {
+        Self { is_strict: true, ..self }
+    }
+
+    /// True if the body is compressed.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.format != Ok(None)
+    }
+
+    /// Decompresses a few more bytes. Returns the whole result after the last step.
+    pub(crate) fn step(&mut self) -> Result<Option<Bytes>, DecodeError> {
+        let Some(format) = self.format? else { return Ok(Some(take(&mut self.body))) };
+        let decoder = match &mut self.decoder {
+            Some(decoder) => decoder,
+            None => self.decoder.insert(self.open(format)?),
+        };
+        let mut buffer = [0; STEP_OUTPUT_BYTES];
+        match decoder.read(&mut buffer) {
+            Ok(0) if self.is_strict && !decoder.has_read_all() => return Err(DecodeError::Invalid),
+            Ok(0) if self.len == self.kept.len() => return Ok(Some(take(&mut self.kept).into())),
+            Ok(0) => {
+                (self.kept, self.kept_max) = (Vec::with_capacity(self.len), self.len);
+                self.begin_again(format);
+            }
+            Ok(len) => {
+                self.len += len;
+                if self.len > self.bytes_max {
+                    return Err(DecodeError::Larger);
+                }
+                if self.len <= self.kept_max {
+                    self.kept.extend(&buffer[..len]);
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            // Many servers leave out the zlib header, which RFC 9110, section 8.4.1.2, demands.
+            Err(_) if format == Format::Zlib => self.begin_again(Format::Deflate),
+            Err(_) => return Err(DecodeError::Invalid),
+        }
+        Ok(None)
+    }
+
+    fn begin_again(&mut self, format: Format) {
+        (self.format, self.decoder, self.len) = (Ok(Some(format)), None, 0);
+        self.kept.clear();
+    }
+
+    fn open(&self, format: Format) -> Result<Box<dyn Decoder>, DecodeError> {
+        let step_bytes = self.step_input_bytes;
+        let mut input = Input { rest: self.body.clone(), step_bytes, left: step_bytes };
+        Ok(match format {
+            Format::Gzip => Box::new(MultiGzDecoder::new(input)),
+            Format::Zlib => Box::new(ZlibDecoder::new(input)),
+            Format::Deflate => Box::new(DeflateDecoder::new(input)),
+            Format::Brotli => {
+                let first = input.rest.try_get_u8().map_err(|_| DecodeError::Invalid)?;
+                let first = Cursor::new([with_small_window(first, self.bytes_max)?]);
+                Box::new(brotli::Decompressor::new(Read::chain(first, input), 4096))
+            }
+            Format::Zstd => {
+                let mut decoder = zstd::Decoder::with_buffer(input).map_err(|_| DecodeError::Invalid)?;
+                decoder.window_log_max(ZSTD_WINDOW_BITS).map_err(|_| DecodeError::Invalid)?;
+                Box::new(decoder)
+            }
+        })
+    }
+}
+
+impl Decoder for MultiGzDecoder<Input> {
+    fn has_read_all(&mut self) -> bool {
+        self.get_ref().rest.is_empty()
+    }
+}
+
+impl Decoder for ZlibDecoder<Input> {
+    fn has_read_all(&mut self) -> bool {
+        self.get_ref().rest.is_empty()
+    }
+}
+
+impl Decoder for DeflateDecoder<Input> {
+    fn has_read_all(&mut self) -> bool {
+        self.get_ref().rest.is_empty()
+    }
+}
+
+impl Decoder for zstd::Decoder<'static, Input> {
+    fn has_read_all(&mut self) -> bool {
+        self.get_ref().rest.is_empty()
+    }
+}
+
+impl Decoder for brotli::Decompressor<Chain<Cursor<[u8; 1]>, Input>> {
+    fn has_read_all(&mut self) -> bool {
+        // This decoder has a buffer of its own. Another read fails unless that buffer is empty.
+        self.get_ref().get_ref().1.rest.is_empty() && self.read(&mut [0]).is_ok()
+    }
+}
+
+impl BufRead for Input {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.left == 0 {
+            self.left = self.step_bytes;
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        Ok(&self.rest[..self.left.min(self.rest.len())])
+    }
+
+    fn consume(&mut self, len: usize) {
+        self.rest.advance(len);
+        self.left -= len;
+    }
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.fill_buf()?.read(buffer)?;
+        self.consume(len);
+        Ok(len)
     }
 }
 
@@ -60,25 +239,6 @@ fn with_small_window(first: u8, bytes_max: usize) -> Result<u8, DecodeError> {
     Ok(enough.map_or(first, |number| (first & 0xf1) | (number << 1)))
 }
 
-/// Reads all of a decoder, which `open` creates.
-fn read<R: Read>(open: impl Fn() -> io::Result<R>, bytes_max: usize) -> Result<Bytes, DecodeError> {
-    let invalid = |_: io::Error| DecodeError::Invalid;
-    let mut decoder = open().map_err(invalid)?.take((bytes_max as u64).saturating_add(1));
-    let mut decoded = Vec::new();
-    decoder.by_ref().take(UNMEASURED_BYTES_MAX as u64).read_to_end(&mut decoded).map_err(invalid)?;
-    let more = io::copy(&mut decoder, &mut io::sink()).map_err(invalid)?;
-    drop(decoder);
-    let length = decoded.len().saturating_add(usize::try_from(more).unwrap_or(usize::MAX));
-    if length > bytes_max {
-        return Err(DecodeError::Larger);
-    }
-    if more > 0 {
-        decoded = vec![0; length];
-        open().and_then(|mut decoder| decoder.read_exact(&mut decoded)).map_err(invalid)?;
-    }
-    Ok(decoded.into())
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write;
@@ -87,8 +247,34 @@ mod tests {
 
     use super::*;
 
+    /// Returns the number of steps, and their result.
+    fn in_steps(name: &'static str, body: &[u8], bytes_max: usize) -> (usize, Result<Bytes, DecodeError>) {
+        let (name, body) = (HeaderValue::from_static(name), Bytes::copy_from_slice(body));
+        let mut decompression = Decompression::new(Some(&name), body, bytes_max).strict();
+        (1..).find_map(|steps| Some((steps, decompression.step().transpose()?))).unwrap()
+    }
+
     fn decode(name: &'static str, body: &[u8], bytes_max: usize) -> Result<Bytes, DecodeError> {
-        decompress(Some(&HeaderValue::from_static(name)), Bytes::copy_from_slice(body), bytes_max)
+        let whole =
+            decompress(Some(&HeaderValue::from_static(name)), Bytes::copy_from_slice(body), bytes_max);
+        assert!(in_steps(name, body, bytes_max).1 == whole, "steps change the result of {name}");
+        whole
+    }
+
+    #[test]
+    fn a_step_reads_few_bytes_also_if_they_have_no_content() {
+        let empty_member = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        let empty_block = b"\0\0\0\xff\xff";
+        for (name, body) in [
+            ("gzip", empty_member.finish().unwrap().repeat(2_000)),
+            ("deflate", [&*empty_block.repeat(8_000), b"\x03\0"].concat()),
+            ("br", [&b"\x0c"[..], &[0x06; 40_000], b"\x03"].concat()),
+            ("zstd", zstd::encode_all(&b""[..], 1).unwrap().repeat(4_000)),
+        ] {
+            let (steps, decoded) = in_steps(name, &body, 100);
+            assert_eq!(decoded, Ok(Bytes::new()), "{name}");
+            assert!(steps >= body.len() / STEP_INPUT_BYTES - 1, "{name}: {steps}");
+        }
     }
 
     fn with_brotli(text: &[u8], window_bits: i32) -> Vec<u8> {
@@ -121,11 +307,43 @@ mod tests {
             ] {
                 assert!(decode(name, &body, length).is_ok_and(|decoded| decoded == text), "{name} {length}");
                 assert_eq!(decode(name, &body, length - 1), Err(DecodeError::Larger), "{name} {length}");
+                let longer = [&*body, b"&a=b"].concat();
+                assert_eq!(in_steps(name, &longer, length).1, Err(DecodeError::Invalid), "{name} {length}");
                 let half = &body[..body.len() / 2];
                 assert_eq!(decode(name, half, length), Err(DecodeError::Invalid), "{name} {length}");
             }
         }
         assert_eq!(decode("lzma", b"", 1), Err(DecodeError::Invalid));
+        let not_ascii = HeaderValue::from_bytes(b"gzip\xa0").unwrap();
+        assert_eq!(decompress(Some(&not_ascii), Bytes::new(), 1), Err(DecodeError::Invalid));
+        // Some servers end a response with a line break.
+        let deflate = HeaderValue::from_static("deflate");
+        assert_eq!(decompress(Some(&deflate), Bytes::from_static(b"\x03\0\n"), 1), Ok(Bytes::new()));
+    }
+
+    #[test]
+    fn a_stream_can_end_anywhere_in_a_step() {
+        for length in 200..600 {
+            let text: Vec<u8> = (0..length).map(|n: u32| (n * n * n % 251).to_le_bytes()[0]).collect();
+            let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
+            gzip.write_all(&text).unwrap();
+            let mut zlib = flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::none());
+            zlib.write_all(&text).unwrap();
+            let stored_brotli = [&((length - 1) << 4 | 1 << 20).to_le_bytes()[..3], &text, b"\x03"].concat();
+            for (name, body) in [
+                ("gzip", gzip.finish().unwrap()),
+                ("deflate", zlib.finish().unwrap()),
+                ("br", stored_brotli),
+                ("zstd", zstd::encode_all(&*text, 1).unwrap()),
+            ] {
+                assert!(decode(name, &body, 600).is_ok_and(|decoded| decoded == text), "{name} {length}");
+                assert_eq!(
+                    in_steps(name, &[&*body, b"&"].concat(), 600).1,
+                    Err(DecodeError::Invalid),
+                    "{name} {length}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -5,16 +5,16 @@ use std::{sync::Arc, time::Duration};
 use ::waf::{
     Detection, Progress, Unclear,
     request::Request,
-    rules::{self, Program},
+    rules::{self, Phase, Program},
 };
 use bytes::Bytes;
 
 use super::{
     Waf,
     log::Finding,
-    turns::{self, SMALL_BYTES_MAX},
+    turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
-use crate::message::decoding::{BodyEncoding, DecodeError};
+use crate::message::decoding::{BodyEncoding, DecodeError, Decompression};
 
 /// The longest head that a worker thread inspects itself, in bytes.
 const WORKER_HEAD_BYTES_MAX: usize = 4 << 10;
@@ -25,6 +25,8 @@ const WORKER_BODY_BYTES_MAX: usize = 2 << 10;
 const EXPLAINING_MAX: Duration = Duration::from_millis(20);
 /// The size of a body for which the usual limit of work is enough, in bytes.
 const USUAL_BYTES_MAX: usize = 256 << 10;
+/// The most CPU time for decompressing a body of that size. Usual bodies need a few milliseconds.
+const DECOMPRESSING_MAX: Duration = Duration::from_millis(25);
 /// The tag of the rules of CRS that only sum up the scores of the others.
 const SUM_TAG: &str = "anomaly-evaluation";
 
@@ -54,6 +56,17 @@ pub(super) enum Obstacle {
     Failed,
 }
 
+/// The result of reading a part of a request.
+enum ReadResult {
+    Head,
+    Body,
+    Unclear(Unclear),
+    /// The body has more than `max` bytes without its compression.
+    TooLarge,
+    /// Decompressing the body takes too long.
+    TooSlow,
+}
+
 /// A part of a request.
 pub(super) enum Part {
     Head,
@@ -69,10 +82,13 @@ pub(super) enum Part {
 }
 
 /// A request, and the findings so far.
-#[derive(Debug)]
 pub(super) struct Inspection {
     pub request: Request,
+    /// Reads the head or the body. This future owns the request, so `request` is empty meanwhile.
+    reading: Option<Reading<(Request, ReadResult)>>,
     search: Search,
+    /// True once the last part has begun.
+    is_last_part: bool,
     /// The findings of the gateway itself, about requests that can't be inspected.
     findings: Vec<Finding>,
     pub obstacle: Option<Obstacle>,
@@ -90,15 +106,10 @@ enum Search {
 impl Part {
     /// True if a worker thread should not even begin with this part.
     pub(super) fn is_long(&self, request: &Request) -> bool {
-        match self {
-            Self::Head | Self::Rest => {
-                let headers = request.headers.iter().map(|header| header.name.len() + header.value.len());
-                request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
-            }
-            Self::Body { encoding, bytes, .. } => {
-                bytes.len() > WORKER_BODY_BYTES_MAX || encoding.is_long(bytes.len())
-            }
-        }
+        let headers = request.headers.iter().map(|header| header.name.len() + header.value.len());
+        request.target.len() + headers.sum::<usize>() > WORKER_HEAD_BYTES_MAX
+            || matches!(self, Self::Body { encoding, bytes, .. }
+                if bytes.len() > WORKER_BODY_BYTES_MAX || encoding.is_long(bytes.len()))
     }
 
     /// True if the inspection of this part can take many milliseconds.
@@ -109,8 +120,7 @@ impl Part {
 
 impl Inspection {
     pub(super) fn new(policy: &Waf, request: Request) -> Self {
-        // A policy for larger bodies has more time.
-        let factor = policy.bytes_max.div_ceil(USUAL_BYTES_MAX).max(1);
+        let factor = time_factor(policy);
         let search = match &policy.engine {
             Engine::BuiltIn => Search::BuiltIn(Box::new(Detection::new(factor))),
             Engine::Rules(program) => {
@@ -119,88 +129,128 @@ impl Inspection {
                 Search::Rules(Box::new(inspection.with_work_factor(factor)), program.clone())
             }
         };
-        Self { request, search, findings: Vec::new(), obstacle: None, is_partial: false }
+        Self {
+            request,
+            reading: None,
+            search,
+            is_last_part: false,
+            findings: Vec::new(),
+            obstacle: None,
+            is_partial: false,
+        }
     }
 
     /// Completes a part on helper threads, and returns the time that this has taken. `part` is
     /// `None` if the part has begun already. Returns `None` if a helper thread has failed.
     pub(super) async fn complete(self, policy: Arc<Waf>, part: Option<Part>) -> Option<(Self, Duration)> {
         let is_large = part.as_ref().is_some_and(Part::is_large);
-        let turns = turns::take_turns((self, policy, part, is_large), is_large, |state, total| {
-            let (inspection, policy, part, is_large) = state;
-            if let Some(part) = part.take() {
-                inspection.begin(policy, part);
-                // Parsing a large body is a turn of its own.
-                if *is_large {
+        let turns = turns::take_turns((self, policy, part, false), is_large, |state, turn| {
+            let (inspection, policy, part, is_complete) = state;
+            if !*is_complete {
+                if let Some(part) = part.take() {
+                    inspection.begin(policy, part);
+                }
+                *is_complete = inspection.advance(policy, turn)
+                    || (turn.earlier_time > EXPLAINING_MAX
+                        && !policy.is_shadow
+                        && inspection.is_denied(policy));
+            }
+            if *is_complete && inspection.is_last_part {
+                if turn.is_over() {
                     return false;
                 }
+                inspection.release();
             }
-            let is_complete = inspection.advance(policy)
-                || (total > EXPLAINING_MAX && !policy.is_shadow && inspection.is_denied(policy));
-            if is_complete && *is_large {
-                // Freeing the values of a large body would take too long for the worker thread.
-                inspection.request = Request::default();
-                if let Search::Rules(rules, _) = &mut inspection.search {
-                    rules.release();
-                }
-            }
-            is_complete
+            *is_complete
         });
         turns.await.map(|((inspection, ..), took)| (inspection, took))
     }
 
-    /// Begins with a part of the request.
-    pub(super) fn begin(&mut self, policy: &Waf, part: Part) {
-        let has_body = match part {
-            Part::Head => {
-                if let Some(excess) = self.request.excess {
-                    self.note_unclear(excess, ::waf::unclear_head(excess, &policy.exceptions.built_in));
-                }
-                match &mut self.search {
-                    Search::BuiltIn(detection) => detection.begin_head(&self.request),
-                    Search::Rules(rules, _) => rules.begin_head(&self.request),
-                }
-                return;
-            }
-            Part::Rest => false,
-            Part::Body { encoding, bytes, is_hidden } => self.read_body(policy, &encoding, bytes, is_hidden),
-        };
-        match &mut self.search {
-            Search::BuiltIn(detection) if has_body => detection.begin_body(),
-            Search::BuiltIn(_) => {}
-            Search::Rules(rules, _) => rules.begin_body(&self.request),
+    /// Frees the values, which can take too long for a worker thread.
+    fn release(&mut self) {
+        self.request = Request::default();
+        if let Search::Rules(rules, _) = &mut self.search {
+            rules.release();
         }
     }
 
-    /// Continues with the part, until it is complete or its turn is over. Returns true if it is
-    /// complete.
-    pub(super) fn advance(&mut self, policy: &Waf) -> bool {
+    /// Begins with a part of the request.
+    pub(super) fn begin(&mut self, policy: &Waf, part: Part) {
+        self.is_last_part = !matches!(part, Part::Head);
+        let mut request = std::mem::take(&mut self.request);
+        match part {
+            Part::Head => {
+                self.reading = Some(Box::pin(async move {
+                    request.read_head().await;
+                    (request, ReadResult::Head)
+                }));
+            }
+            Part::Rest => {
+                self.request = request;
+                self.begin_body_rules(false);
+            }
+            Part::Body { encoding, bytes, is_hidden } => {
+                let decompression = encoding.decompression(bytes, policy.bytes_max).strict();
+                let time_max = DECOMPRESSING_MAX * u32::try_from(time_factor(policy)).unwrap_or(u32::MAX);
+                self.reading = Some(Box::pin(async move {
+                    let result = read_body(&mut request, decompression, time_max, is_hidden).await;
+                    (request, result)
+                }));
+            }
+        }
+    }
+
+    /// Begins the rules for the part that was read.
+    fn begin_rules(&mut self, policy: &Waf, result: ReadResult) {
+        let has_body = matches!(result, ReadResult::Body);
+        match result {
+            ReadResult::Head => return self.begin_head_rules(policy),
+            ReadResult::Body => {}
+            ReadResult::Unclear(unclear) => self.fail(policy, unclear),
+            ReadResult::TooLarge => self.refuse_size(policy),
+            ReadResult::TooSlow => self.refuse_time(),
+        }
+        self.begin_body_rules(has_body);
+    }
+
+    fn begin_head_rules(&mut self, policy: &Waf) {
+        if let Some(excess) = self.request.excess {
+            self.note_unclear(excess, ::waf::unclear_head(excess, &policy.exceptions.built_in));
+        }
+        match &mut self.search {
+            Search::BuiltIn(detection) => detection.begin_head(&self.request),
+            Search::Rules(rules, _) => rules.begin(Phase::Head),
+        }
+    }
+
+    fn begin_body_rules(&mut self, has_body: bool) {
+        match &mut self.search {
+            Search::BuiltIn(detection) if has_body => detection.begin_body(),
+            Search::BuiltIn(_) => {}
+            Search::Rules(rules, _) => rules.begin(Phase::Body),
+        }
+    }
+
+    /// Continues with the part for one turn. Returns true if the part is complete.
+    pub(super) fn advance(&mut self, policy: &Waf, turn: Turn) -> bool {
+        if let Some(reading) = &mut self.reading {
+            let Some((request, result)) = turn.read(reading) else { return false };
+            (self.request, self.reading) = (request, None);
+            self.begin_rules(policy, result);
+            if turn.is_over() {
+                return false;
+            }
+        }
         let progress = match &mut self.search {
             Search::BuiltIn(detection) => {
-                turns::advance(|work| detection.advance(&self.request, &policy.exceptions.built_in, work))
+                turn.advance(|work| detection.advance(&self.request, &policy.exceptions.built_in, work))
             }
-            Search::Rules(rules, program) => turns::advance_rules(rules, program),
+            Search::Rules(rules, program) => turn.advance_rules(rules, program, &self.request),
         };
         if progress == Progress::TooMuch && !self.is_denied(policy) {
             self.refuse_time();
         }
         progress != Progress::More
-    }
-
-    /// Reads the body into the request. Returns false if that is not possible.
-    fn read_body(&mut self, policy: &Waf, encoding: &BodyEncoding, bytes: Bytes, is_hidden: bool) -> bool {
-        let read = match encoding.decompress(bytes, policy.bytes_max) {
-            Ok(body) if is_hidden => self.request.read_hidden_body(body.into()),
-            Ok(body) => self.request.read_body(body.into()),
-            Err(DecodeError::Larger) => {
-                self.refuse_size(policy);
-                return false;
-            }
-            Err(DecodeError::Invalid) => {
-                Err(Unclear::Unsupported("its Content-Encoding is wrong or not supported"))
-            }
-        };
-        read.map_err(|unclear| self.fail(policy, unclear)).is_ok()
     }
 
     /// Notes that applications may read the body in different ways.
@@ -282,6 +332,32 @@ impl Inspection {
         findings.extend(self.findings);
         (score, findings)
     }
+}
+
+/// Returns the multiple of the usual time that a policy has for a request. Larger bodies need more.
+fn time_factor(policy: &Waf) -> usize {
+    policy.bytes_max.div_ceil(USUAL_BYTES_MAX).max(1)
+}
+
+/// Reads a body into its request. `time_max` limits its decompression.
+async fn read_body(
+    request: &mut Request,
+    body: Decompression,
+    time_max: Duration,
+    is_hidden: bool,
+) -> ReadResult {
+    let body = match turns::decompress(body, time_max).await {
+        Ok(Some(body)) => body,
+        Ok(None) => return ReadResult::TooSlow,
+        Err(DecodeError::Larger) => return ReadResult::TooLarge,
+        Err(DecodeError::Invalid) => {
+            return ReadResult::Unclear(Unclear::Unsupported(
+                "its Content-Encoding is wrong or not supported",
+            ));
+        }
+    };
+    let read = if is_hidden { request.read_hidden_body(body).await } else { request.read_body(body).await };
+    read.map_or_else(ReadResult::Unclear, |()| ReadResult::Body)
 }
 
 fn total_score(detection: &Detection) -> u32 {

@@ -1,11 +1,11 @@
 //! Looks for leaks in a response on its way to the client.
 
-use std::{pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use ::waf::{
     Progress,
-    request::{Field, Response as Inspected},
-    rules::{self, Program},
+    request::{Field, Request, Response as Inspected},
+    rules::{self, Phase, Program},
 };
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -15,7 +15,7 @@ use super::{
     Waf,
     inspection::findings_of,
     log::{self, AttackLog},
-    turns::{self, SMALL_BYTES_MAX},
+    turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 use crate::{
     message::{
@@ -66,9 +66,10 @@ struct Rules {
 struct Job {
     inspection: rules::Inspection,
     program: Arc<Program>,
-    /// The body, until the rules for the head are done.
-    body: Option<(BodyEncoding, Bytes)>,
-    bytes_max: usize,
+    /// An empty request that holds the response.
+    request: Request,
+    /// Decompresses the body. `None` once the rules have the body.
+    body: Option<Reading<Option<Vec<u8>>>>,
     /// True if some rules have not seen the body.
     is_partial: bool,
 }
@@ -131,15 +132,24 @@ impl Job {
             rules::Inspection::new(rules.program.clone(), rules.exceptions.clone(), rules.threshold.into());
         // `max` limits the time, and a leak must not pass because it comes late.
         let mut inspection = inspection.with_work_factor(usize::MAX);
-        inspection.begin_response_head(&read_head(response.status(), response.headers()));
-        let body = Some((BodyEncoding::from_headers(response.headers()), body));
-        Self { inspection, program: rules.program.clone(), body, bytes_max, is_partial: false }
+        inspection.begin(Phase::ResponseHead);
+        let body = BodyEncoding::from_headers(response.headers()).decompression(body, bytes_max);
+        Self {
+            inspection,
+            program: rules.program.clone(),
+            request: Request {
+                response: read_head(response.status(), response.headers()),
+                ..Request::default()
+            },
+            body: Some(Box::pin(async { turns::decompress(body, Duration::MAX).await.ok()? })),
+            is_partial: false,
+        }
     }
 
     /// Continues for one turn. Returns true if the inspection is complete.
-    fn advance(&mut self) -> bool {
+    fn advance(&mut self, turn: Turn) -> bool {
         loop {
-            match turns::advance_rules(&mut self.inspection, &self.program) {
+            match turn.advance_rules(&mut self.inspection, &self.program, &self.request) {
                 Progress::More => return false,
                 Progress::TooMuch => {
                     self.is_partial = true;
@@ -147,11 +157,14 @@ impl Job {
                 }
                 Progress::Done => {}
             }
-            let Some((encoding, body)) = self.body.take() else { return true };
-            let body = encoding.decompress(body, self.bytes_max);
-            self.is_partial = body.is_err();
-            let body = body.unwrap_or_default().into();
-            self.inspection.begin_response_body(&Inspected { status: 0, headers: Vec::new(), body });
+            let Some(reading) = &mut self.body else { return true };
+            let Some(body) = turn.read(reading) else { return false };
+            (self.body, self.is_partial) = (None, body.is_none());
+            self.request.response.body = body.unwrap_or_default();
+            self.inspection.begin(Phase::ResponseBody);
+            if turn.is_over() {
+                return false;
+            }
         }
     }
 }
@@ -209,12 +222,12 @@ impl ResponseHook for InspectResponse {
         let is_large = body.len() > SMALL_BYTES_MAX || encoding.is_long(0);
         let mut job = Box::new(Job::new(&self.rules, response, body, self.bytes_max));
         let (id, now_us) = (facts.id.clone(), (facts.now_us)());
-        if !is_long && job.advance() {
+        if !is_long && job.advance(Turn::first()) {
             self.finish(&job, &id, now_us);
             return None;
         }
         Some(Box::pin(async move {
-            match turns::take_turns(job, is_large, |job, _| job.advance()).await {
+            match turns::take_turns(job, is_large, |job, turn| job.advance(turn)).await {
                 Some((job, _)) => self.finish(&job, &id, now_us),
                 None => self.attacks.count_uninspected(),
             }

@@ -2,21 +2,30 @@
 //! (ADR 0070).
 
 use std::{
+    pin::Pin,
     sync::Arc,
+    task::{Context, Poll, Waker},
     time::{Duration, Instant},
 };
 
 use ::waf::{
     Progress,
+    request::Request,
     rules::{self, Program},
 };
+use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::Semaphore;
 
 use super::programs::with_scratch;
-use crate::base::helper;
+use crate::{
+    base::helper,
+    message::decoding::{DecodeError, Decompression},
+};
 
-/// The time after which an inspection lets other requests run.
-const TURN: Duration = Duration::from_micros(500);
+/// The time after which an inspection lets other requests run. Most need only the first turn. Later
+/// turns are shorter, since a thread that wakes up on the same core can have to wait for their end.
+const FIRST_TURN: Duration = Duration::from_micros(500);
+const LATER_TURN: Duration = Duration::from_micros(200);
 /// The work between two looks at the clock, in nanoseconds.
 const STEP_WORK: usize = 10_000;
 /// The largest body that doesn't wait in the queue for large ones, in bytes.
@@ -28,30 +37,99 @@ thread_local! {
     static QUEUES: [Arc<Semaphore>; 2] = [Arc::new(Semaphore::new(4)), Arc::new(Semaphore::new(2))];
 }
 
-/// Continues an inspection on this thread, until its phase is complete or its turn is over. `step`
-/// does about the given work.
-pub(super) fn advance(mut step: impl FnMut(usize) -> Progress) -> Progress {
-    let began = Instant::now();
-    loop {
-        let progress = step(STEP_WORK);
-        if progress != Progress::More || began.elapsed() >= TURN {
-            return progress;
+/// Reads a head or body. It does no I/O, but pauses often.
+pub(super) type Reading<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// The time that an inspection has on this thread before others run.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Turn {
+    began: Instant,
+    /// The time of the inspection's earlier turns on helper threads.
+    pub earlier_time: Duration,
+}
+
+impl Turn {
+    pub(super) fn first() -> Self {
+        Self::begin(Duration::ZERO)
+    }
+
+    fn begin(earlier_time: Duration) -> Self {
+        Self { began: Instant::now(), earlier_time }
+    }
+
+    pub(super) fn elapsed(self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(super) fn is_over(self) -> bool {
+        self.elapsed() >= if self.earlier_time.is_zero() { FIRST_TURN } else { LATER_TURN }
+    }
+
+    /// Continues to read. Returns `None` if the turn is over first.
+    pub(super) fn read<T>(self, reading: &mut Reading<T>) -> Option<T> {
+        loop {
+            match reading.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(output) => return Some(output),
+                Poll::Pending if self.is_over() => return None,
+                Poll::Pending => {}
+            }
         }
+    }
+
+    /// Continues a phase until it is complete or the turn is over. `step` does about the given
+    /// work.
+    pub(super) fn advance(self, mut step: impl FnMut(usize) -> Progress) -> Progress {
+        loop {
+            let progress = step(STEP_WORK);
+            if progress != Progress::More || self.is_over() {
+                return progress;
+            }
+        }
+    }
+
+    /// As [`advance`](Self::advance), for a rule set.
+    pub(super) fn advance_rules(
+        self,
+        inspection: &mut rules::Inspection,
+        program: &Arc<Program>,
+        request: &Request,
+    ) -> Progress {
+        with_scratch(program, |scratch| self.advance(|work| inspection.advance(request, scratch, work)))
     }
 }
 
-/// As [`advance`], for a rule set.
-pub(super) fn advance_rules(inspection: &mut rules::Inspection, program: &Arc<Program>) -> Progress {
-    with_scratch(program, |scratch| advance(|work| inspection.advance(scratch, work)))
+/// Returns a body without its compression, and pauses after each step. Returns `None` after more
+/// than `time_max` of CPU time: the work of a decoder can't be estimated from its input or output.
+pub(super) async fn decompress(
+    mut decompression: Decompression,
+    time_max: Duration,
+) -> Result<Option<Vec<u8>>, DecodeError> {
+    if !decompression.is_needed() {
+        return Ok(decompression.step()?.map(Vec::from));
+    }
+    let mut time = Duration::ZERO;
+    while time <= time_max {
+        let began = cpu_time();
+        if let Some(body) = decompression.step()? {
+            return Ok(Some(body.into()));
+        }
+        time += cpu_time().saturating_sub(began);
+        ::waf::pause().await;
+    }
+    Ok(None)
 }
 
-/// Calls `turn` on helper threads until it returns true. It gets the time that the turns before
-/// have taken. Returns the state and the time of all turns, or `None` if a helper thread has
-/// failed.
+/// Returns the CPU time of this thread.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+/// Calls `advance` on helper threads until it returns true. Returns the state and the time of all
+/// turns, or `None` if a helper thread has failed.
 pub(super) async fn take_turns<T: Send + 'static>(
     state: T,
     is_large: bool,
-    turn: fn(&mut T, Duration) -> bool,
+    advance: fn(&mut T, Turn) -> bool,
 ) -> Option<(T, Duration)> {
     let queue = QUEUES.with(|queues| queues[usize::from(is_large)].clone());
     // The place stays with the state, since a turn continues if the client leaves.
@@ -59,9 +137,9 @@ pub(super) async fn take_turns<T: Send + 'static>(
     let mut total = Duration::ZERO;
     loop {
         let turn = helper::run_turn(move || {
-            let began = Instant::now();
-            let is_complete = turn(&mut job.0, total);
-            (job, is_complete, began.elapsed())
+            let turn = Turn::begin(total);
+            let is_complete = advance(&mut job.0, turn);
+            (job, is_complete, turn.elapsed())
         });
         let (continued, is_complete, took) = turn.await?;
         (job, total) = (continued, total + took);
@@ -75,7 +153,24 @@ pub(super) async fn take_turns<T: Send + 'static>(
 mod tests {
     use std::sync::mpsc;
 
+    use bytes::Bytes;
+    use http::{HeaderMap, HeaderValue, header::CONTENT_ENCODING};
+
     use super::*;
+    use crate::message::decoding::BodyEncoding;
+
+    #[test]
+    fn only_decompressing_is_limited_by_time() {
+        let body = Bytes::from(zstd::encode_all(&[b'a'; 1 << 20][..], 1).unwrap());
+        let length = |encoding, time_max| {
+            let headers = HeaderMap::from_iter([(CONTENT_ENCODING, HeaderValue::from_static(encoding))]);
+            let decompression = BodyEncoding::from_headers(&headers).decompression(body.clone(), 1 << 20);
+            ::waf::run_to_end(decompress(decompression, time_max)).unwrap().map(|body| body.len())
+        };
+        assert_eq!(length("zstd", Duration::MAX), Some(1 << 20));
+        assert_eq!(length("zstd", Duration::ZERO), None);
+        assert_eq!(length("identity", Duration::ZERO), Some(body.len()));
+    }
 
     #[test]
     fn a_turn_that_never_ends_holds_up_no_other_inspection() {

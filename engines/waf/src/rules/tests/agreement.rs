@@ -33,10 +33,10 @@ const RULES: &str = r#"
 /// Inspects a request in turns of this work.
 fn found(program: &Arc<Program>, request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<u32> {
     let mut inspection = Inspection::new(program.clone(), [].into(), 5);
-    inspection.begin_head(request);
-    while inspection.advance(scratch, turn) == Progress::More {}
-    inspection.begin_body(request);
-    while inspection.advance(scratch, turn) == Progress::More {}
+    inspection.begin(Phase::Head);
+    while inspection.advance(request, scratch, turn) == Progress::More {}
+    inspection.begin(Phase::Body);
+    while inspection.advance(request, scratch, turn) == Progress::More {}
     inspection.findings().iter().map(|finding| finding.rule).collect()
 }
 

@@ -19,6 +19,7 @@ use crate::{
         texts::Texts,
         values::Values,
     },
+    work::Work,
 };
 
 #[derive(Clone)]
@@ -73,9 +74,12 @@ impl<'a> Oracle<'a> {
             self.variables.insert(name.clone().into(), value.clone().into());
         }
         let (mut texts, mut values) = (Texts::new(), Values::default());
-        values.add_head(&mut texts, request);
+        texts.work = Work::unlimited();
+        values.begin(Phase::Head);
+        values.advance(request, &mut texts).unwrap();
         self.run_phase(Phase::Head, &texts, &values);
-        values.add_body(&mut texts, request);
+        values.begin(Phase::Body);
+        values.advance(request, &mut texts).unwrap();
         self.run_phase(Phase::Body, &texts, &values);
         std::mem::take(&mut self.found)
     }

@@ -45,10 +45,10 @@ fn take_turns(rules: &str, request: &Request, factor: usize) -> (Progress, usize
     let mut inspection =
         Inspection::new(Arc::new(compile(rules).unwrap()), [].into(), 5).with_work_factor(factor);
     let (mut scratch, mut longest) = (Scratch::default(), 0);
-    inspection.begin_head(request);
+    inspection.begin(Phase::Head);
     loop {
         let before = inspection.work();
-        let progress = inspection.advance(&mut scratch, 50_000);
+        let progress = inspection.advance(request, &mut scratch, 50_000);
         longest = longest.max(inspection.work() - before);
         if progress != Progress::More {
             return (progress, inspection.findings().len(), longest);
@@ -135,19 +135,47 @@ fn the_search_for_the_literals_of_all_rules_pauses_in_a_long_value() {
 }
 
 #[test]
+fn transformations_pause_in_a_long_value() {
+    let rule = r#"SecRule ARGS "@rx ^(?:<a)+$" "id:1,phase:1,t:urlDecode,t:htmlEntityDecode,t:lowercase,multiMatch""#;
+    let (progress, findings, longest) = take_turns(rule, &arguments(&[&"%26lt;A".repeat(10_000)]), 1);
+    assert_eq!((progress, findings), (Progress::Done, 1));
+    assert!(longest < 70_000, "{longest}");
+}
+
+#[test]
+fn adding_counting_and_collecting_many_values_can_pause() {
+    let query = (0..5_000).map(|number| field(&format!("json.{number}.a{number}"), "b")).collect();
+    let request = Request { query, target: b"/'".repeat(5_000), ..Request::default() };
+    for rules in [
+        r#"SecRule &ARGS:/a\d/|&REQUEST_BASENAME "@eq 5000" "id:1,phase:1""#,
+        r#"SecRule ARGS "@rx b" "id:1,phase:1,chain"
+            SecRule MATCHED_VARS_NAMES "@endsWith .a0"
+            SecRule ARGS_NAMES "@streq json.a4999" "id:2,phase:1""#,
+        r#"SecRule ARGS_NAMES "@rx ." "id:1,phase:1,nolog,setvar:tx.name_%{MATCHED_VAR}=1"
+            SecRule &TX:/^name_/ "@eq 5000" "id:2,phase:1"
+            SecRule TX:/a4999/ "@eq 1" "id:3,phase:1""#,
+    ] {
+        let (progress, findings, longest) = take_turns(rules, &request, 10);
+        assert_eq!((progress, findings), (Progress::Done, 2), "{rules}");
+        assert!(longest < 70_000, "{longest}: {rules}");
+    }
+}
+
+#[test]
 fn a_long_name_is_compared_once_however_often_the_search_pauses() {
     let rule = r#"SecRule ARGS:/1$/|!ARGS:/x/ "!@rx b" "id:1,phase:1""#;
-    let query = vec![field(&format!("json{}", ".1".repeat(10_000)), &"a".repeat(100_000))];
+    let query = vec![field(&format!("json{}", ".1".repeat(50_000)), &"a".repeat(100_000))];
     let (program, request) = (Arc::new(compile(rule).unwrap()), Request { query, ..Request::default() });
     let [paused, whole] = [1_000, usize::MAX].map(|turn| {
         let (mut inspection, mut scratch) =
             (Inspection::new(program.clone(), [].into(), 5), Scratch::default());
-        inspection.begin_head(&request);
-        while inspection.advance(&mut scratch, turn) == Progress::More {}
+        inspection.begin(Phase::Head);
+        while inspection.advance(&request, &mut scratch, turn) == Progress::More {}
         assert_eq!(inspection.findings().len(), 1);
         inspection.work()
     });
-    assert!(whole > 20_000 * 20, "the name does not count: {whole}");
+    // Without the two patterns, it would be less than 500,000.
+    assert!(whole > 700_000, "the name does not count: {whole}");
     assert!(paused < whole * 2, "{paused} with pauses, {whole} without");
 }
 
@@ -173,10 +201,10 @@ fn a_phase_that_begins_during_a_pause_keeps_its_values() {
     let request = Request { body, ..arguments(&["NO+THING+HERE"]) };
     for turns in 0..40 {
         let mut inspection = Inspection::new(program.clone(), [].into(), 5);
-        inspection.begin_head(&request);
-        (0..turns).for_each(|_| _ = inspection.advance(&mut scratch, 1));
-        inspection.begin_body(&request);
-        while inspection.advance(&mut scratch, 1) == Progress::More {}
+        inspection.begin(Phase::Head);
+        (0..turns).for_each(|_| _ = inspection.advance(&request, &mut scratch, 1));
+        inspection.begin(Phase::Body);
+        while inspection.advance(&request, &mut scratch, 1) == Progress::More {}
         assert_eq!(inspection.findings().len(), 1, "after {turns} turns");
     }
 }

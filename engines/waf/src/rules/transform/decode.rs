@@ -1,9 +1,35 @@
 //! Encodings: URLs, HTML entities, UTF-8, base64 and hexadecimal numbers.
 
+use std::ops::Range;
+
 use base64::{Engine, alphabet, engine};
 use sha1::Digest;
 
-use crate::rules::bytes::byte_table;
+use super::{append_whole, map};
+use crate::{
+    byte_table::byte_table,
+    conversion::{for_each_token, slice},
+};
+
+/// Replaces the escapes that begin in a chunk. `decode` gets the text after a sign. It returns the
+/// byte for the escape, if any, and how many bytes of that text the escape takes.
+#[inline]
+pub(super) fn replace(
+    sign: u8,
+    value: &[u8],
+    chunk: Range<usize>,
+    output: &mut Vec<u8>,
+    decode: impl Fn(&[u8]) -> (Option<u8>, usize),
+) -> usize {
+    let mut at = chunk.start;
+    while let Some(after) = copy_until(sign, slice(value, at..chunk.end), output) {
+        at = chunk.end - after.len();
+        let (byte, len) = decode(value.get(at..).unwrap_or_default());
+        output.extend(byte);
+        at += len;
+    }
+    at.max(chunk.end)
+}
 
 /// Copies a text up to a sign, and returns the text after the sign. Copies all of it if the sign is
 /// missing.
@@ -57,52 +83,42 @@ pub(super) fn narrow(high: u8, low: u8) -> u8 {
     if high == 0xff && (1..0x5f).contains(&low) { low + 0x20 } else { low }
 }
 
-/// Decodes `%2f`, `+`, and with `unicode` also `%u002f`. Leaves wrong escapes unchanged.
-pub(super) fn url(value: &[u8], unicode: bool) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    let spaced: Vec<u8> = value.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
-    let mut rest = spaced.as_slice();
-    while let Some(after) = copy_until(b'%', rest, &mut output) {
-        let escape = match after {
-            [b'u' | b'U', digits @ ..] if unicode => four_digits(digits).map(|byte| (byte, 5)),
-            _ => two_digits(after).map(|byte| (byte, 2)),
+/// Decodes `%2f`, `+`, and with `UNICODE` also `%u002f`. Leaves wrong escapes unchanged.
+pub(super) fn url<const UNICODE: bool>(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    let with_last_escape = slice(value, chunk.start..value.len().min(chunk.end + "u002f".len()));
+    let spaced: Vec<u8> =
+        with_last_escape.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
+    let read = replace(b'%', &spaced, 0..chunk.len(), output, |text| {
+        let escape = match text {
+            [b'u' | b'U', digits @ ..] if UNICODE => four_digits(digits).map(|byte| (byte, 5)),
+            _ => two_digits(text).map(|byte| (byte, 2)),
         };
         let (byte, len) = escape.unwrap_or((b'%', 0));
-        output.push(byte);
-        rest = after.get(len..).unwrap_or_default();
-    }
-    output
+        (Some(byte), len)
+    });
+    chunk.start + read
 }
 
-pub(super) fn url_encode(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    for byte in value {
+pub(super) fn url_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    for_each_token(value, chunk, |byte, after| {
         match byte {
             b' ' => output.push(b'+'),
-            b'*' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => output.push(*byte),
+            b'*' | b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' => output.push(byte),
             _ => {
                 output.push(b'%');
-                output.extend(to_digits(*byte));
+                output.extend(to_digits(byte));
             }
         }
-    }
-    output
+        after
+    })
 }
 
 /// Decodes `&lt;`, `&#60;` and `&#x3c;`, also without the semicolon.
-pub(super) fn html(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    let mut rest = value;
-    while let Some(after) = copy_until(b'&', rest, &mut output) {
-        rest = after;
-        let entity = entity(after);
-        output.push(entity.map_or(b'&', |(byte, _)| byte));
-        if let Some((_, len)) = entity {
-            rest = after.get(len..).unwrap_or_default();
-            rest = rest.strip_prefix(b";").unwrap_or(rest);
-        }
-    }
-    output
+pub(super) fn html(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    replace(b'&', value, chunk, output, |text| match entity(text) {
+        Some((byte, len)) => (Some(byte), len + usize::from(text.get(len) == Some(&b';'))),
+        None => (Some(b'&'), 0),
+    })
 }
 
 /// Returns the byte for an entity, and the length of the entity without `&` and `;`.
@@ -111,7 +127,8 @@ fn entity(text: &[u8]) -> Option<(u8, usize)> {
         [b'#', b'x' | b'X', ..] => (2, 16),
         [b'#', ..] => (1, 10),
         _ => {
-            let len = text.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+            // One letter more than the longest name has.
+            let len = text.iter().take(5).take_while(|byte| byte.is_ascii_alphanumeric()).count();
             let name = text.get(..len)?;
             let known = [(&b"quot"[..], b'"'), (b"amp", b'&'), (b"lt", b'<'), (b"gt", b'>'), (b"nbsp", 0xa0)];
             return known
@@ -142,19 +159,21 @@ fn push_escape(character: char, output: &mut Vec<u8>) {
 }
 
 /// Replaces characters that are not ASCII by `%u00e9`. Leaves wrong UTF-8 unchanged.
-pub(super) fn utf8(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len() * 3);
-    for chunk in value.utf8_chunks() {
-        for character in chunk.valid().chars() {
+pub(super) fn utf8(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    let after = value.get(chunk.end..).unwrap_or_default();
+    let end = chunk.end + after.iter().take(3).take_while(|byte| matches!(byte, 0x80..0xc0)).count();
+    output.reserve((value.len() - chunk.start) * 3);
+    for run in slice(value, chunk.start..end).utf8_chunks() {
+        for character in run.valid().chars() {
             if character.is_ascii() {
                 output.extend(u8::try_from(character));
             } else {
-                push_escape(character, &mut output);
+                push_escape(character, output);
             }
         }
-        output.extend(chunk.invalid());
+        output.extend(run.invalid());
     }
-    output
+    end
 }
 
 const BASE64: engine::GeneralPurpose = engine::GeneralPurpose::new(
@@ -164,38 +183,56 @@ const BASE64: engine::GeneralPurpose = engine::GeneralPurpose::new(
         .with_decode_padding_mode(engine::DecodePaddingMode::Indifferent),
 );
 
-/// Decodes base64 up to the first other character, or skips other characters.
-pub(super) fn base64(value: &[u8], skip: bool) -> Vec<u8> {
+fn is_base64(byte: &u8) -> bool {
     const IS_DIGIT: [bool; 256] =
         byte_table!(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/'));
-    let is_digit = |byte: &u8| IS_DIGIT.get(usize::from(*byte)) == Some(&true);
-    let without_others: Vec<u8>;
-    let digits = if skip {
-        without_others = value.iter().copied().filter(is_digit).collect();
-        &without_others
-    } else {
-        value.split(|byte| !is_digit(byte)).next().unwrap_or_default()
-    };
-    // A single digit at the end is no byte.
-    let len = digits.len() - usize::from(digits.len() % 4 == 1);
-    BASE64.decode(digits.get(..len).unwrap_or_default()).unwrap_or_default()
+    IS_DIGIT.get(usize::from(*byte)) == Some(&true)
 }
 
-pub(super) fn base64_encode(value: &[u8]) -> Vec<u8> {
-    BASE64.encode(value).into_bytes()
+/// Extends a chunk to a multiple of `unit`, up to the end of the value.
+fn round_up<'v>(value: &'v [u8], chunk: &Range<usize>, unit: usize) -> &'v [u8] {
+    slice(value, chunk.start..value.len().min(chunk.start + chunk.len().next_multiple_of(unit)))
+}
+
+/// Decodes base64 up to the first other character.
+pub(super) fn base64(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    let text = round_up(value, &chunk, 4);
+    let digits = text.split(|byte| !is_base64(byte)).next().unwrap_or_default();
+    append_base64(digits, output);
+    if digits.len() < text.len() { value.len() } else { chunk.start + text.len() }
+}
+
+/// Decodes base64, and skips other characters.
+pub(super) fn base64_among_others(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    let mut digits: Vec<u8> = slice(value, chunk.clone()).iter().copied().filter(is_base64).collect();
+    let mut rest = value.get(chunk.end..).unwrap_or_default().iter();
+    digits.extend(rest.by_ref().filter(|byte| is_base64(byte)).take(digits.len().wrapping_neg() % 4));
+    append_base64(&digits, output);
+    value.len() - rest.len()
+}
+
+fn append_base64(digits: &[u8], output: &mut Vec<u8>) {
+    // A single digit at the end is no byte. Without it, decoding can't fail.
+    let len = digits.len() - usize::from(digits.len() % 4 == 1);
+    let _ = BASE64.decode_vec(slice(digits, 0..len), output);
+}
+
+pub(super) fn base64_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    let bytes = round_up(value, &chunk, 3);
+    output.extend(BASE64.encode(bytes).as_bytes());
+    chunk.start + bytes.len()
 }
 
 /// Decodes pairs of hexadecimal digits.
-pub(super) fn hex(value: &[u8]) -> Vec<u8> {
-    let number = |pair: &[u8]| {
-        let digit = |byte: Option<&u8>| digit(byte).unwrap_or_default();
-        (pair.len() == 2).then(|| digit(pair.first()) << 4 | digit(pair.get(1)))
-    };
-    value.chunks(2).filter_map(number).collect()
+pub(super) fn hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    let digits = round_up(value, &chunk, 2);
+    let digit = |byte: &u8| digit(Some(byte)).unwrap_or_default();
+    output.extend(digits.as_chunks().0.iter().map(|[high, low]| digit(high) << 4 | digit(low)));
+    chunk.start + digits.len()
 }
 
-pub(super) fn hex_encode(value: &[u8]) -> Vec<u8> {
-    value.iter().flat_map(|byte| to_digits(*byte)).collect()
+pub(super) fn hex_encode(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    map(value, chunk, output, to_digits)
 }
 
 /// Returns the two hexadecimal digits of a byte.
@@ -205,24 +242,20 @@ fn to_digits(byte: u8) -> [u8; 2] {
 }
 
 /// Decodes `0x414243`, as SQL writes texts.
-pub(super) fn sql_hex(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    let mut rest = value;
-    while let Some((first, after)) = rest.split_first() {
-        if let [b'0', b'x' | b'X', digits @ ..] = rest {
-            let count = digits.iter().take_while(|byte| byte.is_ascii_hexdigit()).count() / 2 * 2;
-            if count > 0 {
-                output.extend(hex(digits.get(..count).unwrap_or_default()));
-                rest = digits.get(count..).unwrap_or_default();
-                continue;
-            }
+pub(super) fn sql_hex(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    for_each_token(value, chunk, |first, after| match (first, after) {
+        (b'0', [b'x' | b'X', digits @ ..]) if two_digits(digits).is_some() => {
+            let before = output.len();
+            output.extend(digits.chunks(2).map_while(two_digits));
+            digits.get((output.len() - before) * 2..).unwrap_or_default()
         }
-        output.push(*first);
-        rest = after;
-    }
-    output
+        _ => {
+            output.push(first);
+            after
+        }
+    })
 }
 
-pub(super) fn sha1(value: &[u8]) -> Vec<u8> {
-    sha1::Sha1::digest(value).to_vec()
+pub(super) fn sha1(value: &[u8], _: Range<usize>, output: &mut Vec<u8>) -> usize {
+    append_whole(value, &sha1::Sha1::digest(value), output)
 }

@@ -1,19 +1,8 @@
 //! Escapes with a backslash, as in JavaScript, CSS and C.
 
-use super::decode::{copy_until, four_digits, narrow, two_digits};
+use std::ops::Range;
 
-/// Replaces each escape by a byte. `decode` gets the text after a backslash, and returns the byte, if
-/// any, and how many bytes of the text the escape takes.
-fn replace(value: &[u8], decode: impl Fn(&[u8]) -> (Option<u8>, usize)) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    let mut rest = value;
-    while let Some(after) = copy_until(b'\\', rest, &mut output) {
-        let (byte, len) = decode(after);
-        output.extend(byte);
-        rest = after.get(len..).unwrap_or_default();
-    }
-    output
-}
+use super::decode::{four_digits, narrow, replace, two_digits};
 
 /// Returns the byte for the letter of an escape such as `\n`.
 fn letter(byte: u8) -> Option<u8> {
@@ -38,8 +27,8 @@ fn octal(text: &[u8], fits: bool) -> Option<(u8, usize)> {
 }
 
 /// Decodes `\u003c`, `\x3c`, `\74`, `\n`, and removes the backslash of other escapes.
-pub(super) fn javascript(value: &[u8]) -> Vec<u8> {
-    replace(value, |text| {
+pub(super) fn javascript(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    replace(b'\\', value, chunk, output, |text| {
         let Some((first, digits)) = text.split_first() else { return (Some(b'\\'), 0) };
         let number = match first {
             b'u' => four_digits(digits).map(|byte| (byte, 5)),
@@ -52,8 +41,8 @@ pub(super) fn javascript(value: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes `\3c` and `\00003c`, and removes the backslash of other escapes.
-pub(super) fn css(value: &[u8]) -> Vec<u8> {
-    replace(value, |text| {
+pub(super) fn css(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    replace(b'\\', value, chunk, output, |text| {
         let len = text.iter().take(6).take_while(|byte| byte.is_ascii_hexdigit()).count();
         let digits = text.get(..len).unwrap_or_default();
         if len == 0 {
@@ -71,8 +60,8 @@ pub(super) fn css(value: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes `\x3c`, `\74` and `\n`, and leaves other escapes unchanged.
-pub(super) fn c(value: &[u8]) -> Vec<u8> {
-    replace(value, |text| {
+pub(super) fn c(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    replace(b'\\', value, chunk, output, |text| {
         let Some((first, digits)) = text.split_first() else { return (Some(b'\\'), 0) };
         let escape = match first {
             b'x' | b'X' => two_digits(digits).map(|byte| (byte, 3)),

@@ -63,6 +63,19 @@ proptest::proptest! {
     }
 
     #[test]
+    fn the_chunks_of_a_value_do_not_change_the_result(
+        text in r"(?:%u0041|%4|&lt|&#x3|\\x3c|\\3|/\*|\*/|<!--|-->|\.\./|0x4|[aA1u%&;\\/*+ ,'(.#\t\x00é€😀-]){0,14}",
+        wrong in proptest::collection::vec(proptest::sample::select(&b"\x80\xc3\xf0"[..]), 0..5),
+        len in 1..9_usize,
+    ) {
+        let value = [text.as_bytes(), &wrong, text.as_bytes()].concat();
+        for transform in Transform::ALL {
+            let in_chunks = conversion::run_in_chunks(len, transform.convert(), &value);
+            proptest::prop_assert_eq!(in_chunks, transform.apply(&value), "{:?}", transform);
+        }
+    }
+
+    #[test]
     fn a_text_is_copied_up_to_the_first_sign(text in proptest::collection::vec(proptest::sample::select(&b"aaaa$$&&%\xa5"[..]), 0..30)) {
         let mut output = b"-".to_vec();
         let rest = decode::copy_until(b'%', &text, &mut output);

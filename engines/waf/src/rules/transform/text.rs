@@ -1,9 +1,14 @@
 //! White space, comments, commands of shells, and paths.
 
+use std::ops::Range;
+
 use memchr::memmem;
 
-use super::ByteSet;
-use crate::rules::bytes::byte_table;
+use super::{ByteSet, decode::replace, map};
+use crate::{
+    byte_table::byte_table,
+    conversion::{for_each_token, slice},
+};
 
 /// True for white space, including the no-break space of Latin-1.
 #[inline]
@@ -12,37 +17,52 @@ fn is_space(byte: u8) -> bool {
     IS_SPACE.get(usize::from(byte)) == Some(&true)
 }
 
-pub(super) fn remove_nulls(value: &[u8]) -> Vec<u8> {
-    keep_changed(value, |byte| (byte, byte != 0))
+pub(super) fn lowercase(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    map(value, chunk, output, |byte| [byte.to_ascii_lowercase()])
 }
 
-pub(super) fn remove_spaces(value: &[u8]) -> Vec<u8> {
-    keep_changed(value, |byte| (byte, !is_space(byte)))
+pub(super) fn uppercase(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    map(value, chunk, output, |byte| [byte.to_ascii_uppercase()])
+}
+
+pub(super) fn remove_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    keep_changed(value, chunk, output, |byte| (byte, byte != 0))
+}
+
+pub(super) fn remove_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    keep_changed(value, chunk, output, |byte| (byte, !is_space(byte)))
 }
 
 /// Changes each byte, and keeps those for which `change` also returns true. It doesn't branch on
 /// that, since the processor can't predict where the spaces of a text are.
-fn keep_changed(value: &[u8], mut change: impl FnMut(u8) -> (u8, bool)) -> Vec<u8> {
-    let (mut output, mut len) = (value.to_vec(), 0);
-    for byte in value {
+fn keep_changed(
+    value: &[u8],
+    chunk: Range<usize>,
+    output: &mut Vec<u8>,
+    mut change: impl FnMut(u8) -> (u8, bool),
+) -> usize {
+    let (text, mut len) = (slice(value, chunk.clone()), output.len());
+    output.extend(text);
+    let places = output.as_mut_slice();
+    for byte in text {
         let (changed, is_kept) = change(*byte);
-        if let Some(place) = output.get_mut(len) {
+        if let Some(place) = places.get_mut(len) {
             *place = changed;
         }
         len += usize::from(is_kept);
     }
     output.truncate(len);
-    output
+    chunk.end
 }
 
-pub(super) fn replace_nulls(value: &[u8]) -> Vec<u8> {
-    value.iter().map(|byte| if *byte == 0 { b' ' } else { *byte }).collect()
+pub(super) fn replace_nulls(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    map(value, chunk, output, |byte| [if byte == 0 { b' ' } else { byte }])
 }
 
 /// Replaces white space by one space.
-pub(super) fn compress_spaces(value: &[u8]) -> Vec<u8> {
-    let mut after_space = false;
-    keep_changed(value, |byte| {
+pub(super) fn compress_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    let mut after_space = output.ends_with(b" ");
+    keep_changed(value, chunk, output, |byte| {
         let is_space = is_space(byte);
         let is_repeated = std::mem::replace(&mut after_space, is_space) & is_space;
         (if is_space { b' ' } else { byte }, !is_repeated)
@@ -50,67 +70,52 @@ pub(super) fn compress_spaces(value: &[u8]) -> Vec<u8> {
 }
 
 /// Replaces comments, as in `a/**/b`, by a space. A comment may lack its end.
-pub(super) fn replace_comments(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    let mut rest = value;
-    while let Some(start) = memmem::find(rest, b"/*") {
-        let (before, comment) = rest.split_at(start);
-        output.extend(before);
-        output.push(b' ');
-        let comment = comment.get(2..).unwrap_or_default();
-        rest = memmem::find(comment, b"*/").and_then(|end| comment.get(end + 2..)).unwrap_or_default();
-    }
-    output.extend(rest);
-    output
+pub(super) fn replace_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    replace(b'/', value, chunk, output, |text| match text.strip_prefix(b"*") {
+        Some(comment) => (Some(b' '), text.len() - after_end(comment, b"*/").len()),
+        None => (Some(b'/'), 0),
+    })
+}
+
+/// Returns the text after the end of a comment.
+fn after_end<'t>(comment: &'t [u8], end: &[u8]) -> &'t [u8] {
+    memmem::find(comment, end).and_then(|at| comment.get(at + end.len()..)).unwrap_or_default()
 }
 
 /// Removes comments of C, HTML and SQL.
-pub(super) fn remove_comments(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    let mut rest = value;
-    while let Some((first, after)) = rest.split_first() {
-        let end: &[u8] = match rest {
-            [b'/', b'*', ..] => b"*/",
-            [b'<', b'!', b'-', b'-', ..] => b"-->",
-            // A comment up to the end of the line, which ends the value.
-            [b'-', b'-', ..] | [b'#', ..] => return output,
-            _ => {
-                output.push(*first);
-                rest = after;
-                continue;
-            }
-        };
-        rest = memmem::find(after, end).and_then(|at| after.get(at + end.len()..)).unwrap_or_default();
-    }
-    output
+pub(super) fn remove_comments(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    for_each_token(value, chunk, |first, after| match (first, after) {
+        (b'/', [b'*', ..]) => after_end(after, b"*/"),
+        (b'<', [b'!', b'-', b'-', ..]) => after_end(after, b"-->"),
+        // A comment up to the end of the line, which ends the value.
+        (b'-', [b'-', ..]) | (b'#', _) => b"",
+        _ => {
+            output.push(first);
+            after
+        }
+    })
 }
 
 /// Removes the signs that begin and end comments, but not the text of the comments.
-pub(super) fn remove_comment_signs(value: &[u8]) -> Vec<u8> {
-    let mut output = Vec::with_capacity(value.len());
-    let mut rest = value;
-    loop {
-        rest = match rest {
-            [] => return output,
-            [b'/', b'*', after @ ..]
-            | [b'*', b'/', after @ ..]
-            | [b'<', b'!', b'-', b'-', after @ ..]
-            | [b'-', b'-', b'>', after @ ..]
-            | [b'-', b'-', after @ ..]
-            | [b'#', after @ ..] => after,
-            [first, after @ ..] => {
-                output.push(*first);
-                after
-            }
-        };
-    }
+pub(super) fn remove_comment_signs(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
+    for_each_token(value, chunk, |first, after| match (first, after) {
+        (b'/', [b'*', after @ ..])
+        | (b'*', [b'/', after @ ..])
+        | (b'<', [b'!', b'-', b'-', after @ ..])
+        | (b'-', [b'-', b'>', after @ ..] | [b'-', after @ ..])
+        | (b'#', after) => after,
+        _ => {
+            output.push(first);
+            after
+        }
+    })
 }
 
 pub(super) const COMMAND_LINE_TRIGGERS: ByteSet =
     ByteSet::of(b"\"'\\^,;\t\r\n ").union(ByteSet::range(b'A', b'Z'));
 
 /// Removes signs that shells ignore: `c^m'd' , /C` becomes `cmd/c`.
-pub(super) fn command_line(value: &[u8]) -> Vec<u8> {
+pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     #[derive(Clone, Copy, Default)]
     struct Sign {
         replacement: u8,
@@ -129,50 +134,54 @@ pub(super) fn command_line(value: &[u8]) -> Vec<u8> {
         }
     });
     // As in `keep_changed`, nothing here branches on the text.
-    let (mut output, mut len, mut after_space) = (value.to_vec(), 0, false);
-    for byte in value {
+    let (text, mut len, mut after_space) =
+        (slice(value, chunk.clone()), output.len(), output.ends_with(b" "));
+    output.extend(text);
+    let places = output.as_mut_slice();
+    for byte in text {
         let sign = SIGNS.get(usize::from(*byte)).copied().unwrap_or_default();
         len -= usize::from(sign.is_attached & after_space);
-        output.get_mut(len).into_iter().for_each(|place| *place = sign.replacement);
+        places.get_mut(len).into_iter().for_each(|place| *place = sign.replacement);
         len += usize::from(!(sign.is_ignored | (sign.is_space & after_space)));
         after_space = sign.is_space | (sign.is_ignored & after_space);
     }
     output.truncate(len);
-    output
+    chunk.end
 }
 
-/// Removes `//`, `/./` and `/a/../`.
-pub(super) fn normalize_path(value: &[u8]) -> Vec<u8> {
-    let root = usize::from(value.starts_with(b"/"));
-    // Each segment in the output has a slash after it. `..` can't remove the bytes before `fixed`.
-    let mut output = Vec::with_capacity(value.len() + 1);
-    output.extend(value.iter().take(root));
-    let mut fixed = root;
-    for segment in value.split(|byte| *byte == b'/') {
+/// Removes `//`, `/./` and `/a/../`. With `WINDOWS`, backslashes count as slashes.
+pub(super) fn normalize_path<const WINDOWS: bool>(
+    value: &[u8],
+    chunk: Range<usize>,
+    output: &mut Vec<u8>,
+) -> usize {
+    let is_slash = |byte: &u8| *byte == b'/' || (WINDOWS && *byte == b'\\');
+    let root = usize::from(value.first().is_some_and(is_slash));
+    output.resize(output.len().max(root), b'/');
+    let mut read = chunk.start;
+    // Until the end of the value, each segment in the output has a slash after it.
+    while read < chunk.end {
+        let rest = value.get(read..).unwrap_or_default();
+        let segment = rest.split(is_slash).next().unwrap_or_default();
+        read += segment.len() + 1;
         match segment {
             b"" | b"." => {}
-            b".." if output.len() > fixed => {
+            b".."
+                if output.len() > root
+                    && !matches!(output[..], [b'.', b'.', b'/'] | [.., b'/', b'.', b'.', b'/']) =>
+            {
                 output.pop();
-                output.truncate(output.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1));
+                output.truncate(memchr::memrchr(b'/', output).map_or(0, |slash| slash + 1));
             }
             b".." if root > 0 => {}
             _ => {
                 output.extend_from_slice(segment);
                 output.push(b'/');
-                if segment == b".." {
-                    fixed = output.len();
-                }
             }
         }
     }
-    if !value.ends_with(b"/") && output.len() > root {
+    if read > value.len() && output.len() > root {
         output.pop();
     }
-    output
-}
-
-/// Does the same for a path that may have backslashes.
-pub(super) fn normalize_windows_path(value: &[u8]) -> Vec<u8> {
-    let slashes: Vec<u8> = value.iter().map(|byte| if *byte == b'\\' { b'/' } else { *byte }).collect();
-    normalize_path(&slashes)
+    read
 }

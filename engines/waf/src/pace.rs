@@ -1,0 +1,102 @@
+//! Pauses for parsers. They are futures, so that their code need not save its position.
+
+use std::{
+    future::poll_fn,
+    io,
+    pin::{Pin, pin},
+    task::{Context, Poll, Waker, ready},
+};
+
+use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};
+
+/// The fewest bytes that a parser reads between two pauses.
+const STEP_BYTES: usize = 1 << 10;
+
+/// Pauses a parser at regular distances in its input.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    paused_at: usize,
+}
+
+impl Pace {
+    /// Notes the position of the parser, and pauses if it is far from the last pause.
+    #[inline]
+    pub(crate) fn reach(&mut self, position: usize) -> impl Future<Output = ()> + use<> {
+        let is_due = position >= self.paused_at + STEP_BYTES;
+        if is_due {
+            self.paused_at = position;
+        }
+        pause_if(is_due)
+    }
+}
+
+/// The input of a parser from a library. It pauses the parser at regular distances.
+#[derive(Debug)]
+pub(crate) struct PacedInput<'a> {
+    rest: &'a [u8],
+    /// The bytes until the next pause.
+    left: usize,
+}
+
+impl<'a> PacedInput<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes, left: STEP_BYTES }
+    }
+}
+
+impl AsyncBufRead for PacedInput<'_> {
+    fn poll_fill_buf(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
+        let input = self.get_mut();
+        if input.left == 0 {
+            input.left = STEP_BYTES;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(Ok(input.rest.get(..input.left).unwrap_or(input.rest)))
+    }
+
+    fn consume(mut self: Pin<&mut Self>, len: usize) {
+        (self.rest, self.left) = (self.rest.get(len..).unwrap_or_default(), self.left.saturating_sub(len));
+    }
+}
+
+impl AsyncRead for PacedInput<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let bytes = ready!(self.as_mut().poll_fill_buf(context))?;
+        let bytes = bytes.get(..buffer.remaining()).unwrap_or(bytes);
+        buffer.put_slice(bytes);
+        let len = bytes.len();
+        self.consume(len);
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Lets the caller of the future do other work. The future can be polled again at once.
+pub fn pause() -> impl Future<Output = ()> {
+    pause_if(true)
+}
+
+#[inline]
+fn pause_if(mut is_due: bool) -> impl Future<Output = ()> {
+    poll_fn(move |context| {
+        if std::mem::take(&mut is_due) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    })
+}
+
+/// Runs a future to its end. If it waits for anything except [`pause`], this function spins.
+pub fn run_to_end<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return output;
+        }
+    }
+}
