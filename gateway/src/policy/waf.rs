@@ -240,6 +240,13 @@ impl Waf {
             inspection.fail(self, Unclear::Unsupported("it has two Content-Encoding headers"));
             return Ok(Part::Rest);
         }
+        if let Some(unclear) = check_compression(headers, upload, &inspection.request) {
+            inspection.fail(self, unclear);
+            // With an exception, the content is still inspected.
+            if inspection.obstacle.is_some() {
+                return Ok(Part::Rest);
+            }
+        }
         Ok(Part::Body { encoding: BodyEncoding::from_headers(headers), bytes, is_hidden })
     }
 
@@ -321,6 +328,24 @@ fn is_compressed(headers: &HeaderMap) -> bool {
     names.any(|name| {
         ["gzip", "deflate", "br", "zstd"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
     })
+}
+
+/// Returns the reason why a compressed body is refused although it could be decompressed.
+fn check_compression(headers: &HeaderMap, upload: &Upload, request: &Request) -> Option<Unclear> {
+    let encoding = headers.get(header::CONTENT_ENCODING).filter(|_| is_compressed(headers))?;
+    // A few bytes of Brotli can take more than 5 ms, in which the decoder can't pause.
+    if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {
+        return Some(Unclear::Unsupported("its body is compressed with Brotli; use gzip or zstd"));
+    }
+    // Many frameworks ignore `Content-Encoding`, and would find a field in a comment of gzip.
+    let has_two_readings = match request.body_syntax().ok()? {
+        Syntax::Form | Syntax::Multipart => true,
+        Syntax::None => Syntax::guess(upload.beginning()) != Syntax::None,
+        Syntax::Json | Syntax::Xml => false,
+    };
+    has_two_readings.then_some(Unclear::Unsupported(
+        "its compressed body can also be read as a form, JSON or XML; send it uncompressed",
+    ))
 }
 
 /// Copies the head of the request as the target will get it.

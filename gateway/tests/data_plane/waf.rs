@@ -115,6 +115,47 @@ async fn compressed_bodies_are_inspected() {
 }
 
 #[tokio::test]
+async fn a_compressed_body_is_refused_if_a_target_could_read_it_without_decompressing() {
+    let origin = Origin::with_body("hello").await;
+    let compress = |body: &str| {
+        let builder = flate2::GzBuilder::new().comment("&q=<script>&");
+        let mut gzip = builder.write(Vec::new(), flate2::Compression::fast());
+        gzip.write_all(body.as_bytes()).unwrap();
+        gzip.finish().unwrap()
+    };
+    // The head of a stored block of deflate is also the beginning of JSON.
+    let json = [&b" {\"\x84\xdd"[..], format!("{:8827}", "\": \"<script>\"}").as_bytes(), b"\x03\0"].concat();
+    let form = "application/x-www-form-urlencoded\r\nContent-Encoding: gzip";
+    let strict = with_policy(&origin, json!({"type": "waf", "shadow": false}));
+    for (kind, body) in [
+        (form, compress("a=b")),
+        ("multipart/form-data; boundary=x\r\nContent-Encoding: gzip", compress("--x--")),
+        ("text/plain\r\nContent-Encoding: deflate", json),
+    ] {
+        let answer = post(&mut strict.client().await, kind, &body).await;
+        assert_eq!(answer.status, 415, "{kind}");
+        assert!(answer.body.contains("can also be read"), "{kind}: {}", answer.body);
+    }
+    // With an exception, the content is still inspected.
+    let except = json!([{"rules": [200_002], "target": "REQUEST_BODY"}]);
+    let tolerant = with_policy(&origin, json!({"type": "waf", "shadow": false, "except": except}));
+    for (body, status) in [("a=b", 200), ("a=<script>", 403)] {
+        assert_eq!(post(&mut tolerant.client().await, form, &compress(body)).await.status, status);
+    }
+}
+
+#[tokio::test]
+async fn brotli_is_only_decompressed_with_an_exception() {
+    let origin = Origin::with_body("hello").await;
+    let stored_block = b"\x90\0\x10\"<script>\"\x03";
+    for (except, status) in [(json!([]), 415), (json!([{"rules": [200_002]}]), 403)] {
+        let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false, "except": except}));
+        let kind = "application/json\r\nContent-Encoding: BR";
+        assert_eq!(post(&mut gateway.client().await, kind, stored_block).await.status, status);
+    }
+}
+
+#[tokio::test]
 async fn bodies_of_other_types_hide_nothing() {
     let origin = Origin::with_body("hello").await;
     let gateway = with_policy(&origin, json!({"type": "waf", "shadow": false}));
