@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Version};
 
 use crate::{
     base::limits::Limits,
     client::proxy_protocol::{self, Parsed, ProxyProtocol},
     message::{
+        decoding::{self, Decompression},
         forwarded,
         h1::{
             self,
@@ -179,4 +180,13 @@ pub fn client_hello<'p>(
     pieces: impl IntoIterator<Item = &'p [u8]>,
 ) -> (Result<Option<String>, &'static str>, usize) {
     crate::server::tcp::hello::read_pieces(pieces)
+}
+
+/// Decompresses a body at once and in steps. Returns both results.
+pub fn decompress(encoding: &'static str, body: &[u8], bytes_max: usize) -> [Option<Vec<u8>>; 2] {
+    let (encoding, body) = (HeaderValue::from_static(encoding), Bytes::copy_from_slice(body));
+    let whole = decoding::decompress(Some(&encoding), body.clone(), bytes_max);
+    let mut decompression = Decompression::new(Some(&encoding), body, bytes_max);
+    let in_steps = std::iter::repeat_with(|| decompression.step()).find_map(Result::transpose);
+    [whole.ok(), in_steps.and_then(Result::ok)].map(|body| body.map(Vec::from))
 }
