@@ -7,6 +7,7 @@ Prints a table and has no pass or fail. bench/waf_rules.py compares the findings
 """
 import argparse
 import base64
+import gzip
 import http.client
 import json
 import multiprocessing
@@ -22,8 +23,15 @@ FORM, JSON = "application/x-www-form-urlencoded", "application/json"
 HEADERS = {"host": "shop.example", "user-agent": "Mozilla/5.0", "accept": "*/*"}
 ROUTES = [("crs", "/", ["shield"]), ("built-in", "/built-in", ["built-in"]), ("plain", "/plain", [])]
 BYTES = 255 * 1024
-# It is read as a form and as JSON, in which each invalid byte becomes three. Parsing can't pause.
-LONGEST_STEP = "invalid bytes in a form that looks like JSON", FORM, b'["\'' + b"\xff" * 260_000 + b'\\\\u0041%41;a\'"x'
+# Requests with the longest steps that can't pause: name, path, type, body and further headers.
+# CRS refuses compressed bodies before it reads them.
+LONG_STEPS = [
+    ("one attribute of XML", "/", "text/xml", ("<a b='" + "".join(random.Random(1).choices("aé€", k=129_000)) + "'/>").encode()),
+    ("one attribute of HTML", "/built-in", FORM, "a=<a " + "ab\0" * 85_000 + "=1"),
+    ("one text of SQL", "/", JSON, json.dumps("a''" * 85_000)),
+    ("empty members of gzip", "/built-in", JSON, gzip.compress(b"") * 13_000, {"content-encoding": "gzip"}),
+    ("a head of 63 KB", "/", None, None, {"cookie": "=" * 63_000}),
+]
 
 
 def read_rules(crs):
@@ -40,8 +48,9 @@ def connect(node):
     return http.client.HTTPConnection("127.0.0.1", node.proxy, timeout=60)
 
 
-def send(connection, path="/", kind=None, body=None):
-    connection.request("POST" if body else "GET", path, body, {**HEADERS, **({"content-type": kind} if kind else {})})
+def send(connection, path="/", kind=None, body=None, more_headers=None):
+    headers = {**HEADERS, **({"content-type": kind} if kind else {}), **(more_headers or {})}
+    connection.request("POST" if body else "GET", path, body, headers)
     response = connection.getresponse()
     response.read()
     return response
@@ -70,7 +79,7 @@ def slow_bodies(crs):
     name = "".join(dice.choices([".", ".1", ".1a", ".a"], k=65_000)) + "etc/apach" * 14_000 + "/etc/passwd"
     yield "a long name that has an exception", JSON, json.dumps({name: dict.fromkeys("abcd", 1)})
     yield "a form with many comments of HTML", FORM, "a=1<" + "<!" * 130_000 + "%2541#'\""
-    yield LONGEST_STEP
+    yield "invalid bytes in a form that looks like JSON", FORM, b'["\'' + b"\xff" * 260_000 + b'\\\\u0041%41;a\'"x'
     yield "19,000 attributes", "text/xml", "<a " + " ".join(f"a{number}=''" for number in range(19_000)) + "/>"
 
 
@@ -109,22 +118,25 @@ def harmless(node):
         show(f"CPU for {len(body) // 1024} KB, the first time: {name}", f"{(cpu_ns(node) - before) / 1e6:.1f} ms, status {status}")
 
 
-def flood(node, kind, body):
+def flood(node, *request):
     connection = connect(node)
     while True:
-        send(connection, "/", kind, body)
+        send(connection, *request)
 
 
 def waits(node, kind, body):
-    """Returns the median and the 99th percentile of 200 requests, as a text."""
-    connection, times = connect(node), []
-    for _ in range(200):
-        start = time.monotonic()
-        send(connection, "/", kind, body)
-        times.append((time.monotonic() - start) * 1_000)
-        time.sleep(0.002)
+    """Returns the median and the 99th percentile of 500 requests, as a text. New connections reach all workers."""
+    times = []
+    for _ in range(20):
+        connection = connect(node)
+        send(connection, "/plain")
+        for _ in range(25):
+            start = time.monotonic()
+            send(connection, "/", kind, body)
+            times.append((time.monotonic() - start) * 1_000)
+            time.sleep(0.002)
     times.sort()
-    return f"p50 {times[100]:.2f} ms, p99 {times[197]:.2f} ms"
+    return f"p50 {times[250]:.2f} ms, p99 {times[494]:.2f} ms"
 
 
 def slowest(node, crs, path, count):
@@ -144,11 +156,12 @@ def delays(node, slowest_body):
     others = [("a GET", None, None), ("a form of 10 KB", FORM, "text=" + quote_plus("The night was dark and cold. " * 350))]
     for name, kind, body in others:
         show(f"{name}, alone", waits(node, kind, body))
-        for count, what, attack in (1, "slowest body", slowest_body), (1, "longest step", LONGEST_STEP[1:]), (4, "longest step", LONGEST_STEP[1:]):
+        slowest_attack = "the slowest body", "/", *slowest_body
+        for count, (what, *attack) in [(1, attack) for attack in [slowest_attack, *LONG_STEPS]] + [(4, slowest_attack)]:
             attackers = [multiprocessing.Process(target=flood, args=(node, *attack), daemon=True) for _ in range(count)]
             for attacker in attackers:
                 attacker.start()
-            show(f"{name}, during floods of the {what}: {count}", waits(node, kind, body))
+            show(f"{name}, while {count} attack with {what}", waits(node, kind, body))
             for attacker in attackers:
                 attacker.kill()
 
