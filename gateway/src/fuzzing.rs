@@ -175,7 +175,6 @@ pub fn proxy_header(bytes: &[u8], accepted: ProxyProtocol) -> ProxyHeader {
 
 /// Reads the ClientHello at the beginning of a client's stream. Returns the host name or the reason
 /// for an error, and the number of bytes read.
-#[must_use]
 pub fn client_hello<'p>(
     pieces: impl IntoIterator<Item = &'p [u8]>,
 ) -> (Result<Option<String>, &'static str>, usize) {
