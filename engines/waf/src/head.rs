@@ -69,7 +69,7 @@ impl Request {
         }
     }
 
-    /// The query as it is forwarded, without the `?`.
+    /// Returns the query that the target gets, without the `?`.
     pub(crate) fn raw_query(&self) -> &[u8] {
         form::split_once(&self.target, b'?').map_or(b"", |(_, query)| query)
     }
