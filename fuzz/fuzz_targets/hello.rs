@@ -67,8 +67,9 @@ fn named(message: &[u8]) -> Option<Vec<u8>> {
         let length = usize::from(extensions[2]) << 8 | usize::from(extensions[3]);
         let body = extensions.get(4..4 + length)?;
         if kind == 0 {
-            // The list has one name of type 0.
-            return body.get(5..).map(<[u8]>::to_vec);
+            // The list begins with a name of type 0. Entries of unknown types may follow.
+            let [_, _, 0, high, low, names @ ..] = body else { return None };
+            return names.get(..usize::from(*high) << 8 | usize::from(*low)).map(<[u8]>::to_vec);
         }
         extensions = &extensions[4 + length..];
     }
