@@ -2,18 +2,43 @@
 //! feed, and the `state` of a login.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
+use std::sync::LazyLock;
+
 use gateway::fuzzing::Logins;
+
+/// The longest text that is encrypted. One byte can name every position in the result.
+const TEXT_BYTES_MAX: usize = 128;
+
+static LOGINS: LazyLock<Logins> = LazyLock::new(|| Logins::new().expect("a valid key"));
 
 phalanx_fuzz::target!(|data| {
     let end = data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len());
     let (cookies, state) = (&data[..end], data.get(end + 1..).unwrap_or_default());
-    let logins = Logins::new().expect("a valid key");
+    let logins = &*LOGINS;
     assert!(!logins.has_session(cookies), "a forged session was accepted");
     if let Ok(state) = std::str::from_utf8(state) {
         assert!(!logins.is_state(state), "a forged state was accepted");
     }
+    check_changed_state(logins, state);
     // A session survives next to any other cookies, and targets get exactly these.
     let Some((session, others)) = logins.with_session(cookies) else { return };
     assert!(logins.has_session(&session), "the session was lost");
     assert_eq!(Logins::hide(&session), others);
 });
+
+/// Encrypts these bytes, and changes one character of the result. Random inputs can't test this,
+/// because they don't begin with the id of the key.
+fn check_changed_state(logins: &Logins, bytes: &[u8]) {
+    let [from_end, new, text @ ..] = bytes else { return };
+    let text = &text[..text.len().min(TEXT_BYTES_MAX)];
+    let state = logins.seal_state(text).expect("the key exists");
+    assert!(logins.is_state(&state), "a state of the gateway was refused");
+    assert!(!logins.is_accepted_elsewhere(&state), "a state was accepted for something else");
+    let at = state.len() - 1 - usize::from(*from_end) % state.len();
+    let (before, old, after, new) = (&state[..at], &state[at..=at], &state[at + 1..], char::from(*new));
+    for changed in
+        [format!("{before}{new}{after}"), format!("{before}{old}{new}{after}"), format!("{before}{after}")]
+    {
+        assert!(changed == state || !logins.is_state(&changed), "{changed} was accepted for {state}");
+    }
+}

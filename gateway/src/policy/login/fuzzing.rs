@@ -41,6 +41,20 @@ impl Logins {
         self.sealer.proofs(state).is_some() && self.sealer.open(Purpose::State, HOST, state).is_some()
     }
 
+    /// Encrypts a text as the state of a login.
+    #[must_use]
+    pub fn seal_state(&self, text: &[u8]) -> Option<String> {
+        self.sealer.seal(Purpose::State, HOST, 1, text)
+    }
+
+    /// True if this state is also accepted for another purpose, or by another host.
+    #[must_use]
+    pub fn is_accepted_elsewhere(&self, state: &str) -> bool {
+        [(Purpose::Session, HOST), (Purpose::Browser, HOST), (Purpose::State, "other.example")]
+            .into_iter()
+            .any(|(purpose, host)| self.sealer.open(purpose, host, state).is_some())
+    }
+
     /// Returns a `Cookie` header with a session and these cookies, and one with these cookies alone.
     #[must_use]
     pub fn with_session(&self, others: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
