@@ -2,10 +2,14 @@
 
 use std::{
     fs, io,
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{self, AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     process::ExitCode,
+    sync::atomic::{AtomicBool, Ordering},
 };
+
+/// Set by a panic in any thread, since a target may start servers.
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// Runs the target on all files in the arguments, including files in folders. Prints the name of
 /// each file for which the target panics. Fails if there are any, or if there are no files.
@@ -18,6 +22,11 @@ pub fn run(target: impl Fn(&[u8])) -> ExitCode {
         }
     }
     files.sort();
+    let print_panic = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        HAS_PANICKED.store(true, Ordering::SeqCst);
+        print_panic(info);
+    }));
     let mut failed = 0;
     for file in &files {
         let bytes = match fs::read(file) {
@@ -28,7 +37,8 @@ pub fn run(target: impl Fn(&[u8])) -> ExitCode {
             }
         };
         // The panic has already printed its message.
-        if catch_unwind(AssertUnwindSafe(|| target(&bytes))).is_err() {
+        let _ = catch_unwind(AssertUnwindSafe(|| target(&bytes)));
+        if HAS_PANICKED.swap(false, Ordering::SeqCst) {
             eprintln!("the target panicked for {}", file.display());
             failed += 1;
         }

@@ -1,0 +1,90 @@
+//! Clients that also send invalid requests. They wait for the end of the response, so libFuzzer
+//! reports a timeout if the gateway never finishes one.
+
+use std::{
+    io::{Read, Write},
+    net::{Shutdown, SocketAddr, TcpStream},
+};
+
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The most bytes of a request in HTTP/2, so that its head and its body each fit in one frame.
+const HTTP2_BYTES_MAX: usize = 4096;
+
+// Frame types and flags (RFC 9113, section 6).
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+/// Sends these bytes, closes the sending side, and returns all bytes that the gateway sends.
+pub fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    let mut response = Vec::new();
+    // The gateway waits for the rest of a preface until its timeout for headers.
+    if PREFACE.starts_with(bytes) {
+        return response;
+    }
+    let mut stream = TcpStream::connect(gateway).expect("the gateway accepts connections");
+    // Errors are normal here: the gateway closes connections with invalid requests.
+    let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
+    let _ = stream.read_to_end(&mut response);
+    response
+}
+
+/// Sends one request in HTTP/2, and waits until its stream or the connection ends.
+pub fn send_http2(gateway: SocketAddr, request: &[u8]) {
+    let mut stream = TcpStream::connect(gateway).expect("the gateway accepts connections");
+    let _ = stream.write_all(&frames(&request[..request.len().min(HTTP2_BYTES_MAX)]));
+    let mut header = [0; 9];
+    while stream.read_exact(&mut header).is_ok() {
+        let [high, middle, low, kind, flags, ..] = header;
+        let is_last = matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0;
+        let mut payload = vec![0; usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low)];
+        if stream.read_exact(&mut payload).is_err() || is_last || matches!(kind, RST_STREAM | GOAWAY) {
+            return;
+        }
+    }
+}
+
+/// Returns all that a client sends on a connection with this request.
+fn frames(request: &[u8]) -> Vec<u8> {
+    let end = request.windows(2).position(|pair| pair == b"\n\n").unwrap_or(request.len());
+    let (head, body) = (&request[..end], request.get(end + 2..).unwrap_or_default());
+    let mut block = Vec::new();
+    for line in head.split(|byte| *byte == b'\n') {
+        // A literal header without indexing (RFC 7541, section 6.2.2).
+        let mut parts = line.splitn(2, |byte| *byte == b' ');
+        block.push(0);
+        push_string(&mut block, parts.next().unwrap_or_default());
+        push_string(&mut block, parts.next().unwrap_or_default());
+    }
+    // Windows of 1 GiB, so that no response waits for flow control.
+    let mut bytes = PREFACE.to_vec();
+    bytes.extend(frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]));
+    bytes.extend(frame(WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]));
+    if body.is_empty() {
+        bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, 1, &block));
+    } else {
+        bytes.extend(frame(HEADERS, END_HEADERS, 1, &block));
+        bytes.extend(frame(DATA, END_STREAM, 1, body));
+    }
+    bytes
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(payload.len()).expect("requests are short").to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
+/// Appends a string of less than 16 KiB without Huffman coding (RFC 7541, sections 5.1 and 5.2).
+fn push_string(block: &mut Vec<u8>, text: &[u8]) {
+    let low_bits = |number: usize| number.to_le_bytes()[0] & 0x7f;
+    match text.len().checked_sub(0x7f) {
+        None => block.push(low_bits(text.len())),
+        Some(rest) => block.extend([0x7f, 0x80 | low_bits(rest), low_bits(rest >> 7)]),
+    }
+    block.extend(text);
+}
