@@ -2,7 +2,10 @@
 
 use std::{env, error::Error, fmt::Write as _, fs, path::Path};
 
-use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::Type};
+use prost_types::{
+    DescriptorProto, FileDescriptorSet,
+    field_descriptor_proto::{Label, Type},
+};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let files =
@@ -24,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 /// Returns the Rust source of the table `SCHEMA` in `src/codec.rs`: for each message type, the
-/// fields that contain messages.
+/// fields that contain messages or lists of numbers.
 fn schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut types = Vec::new();
     for file in &descriptors.file {
@@ -35,10 +38,18 @@ fn schema(descriptors: &FileDescriptorSet) -> Result<String, Box<dyn Error>> {
     let mut source = "&[\n".to_owned();
     for (name, message) in &types {
         let mut fields = String::new();
-        for field in message.field.iter().filter(|field| field.r#type() == Type::Message) {
-            let nested = types.iter().position(|(name, _)| field.type_name() == format!(".{name}"));
-            let nested = nested.ok_or_else(|| format!("{name} has a field of an unknown type"))?;
-            write!(fields, "({}, {nested}), ", field.number())?;
+        for field in &message.field {
+            let content = match field.r#type() {
+                Type::Message => {
+                    let nested = types.iter().position(|(name, _)| field.type_name() == format!(".{name}"));
+                    let nested = nested.ok_or_else(|| format!("{name} has a field of an unknown type"))?;
+                    format!("Message({nested})")
+                }
+                Type::String | Type::Bytes => continue,
+                _ if field.label() == Label::Repeated => "Numbers".to_owned(),
+                _ => continue,
+            };
+            write!(fields, "({}, Content::{content}), ", field.number())?;
         }
         writeln!(source, "    ({name:?}, &[{fields}]),")?;
     }

@@ -19,9 +19,17 @@ pub const FIELDS_MAX: usize = 1_000_000;
 /// The maximum nesting depth that is counted. prost refuses messages that are nested too deeply.
 const DEPTH_MAX: usize = 16;
 
-/// All message types. Each has a list of the fields that contain messages: the field number and the
-/// index of the type.
-static SCHEMA: &[(&str, &[(u32, usize)])] = include!(concat!(env!("OUT_DIR"), "/schema.rs"));
+/// All message types. Each has a list of the fields that contain further values, by field number.
+static SCHEMA: &[(&str, &[(u32, Content)])] = include!(concat!(env!("OUT_DIR"), "/schema.rs"));
+
+/// The values in a field.
+#[derive(Debug, Clone, Copy)]
+enum Content {
+    /// A message of the type with this index in [`SCHEMA`].
+    Message(usize),
+    /// A packed list of numbers. Each byte counts as a field, because it can be a whole number.
+    Numbers,
+}
 
 /// The message has more than [`FIELDS_MAX`] fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -60,17 +68,18 @@ fn count(
             WireType::SixtyFourBit => Ok(8),
             WireType::ThirtyTwoBit => Ok(4),
             WireType::LengthDelimited => prost::encoding::decode_varint(&mut message),
-            // None of our messages contains groups.
-            WireType::StartGroup | WireType::EndGroup => return Ok(()),
+            // None of our messages contains groups, but prost skips them and decodes the rest.
+            WireType::StartGroup | WireType::EndGroup => Ok(0),
         };
         let Some(field) = skipped.ok().and_then(|bytes| message.get(..usize::try_from(bytes).ok()?)) else {
             return Ok(());
         };
-        if wire_type == WireType::LengthDelimited
-            && depth > 0
-            && let Some((_, nested)) = nested.iter().find(|(known, _)| *known == number)
-        {
-            count(field, *nested, remaining, depth - 1)?;
+        match nested.iter().find(|(known, _)| *known == number && wire_type == WireType::LengthDelimited) {
+            Some((_, Content::Message(nested))) if depth > 0 => count(field, *nested, remaining, depth - 1)?,
+            Some((_, Content::Numbers)) => {
+                *remaining = remaining.checked_sub(field.len()).ok_or(TooManyFields)?;
+            }
+            _ => {}
         }
         message.advance(field.len());
     }
@@ -139,6 +148,32 @@ mod tests {
         let used = vec![command::QuotaUsage { counts, ..command::QuotaUsage::default() }];
         let report = command::UsageReport { used };
         assert_eq!(check::<command::UsageReport>(&report.encode_to_vec()), Err(TooManyFields));
+    }
+
+    #[test]
+    fn an_unknown_field_does_not_hide_the_fields_after_it() {
+        let entries = vec![raft::Entry::default(); FIELDS_MAX];
+        let entries = raft::AppendRequest { entries, ..raft::AppendRequest::default() }.encode_to_vec();
+        // The field 15 in each wire type. The last two are an empty group, and one with a group and a text.
+        for unknown in [
+            &b"\x78\x01"[..],
+            b"\x79........",
+            b"\x7a\x01.",
+            b"\x7d....",
+            b"\x7b\x7c",
+            b"\x7b\x7b\x7c\x22\x01\xff\x7c",
+        ] {
+            assert_eq!(decode(unknown), Ok(raft::AppendRequest::default()), "{unknown:?}");
+            let message = [unknown, &entries].concat();
+            assert_eq!(check::<raft::AppendRequest>(&message), Err(TooManyFields), "{unknown:?}");
+        }
+    }
+
+    #[test]
+    fn the_numbers_in_a_list_are_counted() {
+        let voters = |count| raft::VoterSet { ids: vec![1; count] }.encode_to_vec();
+        assert_eq!(check::<raft::VoterSet>(&voters(FIELDS_MAX - 1)), Ok(()));
+        assert_eq!(check::<raft::VoterSet>(&voters(FIELDS_MAX)), Err(TooManyFields));
     }
 
     #[test]
