@@ -124,6 +124,20 @@ pub(crate) fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
     HopInfo { upgrade, trailers, expects_more }
 }
 
+/// True for a name that can't be sent in HTTP/1.1, because it is not a token (RFC 9110, section
+/// 5.1). A quote is the only other character that the library for HTTP/2 accepts in names.
+pub(crate) fn is_invalid_name(name: &HeaderName) -> bool {
+    name.as_str().contains('"')
+}
+
+/// Removes the headers of an HTTP/2 message whose names are invalid.
+pub(crate) fn remove_invalid_names(headers: &mut HeaderMap) {
+    let removed: Vec<HeaderName> = headers.keys().filter(|name| is_invalid_name(name)).cloned().collect();
+    for name in removed {
+        headers.remove(name);
+    }
+}
+
 /// Headers that are not allowed in the trailers of a request (RFC 9110, section 6.5.1): they
 /// authenticate the client, or change the meaning of the request.
 const NEVER_IN_TRAILERS: [HeaderName; 14] = [
@@ -151,6 +165,7 @@ pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
         is_hop_by_hop(name)
             || matches!(**name, header::CONTENT_LENGTH | header::HOST | header::TRAILER)
             || NEVER_IN_TRAILERS.contains(name)
+            || is_invalid_name(name)
             || must_not_send(name.as_str(), Trust::default())
     };
     let removed: Vec<HeaderName> = trailers.keys().filter(is_removed).cloned().collect();
@@ -163,7 +178,9 @@ pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
 /// not allow them (RFC 9113, section 8.2.2), and a client could reject the response.
 pub(crate) fn clean_response_trailers(trailers: &mut HeaderMap) {
     let is_removed = |name: &&HeaderName| {
-        is_hop_by_hop(name) || matches!(**name, header::CONTENT_LENGTH | header::TRAILER)
+        is_hop_by_hop(name)
+            || matches!(**name, header::CONTENT_LENGTH | header::TRAILER)
+            || is_invalid_name(name)
     };
     let removed: Vec<HeaderName> = trailers.keys().filter(is_removed).cloned().collect();
     for name in removed {
@@ -415,6 +432,19 @@ mod tests {
         ]);
         clean_response_trailers(&mut trailers);
         assert_eq!(names(&trailers), ["grpc-status", "x-request-id"]);
+    }
+
+    #[test]
+    fn a_name_from_http2_stays_exactly_if_it_is_valid_in_http1() {
+        for byte in 0..=u8::MAX {
+            let text = [b'a', byte, b'b'];
+            let Ok(name) = HeaderName::from_lowercase(&text) else { continue };
+            for clean in [remove_invalid_names, clean_trailers, clean_response_trailers] {
+                let mut headers = HeaderMap::from_iter([(name.clone(), HeaderValue::from(1))]);
+                clean(&mut headers);
+                assert_eq!(headers.contains_key(&name), HeaderName::from_bytes(&text).is_ok(), "{name}");
+            }
+        }
     }
 
     #[test]

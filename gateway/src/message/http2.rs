@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, Uri, header, request::Parts, uri::PathAndQuery};
 
-use crate::message::{error::Fault, websocket};
+use crate::message::{error::Fault, headers::is_invalid_name, websocket};
 
 /// Converts a request to the form that it has in HTTP/1.1 (RFC 9113, section 8.3.1): `:authority`
 /// becomes `Host`, the target is only a path, and all cookies are in one header (section 8.2.3).
@@ -37,8 +37,8 @@ pub(crate) fn to_http1(head: &mut Parts) -> Result<(), Fault> {
 }
 
 /// Rejects headers that HTTP/1.1 would change. White space around a value would be removed, so the
-/// target would see another value than routes and policies (RFC 9113, section 8.2.1). Only one
-/// `Content-Length` is allowed.
+/// target would see another value than routes and policies (RFC 9113, section 8.2.1). Names must be
+/// tokens, and only one `Content-Length` is allowed.
 fn check_fields(headers: &HeaderMap) -> Result<(), Fault> {
     let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     let has_outer_space = |value: &HeaderValue| {
@@ -47,6 +47,9 @@ fn check_fields(headers: &HeaderMap) -> Result<(), Fault> {
     };
     if headers.values().any(has_outer_space) {
         return Err(Fault::bad_request("A header value begins or ends with white space"));
+    }
+    if headers.keys().any(is_invalid_name) {
+        return Err(Fault::bad_request("A header name contains a quote"));
     }
     if headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_some() {
         return Err(Fault::bad_request("The request has more than one Content-Length header"));
@@ -71,7 +74,7 @@ fn join_cookies(head: &mut Parts) -> Result<(), Fault> {
 
 #[cfg(test)]
 mod tests {
-    use http::{Method, Request, Version};
+    use http::{HeaderName, Method, Request, Version};
 
     use super::*;
 
@@ -97,6 +100,13 @@ mod tests {
         assert!(convert("ftp://a.example/", &[]).is_err());
         assert_eq!(convert("/b", &[("host", "a")]).unwrap().uri, "/b");
         assert_eq!(convert("https://a.example", &[]).unwrap().uri, "/");
+    }
+
+    #[test]
+    fn a_name_that_is_not_a_token_is_refused() {
+        let mut head = convert("https://a/", &[]).unwrap();
+        head.headers.insert(HeaderName::from_lowercase(b"a\"b").unwrap(), HeaderValue::from(1));
+        assert!(to_http1(&mut head).is_err());
     }
 
     #[test]

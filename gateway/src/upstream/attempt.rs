@@ -311,13 +311,14 @@ async fn send_on_http2(
 pub(super) fn response_on_stream(
     upstream: &CompiledUpstream,
     slot: StreamSlot,
-    response: Response<RawBody>,
+    mut response: Response<RawBody>,
     head: Box<Request<RequestBody>>,
 ) -> Result<TargetResponse, FailedAttempt> {
     slot.record_response();
     if headers::has_ambiguous_framing(response.headers()) {
         return Err(FailedAttempt::invalid_response());
     }
+    headers::remove_invalid_names(response.headers_mut());
     let lease = Lease { stream: Some(slot), ..Lease::default() };
     let request = upstream.retry.allows_status(response.status()).then_some(head);
     // The caller sets the target.
