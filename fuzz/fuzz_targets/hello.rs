@@ -1,13 +1,18 @@
 //! The ClientHello that the gateway reads for TCP routes. The result must not depend on packet
 //! boundaries, no byte after the last record may be read, and another parser must find the same
 //! host name. The first byte of an input is the size of the pieces in which the rest, the stream,
-//! arrives.
+//! arrives. The input is also read as a session ticket, which is part of a ClientHello.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-use gateway::fuzzing::client_hello;
+use std::sync::LazyLock;
+
+use gateway::fuzzing::{ProducesTickets, client_hello, ticketer};
 use phalanx_fuzz::Input;
 
+static TICKETER: LazyLock<Box<dyn ProducesTickets>> = LazyLock::new(|| Box::new(ticketer()));
+
 phalanx_fuzz::target!(|data| {
+    check_ticket(data);
     let mut input = Input(data);
     let cut = usize::from(input.byte());
     let stream = input.0;
@@ -26,9 +31,23 @@ phalanx_fuzz::target!(|data| {
     assert_eq!(read, end, "bytes after the ClientHello were read, or too few");
     if let Some(host) = host {
         let named = named(&message).expect("the ClientHello contains a host name");
+        // rustls removes the dot at the end of an absolute name.
+        let named = named.strip_suffix(b".").unwrap_or(&named);
         assert!(named.eq_ignore_ascii_case(host.as_bytes()), "the host name is {named:?} and not {host}");
     }
 });
+
+/// No input is a valid ticket, and a real ticket is refused after it was changed or shortened.
+fn check_ticket(bytes: &[u8]) {
+    assert_eq!(TICKETER.decrypt(bytes), None, "a forged ticket was accepted");
+    let [at, bits, session @ ..] = &bytes[..bytes.len().min(64)] else { return };
+    let mut ticket = TICKETER.encrypt(session).expect("the secret is set");
+    assert_eq!(TICKETER.decrypt(&ticket).as_deref(), Some(session));
+    let at = usize::from(*at) % ticket.len();
+    assert_eq!(TICKETER.decrypt(&ticket[..at]), None, "a part of a ticket was accepted");
+    ticket[at] ^= (*bits).max(1);
+    assert_eq!(TICKETER.decrypt(&ticket), None, "a changed ticket was accepted");
+}
 
 /// Returns the first handshake message, and the end of its last record.
 fn message(stream: &[u8]) -> Option<(Vec<u8>, usize)> {

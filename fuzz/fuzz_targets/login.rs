@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 
 use gateway::fuzzing::Logins;
 
-/// The longest text that is encrypted. One byte can name every position in the result.
+/// The longest text that is encrypted. The result has fewer than 256 characters, so one byte
+/// of the input can select any of them.
 const TEXT_BYTES_MAX: usize = 128;
 
 static LOGINS: LazyLock<Logins> = LazyLock::new(|| Logins::new().expect("a valid key"));
@@ -33,7 +34,7 @@ fn check_changed_state(logins: &Logins, bytes: &[u8]) {
     let text = &text[..text.len().min(TEXT_BYTES_MAX)];
     let state = logins.seal_state(text).expect("the key exists");
     assert!(logins.is_state(&state), "a state of the gateway was refused");
-    assert!(!logins.is_accepted_elsewhere(&state), "a state was accepted for something else");
+    assert!(!logins.is_accepted_elsewhere(&state), "a state was accepted for another purpose or host");
     let at = state.len() - 1 - usize::from(*from_end) % state.len();
     let (before, old, after, new) = (&state[..at], &state[at..=at], &state[at + 1..], char::from(*new));
     for changed in

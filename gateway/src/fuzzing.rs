@@ -21,7 +21,10 @@ use crate::{
         key_set::{KeySet, Signature},
         token::Token,
     },
+    tls::tickets::{ClientAuthContext, Tickets},
 };
+
+pub use rustls::server::ProducesTickets;
 
 pub use crate::policy::login::fuzzing::Logins;
 
@@ -179,6 +182,14 @@ pub fn client_hello<'p>(
     pieces: impl IntoIterator<Item = &'p [u8]>,
 ) -> (Result<Option<String>, &'static str>, usize) {
     crate::server::tcp::hello::read_pieces(pieces)
+}
+
+/// Returns a ticketer for TLS sessions with a fixed secret.
+#[must_use]
+pub fn ticketer() -> impl ProducesTickets {
+    let tickets = Tickets::new(true);
+    tickets.set_secret(Some(&[7; 32]));
+    tickets.for_context(ClientAuthContext::NO_CLIENT)
 }
 
 /// Decompresses a body at once and in steps. Returns both results.
