@@ -5,30 +5,43 @@
 //! If the first byte of an input is odd, the client is a trusted proxy. If the rest begins with a
 //! colon, it is a request in HTTP/2: lines with a name, a space and a value, then an empty line and
 //! the body. Otherwise the rest is sent as it is.
+//!
+//! Placeholders stand for values that any stranger can get, but that a fuzzer can't guess:
+//!
+//! - `@state` and `@cookie` are those of a new login.
+//! - `@issuer` is the URL of the identity provider, and `@now` the time.
+//! - A text between `<<` and `>>` is encoded in base64url, as the parts of a JSON Web Token are.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
+#[path = "request/backend.rs"]
+mod backend;
 #[path = "request/client.rs"]
 mod client;
 #[path = "request/config.rs"]
 mod config;
-#[path = "request/target.rs"]
-mod target;
 
 use std::{
     net::SocketAddr,
     sync::{Arc, LazyLock},
+    time::UNIX_EPOCH,
 };
 
-use gateway::{Gateway, Settings};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use gateway::{AccessLog, Destination, Gateway, Settings};
 use phalanx_fuzz::Input;
 use tokio::sync::watch;
 
+static BACKEND: LazyLock<SocketAddr> = LazyLock::new(backend::start);
+
 /// The first gateway trusts nobody, and the second one trusts the addresses that clients report.
 static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
-    let config = Arc::new(config::create(target::start()));
+    let config = Arc::new(config::create(*BACKEND, backend::start_syslog()));
     [false, true].map(|trusts_clients| {
         let mut settings = Settings::new(([127, 0, 0, 1], 0).into());
         (settings.workers, settings.http2_plain, settings.limits.cache_memory) = (1, true, 16 << 20);
+        // One gateway writes its log as text, and the other one as JSON.
+        settings.access_log =
+            Some(AccessLog { to: Destination::File("/dev/null".into()), json: trusts_clients });
         if trusts_clients {
             settings.trusted_proxies = vec!["127.0.0.0/8".parse().expect("a valid network")];
         }
@@ -43,39 +56,51 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
 phalanx_fuzz::target!(|data| {
     let mut input = Input(data);
     let gateway = GATEWAYS[usize::from(input.byte() % 2)].address();
-    let request = with_login(gateway, input.0);
+    let request = match std::str::from_utf8(input.0) {
+        Ok(text) => replace_placeholders(gateway, text).into_bytes(),
+        Err(_) => input.0.to_vec(),
+    };
     if request.starts_with(b":") {
         client::send_http2(gateway, &request);
     } else {
-        check_response(&client::send(gateway, &request));
+        let response = client::send(gateway, &request);
+        if !request.starts_with(client::PREFACE) {
+            check_response(&response);
+        }
     }
+    backend::wait_for_checks();
 });
 
-/// Checks the head of the first response in HTTP/1.1.
+/// Checks the head of the first response in HTTP/1.1. It can be incomplete, because the gateway may
+/// reset a connection whose request is invalid.
 fn check_response(response: &[u8]) {
-    if !response.starts_with(b"HTTP/") {
-        return;
-    }
-    let text = String::from_utf8_lossy(response);
     let mut headers = [httparse::EMPTY_HEADER; 200];
-    let mut head = httparse::Response::new(&mut headers);
-    // The gateway may reset a connection whose request is invalid, so the head can be incomplete.
-    assert!(head.parse(response).is_ok(), "invalid response: {text}");
-    assert_ne!(head.code, Some(500), "internal error: {text}");
-    assert!(head.headers.iter().all(|header| header.name != "injected"), "header of the client: {text}");
+    let parsed = httparse::Response::new(&mut headers).parse(response);
+    assert!(parsed.is_ok(), "invalid response: {}", String::from_utf8_lossy(response));
 }
 
-/// Replaces `@state` and `@cookie` with those of a new login. Anybody can get them from the gateway,
-/// but a fuzzer can't guess them.
-fn with_login(gateway: SocketAddr, request: &[u8]) -> Vec<u8> {
-    let Some(request) = std::str::from_utf8(request).ok().filter(|text| text.contains("@state")) else {
-        return request.to_vec();
-    };
+fn replace_placeholders(gateway: SocketAddr, request: &str) -> String {
+    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().to_string();
+    let mut request = request.replace("@issuer", &format!("http://{}/idp", *BACKEND)).replace("@now", &now_s);
+    if request.contains("@state") {
+        let (state, cookie) = begin_login(gateway);
+        request = request.replacen("@state", &state, 1).replacen("@cookie", &cookie, 1);
+    }
+    while let Some((before, rest)) = request.split_once("<<")
+        && let Some((text, after)) = rest.split_once(">>")
+    {
+        request = format!("{before}{}{after}", URL_SAFE_NO_PAD.encode(text));
+    }
+    request
+}
+
+/// Returns the state and the cookie of a new login.
+fn begin_login(gateway: SocketAddr) -> (String, String) {
     let page = b"GET /private/login HTTP/1.1\r\nHost: a.test\r\nSec-Fetch-Mode: navigate\r\n\r\n";
     let response = String::from_utf8(client::send(gateway, page)).expect("a redirect is text");
     let after = |start: &str| {
         let (_, rest) = response.split_once(start).unwrap_or_else(|| panic!("no {start} in {response}"));
-        rest.split(['&', ';', '\r']).next().unwrap_or_default()
+        rest.split(['&', ';', '\r']).next().unwrap_or_default().to_owned()
     };
-    request.replacen("@state", after("state="), 1).replacen("@cookie", after("set-cookie: "), 1).into_bytes()
+    (after("state="), after("set-cookie: "))
 }

@@ -1,13 +1,16 @@
-//! Clients that also send invalid requests. They wait for the end of the response, so libFuzzer
-//! reports a timeout if the gateway never finishes one.
+//! Clients that also send invalid requests. They panic if the gateway never finishes a response.
 
 use std::{
-    io::{Read, Write},
+    io::{self, ErrorKind, Read, Write},
     net::{Shutdown, SocketAddr, TcpStream},
+    time::Duration,
 };
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The most bytes of a request in HTTP/2, so that its head and its body each fit in one frame.
+/// The first bytes of a connection in HTTP/2.
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// Much longer than any response takes. libFuzzer has a shorter limit of its own.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The maximum size of a request in HTTP/2, so that its head and its body each fit in one frame.
 const HTTP2_BYTES_MAX: usize = 4096;
 
 // Frame types and flags (RFC 9113, section 6).
@@ -27,30 +30,43 @@ pub fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     if PREFACE.starts_with(bytes) {
         return response;
     }
-    let mut stream = TcpStream::connect(gateway).expect("the gateway accepts connections");
+    let mut stream = connect(gateway);
     // Errors are normal here: the gateway closes connections with invalid requests.
     let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
-    let _ = stream.read_to_end(&mut response);
+    is_read(stream.read_to_end(&mut response));
     response
 }
 
 /// Sends one request in HTTP/2, and waits until its stream or the connection ends.
 pub fn send_http2(gateway: SocketAddr, request: &[u8]) {
-    let mut stream = TcpStream::connect(gateway).expect("the gateway accepts connections");
-    let _ = stream.write_all(&frames(&request[..request.len().min(HTTP2_BYTES_MAX)]));
+    let mut stream = connect(gateway);
+    let _ = stream.write_all(&encode_request(&request[..request.len().min(HTTP2_BYTES_MAX)]));
     let mut header = [0; 9];
-    while stream.read_exact(&mut header).is_ok() {
+    while is_read(stream.read_exact(&mut header)) {
         let [high, middle, low, kind, flags, ..] = header;
         let is_last = matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0;
         let mut payload = vec![0; usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low)];
-        if stream.read_exact(&mut payload).is_err() || is_last || matches!(kind, RST_STREAM | GOAWAY) {
+        if !is_read(stream.read_exact(&mut payload)) || is_last || matches!(kind, RST_STREAM | GOAWAY) {
             return;
         }
     }
 }
 
-/// Returns all that a client sends on a connection with this request.
-fn frames(request: &[u8]) -> Vec<u8> {
+fn connect(gateway: SocketAddr) -> TcpStream {
+    let stream = TcpStream::connect(gateway).expect("the gateway accepts connections");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("the socket is open");
+    stream
+}
+
+/// True if a read has succeeded. Panics after a timeout.
+fn is_read<T>(result: io::Result<T>) -> bool {
+    let error = result.err().map(|error| error.kind());
+    assert_ne!(error, Some(ErrorKind::WouldBlock), "the gateway does not finish its response");
+    error.is_none()
+}
+
+/// Returns the preface and the frames for this request.
+fn encode_request(request: &[u8]) -> Vec<u8> {
     let end = request.windows(2).position(|pair| pair == b"\n\n").unwrap_or(request.len());
     let (head, body) = (&request[..end], request.get(end + 2..).unwrap_or_default());
     let mut block = Vec::new();
@@ -63,18 +79,18 @@ fn frames(request: &[u8]) -> Vec<u8> {
     }
     // Windows of 1 GiB, so that no response waits for flow control.
     let mut bytes = PREFACE.to_vec();
-    bytes.extend(frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]));
-    bytes.extend(frame(WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]));
+    bytes.extend(encode_frame(SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]));
+    bytes.extend(encode_frame(WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]));
     if body.is_empty() {
-        bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, 1, &block));
+        bytes.extend(encode_frame(HEADERS, END_HEADERS | END_STREAM, 1, &block));
     } else {
-        bytes.extend(frame(HEADERS, END_HEADERS, 1, &block));
-        bytes.extend(frame(DATA, END_STREAM, 1, body));
+        bytes.extend(encode_frame(HEADERS, END_HEADERS, 1, &block));
+        bytes.extend(encode_frame(DATA, END_STREAM, 1, body));
     }
     bytes
 }
 
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+fn encode_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("requests are short").to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }

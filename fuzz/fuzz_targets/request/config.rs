@@ -11,13 +11,14 @@ use model::{
 };
 use serde_json::{Value, json};
 
-/// Returns a config whose upstreams and identity provider are all at this address.
-pub fn create(target: SocketAddr) -> Config {
-    let text = include_str!("gateway.yaml").replace("TARGET", &target.to_string());
+/// Returns a config whose upstreams and identity provider are all at the address `backend`.
+pub fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
+    let text = include_str!("gateway.yaml").replace("BACKEND", &backend.to_string());
+    let text = text.replace("SYSLOG", &syslog.to_string());
     let mut config = Config::default();
     config.cluster_secrets = Some(Secrets::single([7; 32]).into());
     let mut change = Document::read(&text).expect("gateway.yaml is valid").change(&config, false);
-    change.ops.extend(other_objects().map(|(kind, name, spec)| Op::Put {
+    change.ops.extend(create_other_objects().map(|(kind, name, spec)| Op::Put {
         kind,
         name: Name::new(name).expect("the name is valid"),
         doc: document::canonical(&spec),
@@ -27,7 +28,7 @@ pub fn create(target: SocketAddr) -> Config {
     config
 }
 
-fn other_objects() -> [(Kind, &'static str, Value); 6] {
+fn create_other_objects() -> [(Kind, &'static str, Value); 7] {
     let files = |name: &str, text: &str| {
         json!(gateway::pack(&[(name.to_owned(), text.to_owned())].into()).expect("the file is small"))
     };
@@ -44,6 +45,7 @@ fn other_objects() -> [(Kind, &'static str, Value); 6] {
         (Kind::RotatingKey, "sessions", rotating_key("login", "session", &[9; 32])),
         (Kind::RotatingKey, "tokens", rotating_key("issuer", "ES256", signing_key.as_ref())),
         (Kind::Schema, "openapi", files("openapi.yaml", include_str!("openapi.yaml"))),
+        (Kind::RuleSet, "rules", files("rules.conf", include_str!("rules.conf"))),
         (Kind::Schema, "protos", files("shop.proto", include_str!("shop.proto"))),
     ]
 }

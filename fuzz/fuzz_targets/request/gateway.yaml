@@ -1,10 +1,14 @@
-# Everything below /private needs a credential, and no input has a valid one. TARGET is replaced with
-# the address of the server in target.rs.
+# Everything below /private needs a credential, and no input has a valid one. The words in capital
+# letters are replaced with the addresses of the servers in backend.rs.
 version: 1
 upstreams:
-  plain: {targets: [{address: "TARGET"}]}
-  sticky: {sticky: {cookie: node}, balance: {maglev: {by: {query: user}}}, targets: [{address: "TARGET"}]}
-  grpc: {protocol: http2, targets: [{address: "TARGET"}]}
+  plain: {targets: [{address: "BACKEND"}]}
+  sticky: {sticky: {cookie: node}, balance: {maglev: {by: {query: user}}}, targets: [{address: "BACKEND"}]}
+  grpc: {protocol: http2, targets: [{address: "BACKEND"}]}
+  syslog: {targets: [{address: "SYSLOG"}]}
+sinks:
+  otlp: {type: otlp, upstream: plain, traces: {percent: 100}, logs: {headers: [x-user]}}
+  syslog: {type: syslog, upstream: syslog, logs: {headers: [x-user]}}
 consumers: {acme: {}}
 policies:
   key: {type: api-key}
@@ -14,14 +18,14 @@ policies:
   certificate: {type: client-certificate, allow: {subjects: ["CN=alice"]}}
   jwt:
     type: jwt
-    issuer: "http://TARGET/idp"
+    issuer: "http://BACKEND/idp"
     audience: [shop]
     in: [bearer, {query: token}, {cookie: token}]
     resource: "https://a.test/private/jwt"
   issuer: {type: token-issuer, host: a.test, audience: [shop], scopes: [read]}
   issued: {type: jwt, issuer: {policy: issuer}, audience: [shop]}
-  introspect: {type: introspect, issuer: "http://TARGET/idp", client: {id: gateway, secret: idp}}
-  login: {type: login, issuer: "http://TARGET/idp", client: {id: gateway, secret: idp}}
+  introspect: {type: introspect, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}
+  login: {type: login, issuer: "http://BACKEND/idp", client: {id: gateway, secret: idp}}
   forward-auth: {type: forward-auth, upstream: plain, path: /forward-auth, take: [x-auth-user]}
   any: {type: any-of, policies: [certificate, key, basic, jwt, issued, introspect, login]}
 
@@ -38,6 +42,8 @@ policies:
   errors: {type: error-pages, pages: {4xx: {html: "<p>{{code}} {{request_id}}</p>", text: "{{title}}"}}}
   compress: {type: compress}
   cache: {type: cache, client_directives: honor, query: {ignore: ["utm_*"], sort: true}}
+  firewall: {type: waf, shadow: false}
+  rule-set: {type: waf, rules: rules, shadow: true}
   size: {type: body-limit, max: 1KiB}
   digest: {type: body-digest, response: true}
   validate: {type: validate, schema: openapi}
@@ -60,6 +66,9 @@ routes:
   all: {match: [{path: {prefix: /}}], upstream: plain}
   limits: {match: [{path: {prefix: /limits}}], policies: [addresses, rules, limit, id], upstream: sticky}
   pages: {match: [{path: {prefix: /pages}}], policies: [cors, compress, cache], upstream: plain}
+  shop: {match: [{path: {prefix: /shop}}], policies: [firewall], upstream: plain}
+  blog: {match: [{path: {prefix: /blog}}], policies: [rule-set], upstream: plain}
+  raw: {match: [{path: {prefix: /raw}}], raw_path: true, upstream: plain}
   uploads: {match: [{path: {prefix: /uploads}}], policies: [size, digest], upstream: plain}
   orders: {match: [{path: {prefix: /orders}}], policies: [validate], upstream: plain}
   items: {match: [{path: {prefix: /items}}], policies: [transcode], upstream: grpc}

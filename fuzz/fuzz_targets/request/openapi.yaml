@@ -1,6 +1,14 @@
 openapi: 3.1.0
 info: {title: Orders, version: "1"}
 paths:
+  /orders/{label}/{matrix}:
+    get:
+      parameters:
+        - {name: label, in: path, required: true, style: label, schema: {$ref: "#/components/schemas/Numbers"}}
+        - {name: matrix, in: path, required: true, style: matrix, schema: {$ref: "#/components/schemas/Order"}}
+        - {name: spaces, in: query, style: spaceDelimited, schema: {$ref: "#/components/schemas/Numbers"}}
+        - {name: pipes, in: query, style: pipeDelimited, schema: {$ref: "#/components/schemas/Numbers"}}
+      responses: {"200": {description: The orders.}}
   /orders/{id}:
     parameters:
       - {name: id, in: path, required: true, schema: {type: integer, minimum: 1}}
@@ -19,6 +27,7 @@ paths:
       responses: {"200": {description: The order.}}
 components:
   schemas:
+    Numbers: {type: array, items: {type: number}}
     Order:
       type: object
       properties:

@@ -2,7 +2,14 @@
 //! `forward-auth`, and accepts no credentials. It panics if it gets a request that the gateway must
 //! not send.
 
-use std::net::{SocketAddr, TcpListener};
+use std::{
+    error::Error,
+    future::poll_fn,
+    io::{self, ErrorKind},
+    net::{SocketAddr, TcpListener},
+    pin::pin,
+    sync::Mutex,
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, header, request::Parts};
@@ -21,6 +28,27 @@ const KEYS: &str = r#"{"keys": [{"kty": "EC", "crv": "P-256", "kid": "k",
     "x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
     "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}]}"#;
 
+/// Locked while the server works. hyper answers an invalid request before it returns the error, so
+/// without this lock the next input would get the blame.
+static WORKING: Mutex<()> = Mutex::new(());
+
+/// Waits until the server has checked all requests that it has answered.
+pub fn wait_for_checks() {
+    drop(WORKING.lock());
+}
+
+/// Starts a server that discards everything, and returns its address.
+pub fn start_syslog() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = listener.local_addr().expect("the socket is bound");
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let _ = io::copy(&mut stream, &mut io::sink());
+        }
+    });
+    address
+}
+
 /// Starts the server in a thread, and returns its address.
 pub fn start() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
@@ -37,7 +65,7 @@ async fn serve(listener: TcpListener, address: SocketAddr) {
     loop {
         let (stream, _) = listener.accept().await.expect("connections can be accepted");
         stream.set_nodelay(true).expect("the socket is open");
-        tokio::spawn(async move {
+        let connection = async move {
             let service = service_fn(|request| respond(request, address));
             let mut server = auto::Builder::new(TokioExecutor::new());
             // The gateway adds headers to the 100 that a client may send.
@@ -45,11 +73,26 @@ async fn serve(listener: TcpListener, address: SocketAddr) {
             let Err(error) = server.serve_connection(TokioIo::new(stream), service).await else { return };
             let is_invalid = error.downcast_ref().is_some_and(hyper::Error::is_parse);
             assert!(!is_invalid, "the gateway has sent an invalid request: {error}");
+        };
+        tokio::spawn(async move {
+            let mut connection = pin!(connection);
+            poll_fn(|cx| {
+                let _working = WORKING.lock();
+                connection.as_mut().poll(cx)
+            })
+            .await;
         });
     }
 }
 
-fn check(head: &Parts) {
+/// A body may end early, since the client may leave. But its chunks and trailers must be valid.
+fn check_body_error(error: &hyper::Error) {
+    let kind = error.source().and_then(|source| source.downcast_ref()).map(io::Error::kind);
+    let is_invalid = matches!(kind, Some(ErrorKind::InvalidInput | ErrorKind::InvalidData));
+    assert!(!is_invalid, "the gateway has sent an invalid body: {error:?}");
+}
+
+fn check_head(head: &Parts) {
     let path = head.uri.path();
     let normal = gateway::path::normalise(path).unwrap_or(path.into());
     assert_ne!(normal.split('/').nth(1), Some("private"), "a stranger has reached {path}");
@@ -62,20 +105,21 @@ fn check(head: &Parts) {
 
 async fn respond(request: Request<Incoming>, address: SocketAddr) -> hyper::Result<Response<Body>> {
     let (head, body) = request.into_parts();
-    check(&head);
-    let body = body.collect().await?.to_bytes();
+    check_head(&head);
+    let body = body.collect().await.inspect_err(check_body_error)?.to_bytes();
     Ok(match head.uri.path() {
-        "/idp/.well-known/openid-configuration" => json(200, discovery(address)),
-        "/idp/keys" => json(200, KEYS),
-        "/idp/introspect" => json(200, r#"{"active": false}"#),
-        "/idp/token" => json(400, r#"{"error": "invalid_grant"}"#),
-        "/forward-auth" => json(401, "{}"),
-        _ if body.is_empty() => page(),
+        "/idp/.well-known/openid-configuration" => create_json(200, describe_provider(address)),
+        "/idp/keys" => create_json(200, KEYS),
+        "/idp/introspect" => create_json(200, r#"{"active": false}"#),
+        "/idp/token" => create_json(400, r#"{"error": "invalid_grant"}"#),
+        "/forward-auth" => create_json(401, "{}"),
+        "/v1/traces" | "/v1/logs" => Response::default(),
+        _ if body.is_empty() => create_page(),
         _ => echo(&head, body),
     })
 }
 
-fn discovery(address: SocketAddr) -> String {
+fn describe_provider(address: SocketAddr) -> String {
     let url = |path: &str| format!("http://{address}/idp{path}");
     let document = json!({
         "issuer": url(""),
@@ -88,14 +132,14 @@ fn discovery(address: SocketAddr) -> String {
     document.to_string()
 }
 
-fn json(status: u16, body: impl Into<Bytes>) -> Response<Body> {
+fn create_json(status: u16, body: impl Into<Bytes>) -> Response<Body> {
     let response = Response::builder().status(status).header(header::CONTENT_TYPE, "application/json");
     response.body(Full::new(body.into()).boxed()).expect("the status is valid")
 }
 
 /// Returns a response that can be cached, compressed and converted.
-fn page() -> Response<Body> {
-    let mut response = json(200, json!({"id": 7, "text": "words ".repeat(200)}).to_string());
+fn create_page() -> Response<Body> {
+    let mut response = create_json(200, json!({"id": 7, "text": "words ".repeat(200)}).to_string());
     let headers = [
         (header::CACHE_CONTROL, "max-age=60"),
         (header::CONTENT_LOCATION, "/page"),
