@@ -111,7 +111,8 @@ pub(crate) fn run_in(
     run_under(&World::default(), plan, policy, prepare, |exchange| inspect(exchange))
 }
 
-/// Runs the policy in this process and Plan.
+/// Runs the policy in this process and Plan. It may wait: on a busy machine, the firewall passes even
+/// small requests to a helper thread.
 pub(crate) fn run_under(
     world: &World,
     plan: &Plan,
@@ -119,7 +120,16 @@ pub(crate) fn run_under(
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&mut Exchange<'_>),
 ) -> Result<(), Refusal> {
-    let verdict = decide(world, plan, policy, prepare, inspect)?;
+    let verdict = with_exchange(world, plan, |exchange| {
+        prepare(exchange);
+        let mut verdict = policy.request(exchange);
+        while let Ok(Verdict::Wait(wait)) = verdict {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            verdict = runtime.block_on(wait)(exchange);
+        }
+        inspect(exchange);
+        verdict
+    })?;
     assert!(matches!(verdict, Verdict::Pass), "the policy answers the request");
     Ok(())
 }
@@ -197,6 +207,16 @@ fn decide(
     prepare: impl FnOnce(&mut Exchange<'_>),
     inspect: impl FnOnce(&mut Exchange<'_>),
 ) -> Result<Verdict, Refusal> {
+    with_exchange(world, plan, |exchange| {
+        prepare(exchange);
+        let verdict = policy.request(exchange);
+        inspect(exchange);
+        verdict
+    })
+}
+
+/// Calls a function with the exchange for `GET /`.
+fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<'_>) -> T) -> T {
     let (mut headers, mut hooks) = (HeaderMap::new(), Hooks::default());
     let (alone, metrics) = (RateLimits::standalone(), Metrics::default());
     let mut exchange = Exchange {
@@ -226,8 +246,5 @@ fn decide(
         caller: None,
         hooks: &mut hooks,
     };
-    prepare(&mut exchange);
-    let verdict = policy.request(&mut exchange);
-    inspect(&mut exchange);
-    verdict
+    call(&mut exchange)
 }

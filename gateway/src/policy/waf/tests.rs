@@ -48,6 +48,13 @@ fn requests_with_attacks_are_refused_from_the_threshold_on() {
 }
 
 #[test]
+fn a_helper_thread_finds_attacks_in_long_bodies() {
+    let built = policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
+    let form = format!("a={}&b=<script>", "x".repeat(8_000));
+    assert_eq!(run(&World::default(), &*built, "", FORM, form.as_bytes()), Some((Reason::AttackFound, 0)));
+}
+
+#[test]
 fn bodies_that_can_not_be_inspected_are_refused() {
     let world = World::default();
     let built = policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#).unwrap();
