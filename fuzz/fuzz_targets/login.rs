@@ -37,9 +37,10 @@ fn check_changed_state(logins: &Logins, bytes: &[u8]) {
     assert!(!logins.is_accepted_elsewhere(&state), "a state was accepted for another purpose or host");
     let at = state.len() - 1 - usize::from(*from_end) % state.len();
     let (before, old, after, new) = (&state[..at], &state[at..=at], &state[at + 1..], char::from(*new));
-    for changed in
-        [format!("{before}{new}{after}"), format!("{before}{old}{new}{after}"), format!("{before}{after}")]
-    {
-        assert!(changed == state || !logins.is_state(&changed), "{changed} was accepted for {state}");
+    // Don't compare whole states: libFuzzer would copy a valid one into later inputs.
+    let replaced = (!old.starts_with(new)).then(|| format!("{before}{new}{after}"));
+    let others = [format!("{before}{old}{new}{after}"), format!("{before}{after}")];
+    for changed in replaced.into_iter().chain(others) {
+        assert!(!logins.is_state(&changed), "{changed} was accepted for {state}");
     }
 }
