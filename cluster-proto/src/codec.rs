@@ -154,7 +154,7 @@ mod tests {
     fn an_unknown_field_does_not_hide_the_fields_after_it() {
         let entries = vec![raft::Entry::default(); FIELDS_MAX];
         let entries = raft::AppendRequest { entries, ..raft::AppendRequest::default() }.encode_to_vec();
-        // The field 15 in each wire type. The last two are an empty group, and one with a group and a text.
+        // The field 15 in each wire type. The last two are groups: one is empty, one is not.
         for unknown in [
             &b"\x78\x01"[..],
             b"\x79........",

@@ -4,11 +4,11 @@
 //!
 //! If the first byte of an input is odd, the client is a trusted proxy. If the rest begins with a
 //! colon, it is a request in HTTP/2: lines with a name, a space and a value, then an empty line and
-//! the body. Otherwise the rest is sent as it is.
+//! the body. Otherwise the rest is sent unchanged.
 //!
 //! Placeholders stand for values that any stranger can get, but that a fuzzer can't guess:
 //!
-//! - `@state` and `@cookie` are those of a new login.
+//! - `@state` and `@cookie` are the state and the cookie of a new login.
 //! - `@issuer` is the URL of the identity provider, and `@now` the time.
 //! - A text between `<<` and `>>` is encoded in base64url, as the parts of a JSON Web Token are.
 #![cfg_attr(feature = "libfuzzer", no_main)]

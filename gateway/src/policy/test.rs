@@ -111,8 +111,8 @@ pub(crate) fn run_in(
     run_under(&World::default(), plan, policy, prepare, |exchange| inspect(exchange))
 }
 
-/// Runs the policy in this process and Plan. It may wait: on a busy machine, the firewall passes even
-/// small requests to a helper thread.
+/// Runs the policy in this process and Plan. It may wait: on a busy machine, the firewall passes
+/// even small requests to a helper thread.
 pub(crate) fn run_under(
     world: &World,
     plan: &Plan,
