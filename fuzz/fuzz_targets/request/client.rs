@@ -33,7 +33,7 @@ pub fn send(gateway: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(gateway);
     // Errors are normal here: the gateway closes connections with invalid requests.
     let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
-    is_read(stream.read_to_end(&mut response));
+    check_read(stream.read_to_end(&mut response));
     response
 }
 
@@ -42,11 +42,11 @@ pub fn send_http2(gateway: SocketAddr, request: &[u8]) {
     let mut stream = connect(gateway);
     let _ = stream.write_all(&encode_request(&request[..request.len().min(HTTP2_BYTES_MAX)]));
     let mut header = [0; 9];
-    while is_read(stream.read_exact(&mut header)) {
+    while check_read(stream.read_exact(&mut header)) {
         let [high, middle, low, kind, flags, ..] = header;
         let is_last = matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0;
         let mut payload = vec![0; usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low)];
-        if !is_read(stream.read_exact(&mut payload)) || is_last || matches!(kind, RST_STREAM | GOAWAY) {
+        if !check_read(stream.read_exact(&mut payload)) || is_last || matches!(kind, RST_STREAM | GOAWAY) {
             return;
         }
     }
@@ -58,8 +58,8 @@ fn connect(gateway: SocketAddr) -> TcpStream {
     stream
 }
 
-/// True if a read has succeeded. Panics after a timeout.
-fn is_read<T>(result: io::Result<T>) -> bool {
+/// Panics if a read has timed out. Returns `false` if it has failed in another way.
+fn check_read<T>(result: io::Result<T>) -> bool {
     let error = result.err().map(|error| error.kind());
     assert_ne!(error, Some(ErrorKind::WouldBlock), "the gateway does not finish its response");
     error.is_none()
