@@ -347,6 +347,18 @@ mod tests {
     }
 
     #[test]
+    fn a_block_of_brotli_must_have_the_length_in_its_header() {
+        // A block with 100 letters, and an empty last block. The length minus 1 begins at bit 4.
+        let with_length = |length: u16| {
+            [&((length - 1) << 4).to_le_bytes()[..], b"\x00\x80\x44\x58\x20\x16\x48\x37\x00\x03"].concat()
+        };
+        assert_eq!(decode("br", &with_length(100), 1_000), Ok("a".repeat(100).into()));
+        for length in 2..100 {
+            assert_eq!(decode("br", &with_length(length), 1_000), Err(DecodeError::Invalid), "{length}");
+        }
+    }
+
+    #[test]
     fn the_sender_of_brotli_does_not_choose_how_much_memory_is_used() {
         assert_eq!(decode("br", &with_brotli(b"text", 25), 100), Err(DecodeError::Invalid));
         // A window of 16 MiB becomes one of 2 MiB for a limit of 1 MiB.

@@ -99,7 +99,7 @@ impl Encoding {
     }
 
     /// Returns the most memory that an encoder uses, as measured with a counting allocator (zlib-rs
-    /// 0.6, brotli 8, zstd 1.5.7).
+    /// 0.6, brotli 9, zstd 1.5.7).
     pub(super) fn memory_bytes(self, levels: &Levels) -> usize {
         let kib = match (self, levels) {
             (Self::Gzip, _) => 410,
