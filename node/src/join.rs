@@ -265,7 +265,7 @@ fn answer<'a, R>(
                         let handshake = acceptor.accept(stream);
                         // The side that connects reports errors.
                         let task = handshakes.spawn(async move { drop(timeout(HANDSHAKE_TIMEOUT, handshake).await) });
-                        places.add(from.ip(), task);
+                        places.add(raft::network_of(from.ip()), task);
                     }
                     // Most likely there are no file descriptors left. Some are freed when other
                     // connections end.

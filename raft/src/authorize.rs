@@ -20,6 +20,7 @@ use tower::{Service, ServiceExt};
 
 use crate::{
     Consensus,
+    allowance::Allowance,
     budget::{Budgeted, Budgets, Reserved},
     directory::{PeerCertificate, PeerConnection, Standing},
     roll_call,
@@ -86,6 +87,10 @@ where
             let certificate = connection.and_then(|connection| connection.certificate.clone());
             match authorize(&consensus, request.uri().path(), certificate).await {
                 Ok(Some(peer)) => {
+                    // A new member may have been unknown at its handshake.
+                    if let Some(allowance) = request.extensions().get::<Allowance>() {
+                        allowance.lift();
+                    }
                     request.extensions_mut().insert(peer);
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);

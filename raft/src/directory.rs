@@ -18,7 +18,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::{sync::watch, time::Instant};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
-use crate::{peers, roll_call::Answer};
+use crate::{handshakes::MemberIps, peers, roll_call::Answer};
 
 /// How long the applied state counts as the newest after a majority has confirmed it. Members ask
 /// for this every second.
@@ -95,6 +95,8 @@ pub(crate) struct Directory {
     hearsay: Arc<Mutex<PeerReports>>,
     /// True once the other members were asked for the first time.
     was_asked: watch::Sender<bool>,
+    /// Where the members were last seen. These addresses identify nobody.
+    pub(crate) ips: MemberIps,
 }
 
 /// Reports of other members about changes that the applied state does not contain yet.
@@ -130,6 +132,7 @@ impl Directory {
             applied,
             hearsay: Arc::new(Mutex::new(hearsay)),
             was_asked: watch::Sender::new(false),
+            ips: MemberIps::default(),
         }
     }
 

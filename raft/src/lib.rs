@@ -5,6 +5,7 @@
 //! the network. The formats of openraft and sled are never used between nodes or in the journal.
 
 mod addresses;
+mod allowance;
 mod authorize;
 mod backup;
 mod blocking;
@@ -21,6 +22,7 @@ mod forward_service;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+mod handshakes;
 mod high_water;
 mod history;
 mod incoming;
@@ -61,7 +63,7 @@ pub use directory::{PeerCertificate, PeerConnection, PublicKeys};
 pub use error::Error;
 pub use history::{CHANGES_MAX, Difference, EVENTS_MAX, History, Past, Unconfirmed};
 pub use peers::{Identity, PeerTls, server_name};
-pub use places::Places;
+pub use places::{Places, network_of};
 pub use restore::{EPOCH_STRIDE, Remains};
 pub use roll_call::ClockOffsets;
 pub use storage::Storage;

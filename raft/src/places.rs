@@ -1,8 +1,14 @@
 //! A limited number of places for tasks that many owners start.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::{IpAddr, Ipv6Addr},
+};
 
 use tokio::task::{AbortHandle, Id};
+
+/// The part of an IPv6 address that identifies its network.
+const IPV6_NETWORK: u128 = !0 << 64;
 
 /// The running tasks of many owners. A new task always gets a place: if there is none left, the
 /// oldest task of the owner with the most tasks is aborted. So an owner with too many tasks only
@@ -23,11 +29,16 @@ impl<K: Ord + Copy> Places<K> {
     /// Adds a running task.
     pub fn add(&mut self, owner: K, task: AbortHandle) {
         self.tasks.push_back((owner, task));
-        if self.tasks.iter().filter(|(other, _)| *other == owner).count() > self.max_of_one {
+        if self.count_of(owner) > self.max_of_one {
             self.abort_oldest_of(owner);
         } else if self.tasks.len() > self.max {
             self.displace();
         }
+    }
+
+    /// Returns the number of running tasks of this owner.
+    pub(crate) fn count_of(&self, owner: K) -> usize {
+        self.tasks.iter().filter(|(other, _)| *other == owner).count()
     }
 
     /// Aborts the oldest task of the owner with the most tasks.
@@ -54,6 +65,17 @@ impl<K: Ord + Copy> Places<K> {
     /// Frees the place of a task that has ended.
     pub fn remove(&mut self, ended: Id) {
         self.tasks.retain(|(_, task)| task.id() != ended);
+    }
+}
+
+/// Returns the address under which connections are counted. An IPv6 network of 64 bits counts as
+/// one address, because one machine can have all of it.
+pub fn network_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) if !address.is_loopback() => {
+            Ipv6Addr::from(u128::from(address) & IPV6_NETWORK).into()
+        }
+        other => other,
     }
 }
 
@@ -91,6 +113,15 @@ mod tests {
         assert_eq!(aborted(&mut Places::new(4, 4), "aaaab").await, "a");
         assert_eq!(aborted(&mut Places::new(10, 2), "abaaab").await, "aa");
         assert_eq!(aborted(&mut Places::new(3, 3), "abc").await, "");
+    }
+
+    #[test]
+    fn addresses_of_one_ipv6_network_are_counted_together() {
+        let network = |text: &str| network_of(text.parse().unwrap());
+        assert_eq!(network("2001:db8::1"), network("2001:db8::ffff:1"));
+        assert_ne!(network("2001:db8::1"), network("2001:db8:0:1::1"));
+        assert_eq!(network("::ffff:127.0.0.1"), network("127.0.0.1"));
+        assert_ne!(network("::1"), network("::2"));
     }
 
     #[tokio::test]

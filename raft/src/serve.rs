@@ -1,7 +1,7 @@
 //! The peer port: TLS, then HTTP/2.
 //!
 //! Anyone can connect to this port, because a node that joins has no certificate yet. Connections
-//! of callers that are not members are limited in number, duration and buffer size, and never
+//! of callers that are not members are limited in number, duration and bytes read, and never
 //! displace those of members. [`crate::authorize`] decides which calls a caller may make.
 
 use std::{
@@ -20,7 +20,11 @@ use hyper_util::{
 };
 use model::NodeId;
 use tokio::{
-    net::{TcpListener, TcpStream},
+    io::{Join, join},
+    net::{
+        TcpListener, TcpStream,
+        tcp::{OwnedReadHalf, OwnedWriteHalf},
+    },
     task::{JoinError, JoinSet},
     time::{sleep, timeout},
 };
@@ -30,23 +34,22 @@ use tower::ServiceExt;
 
 use crate::{
     Error, PeerTls,
+    allowance::{Allowance, LimitedReader},
     authorize::{Authorized, recognise},
     directory::{PeerCertificate, PeerConnection, Standing},
-    places::Places,
+    handshakes::{Direction, HandshakePlaces},
+    places::{Places, network_of},
 };
 
 /// The time limit for the TLS handshake and for asking the other members about an unknown node.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most handshakes in progress. A member's handshake takes some milliseconds, or longer over a
-/// great distance. The limit is high enough that a flood of connections from many addresses does
-/// not displace it.
-const HANDSHAKES_MAX: usize = 1_024;
 /// Displaced connections that may still be open when the process runs out of file descriptors.
 const DISPLACED_MAX: i32 = 20;
 /// The most connections of one member: one in use, and dead ones that were not noticed yet.
 const MEMBER_CONNECTIONS_MAX: usize = 8;
-/// The most connections of callers that are not members.
-const STRANGER_CONNECTIONS_MAX: usize = 64;
+/// The most connections of callers that are not members. `bench/security.py` measures their
+/// memory.
+const STRANGER_CONNECTIONS_MAX: usize = 32;
 /// The longest that a connection of a stranger may last. Joining takes up to 15 s.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long calls in progress may take to finish at shutdown.
@@ -54,7 +57,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A connection after its handshake.
 struct Accepted {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<Join<LimitedReader<OwnedReadHalf>, OwnedWriteHalf>>,
+    allowance: Allowance,
     connection: PeerConnection,
     /// The member on the other side, if it is one.
     member: Option<NodeId>,
@@ -72,7 +76,8 @@ pub(crate) async fn serve(
     config.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let mut handshakes = JoinSet::<io::Result<Accepted>>::new();
-    let mut handshake_places = Places::<IpAddr>::new(HANDSHAKES_MAX, HANDSHAKES_MAX);
+    let member_ips = &services.consensus().directory().ips;
+    let mut handshake_places = HandshakePlaces::new(member_ips.clone());
     let mut connections = JoinSet::<()>::new();
     let mut member_places = Places::<NodeId>::new(usize::MAX, MEMBER_CONNECTIONS_MAX);
     let mut stranger_places = Places::<IpAddr>::new(STRANGER_CONNECTIONS_MAX, STRANGER_CONNECTIONS_MAX);
@@ -109,8 +114,11 @@ pub(crate) async fn serve(
                         let (member, address) = (accepted.member, accepted.connection.address);
                         let task = connections.spawn(serve_connection(accepted, services.clone(), shutdown.clone()));
                         match member {
-                            Some(member) => member_places.add(member, task),
-                            None => stranger_places.add(address.ip(), task),
+                            Some(member) => {
+                                member_ips.note(member, Direction::Incoming, address.ip());
+                                member_places.add(member, task);
+                            }
+                            None => stranger_places.add(network_of(address.ip()), task),
                         }
                     }
                     Err(error) => tracing::debug!(%error, "a connection to the peer port failed in its handshake"),
@@ -145,8 +153,9 @@ async fn accept(
 ) -> io::Result<Accepted> {
     tcp.set_nodelay(true)?;
     let consensus = services.consensus();
+    let (allowance, (reader, writer)) = (Allowance::default(), tcp.into_split());
     let accepting = async {
-        let stream = tls.accept(tcp).await?;
+        let stream = tls.accept(join(allowance.limit(reader), writer)).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let cluster_id = &consensus.identity().cluster_id;
         let certificate = certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
@@ -157,32 +166,38 @@ async fn accept(
             },
             None => None,
         };
-        Ok(Accepted { stream, connection: PeerConnection { address, certificate }, member })
+        Ok(Accepted { stream, allowance, connection: PeerConnection { address, certificate }, member })
     };
     timeout(HANDSHAKE_TIMEOUT, accepting).await.map_err(io::Error::other)?
 }
 
 async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: CancellationToken) {
-    let Accepted { stream, connection, member } = accepted;
+    let Accepted { stream, allowance, connection, member } = accepted;
     let mut server = http2::Builder::new(TokioExecutor::new());
     server
         .timer(TokioTimer::new())
         .keep_alive_interval(Duration::from_secs(10))
-        .keep_alive_timeout(Duration::from_secs(10))
-        .max_header_list_size(16 << 10);
+        .keep_alive_timeout(Duration::from_secs(10));
     let limit = if member.is_some() {
-        server.initial_stream_window_size(1 << 20).initial_connection_window_size(4 << 20);
+        allowance.lift();
+        server
+            .initial_stream_window_size(1 << 20)
+            .initial_connection_window_size(4 << 20)
+            .max_header_list_size(16 << 10);
         Duration::MAX
     } else {
         // HTTP/2 starts with windows of 64 KiB: this is the least that a connection can have.
         server
             .initial_stream_window_size(16 << 10)
             .initial_connection_window_size(65_535)
+            // A repeated header costs the sender one byte, and this node about a hundred.
+            .max_header_list_size(1 << 10)
             .max_concurrent_streams(4);
         STRANGER_TIMEOUT
     };
     let service = tower::service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(connection.clone());
+        request.extensions_mut().insert(allowance.clone());
         services.clone().oneshot(request)
     });
     let serving = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));

@@ -26,6 +26,10 @@ use raft::{
 };
 use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::{
+    io::AsyncReadExt,
+    net::{TcpSocket, TcpStream},
+};
 use tokio_util::sync::CancellationToken;
 
 const CLUSTER: &str = "0123456789abcdef";
@@ -225,18 +229,24 @@ async fn form(founder: &Running) {
     assert_eq!(outcome, ClusterOutcome::Done);
 }
 
-/// Admits a node, starts it with its new id, and waits until it has a vote.
-async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
-    let node = node(address, &ca.key(dir));
+/// Makes the node with this address and key a member, and returns its id.
+async fn admit(through: &Running, address: SocketAddr, key: &KeyPair) -> NodeId {
+    let node = node(address, key);
     let (token_id, token_digest) = ("j".into(), "d".into());
     let admit = ClusterChange::Admit { token_id, token_digest, node, feature_level: FEATURE_LEVEL };
     let outcome = through.consensus.cluster_change(admit.clone(), "test", None, LONG).await.unwrap();
     let ClusterOutcome::Admitted(id) = outcome else { panic!("{outcome:?}") };
     // A retry returns the same id.
     assert_eq!(through.consensus.cluster_change(admit, "test", None, LONG).await.unwrap(), outcome);
+    id
+}
+
+/// Admits a node, starts it with its new id, and waits until it has a vote.
+async fn join(ca: &Ca, through: &Running, dir: &Path) -> Running {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    drop(listener);
+    let id = admit(through, address, &ca.key(dir)).await;
     let members = through.consensus.known_members().into_iter();
     let members = members.map(|member| (NodeId(member.node_id), member.public_key)).collect();
     let running = Running::start_new(ca, id.0, dir, Some(address), members, settings()).await;
@@ -730,6 +740,108 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     assert!(!first.consensus.cluster().borrow().admin_tokens.contains_key("stranger"));
     first.stop().await;
     second.stop().await;
+}
+
+/// Opens a TCP connection to a node from this loopback address.
+async fn connect_from(address: [u8; 4], to: &Running) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((address, 0).into()).unwrap();
+    socket.connect(to.address).await.unwrap()
+}
+
+/// Does the TLS handshake of a member. Returns once the node has sent its first byte of HTTP/2.
+async fn handshake(tcp: TcpStream, tls: &PeerTls, to: &Running) -> std::io::Result<u8> {
+    let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(to.id), CLUSTER)).unwrap();
+    let mut stream = tokio_rustls::TlsConnector::from(tls.client.clone()).connect(name, tcp).await?;
+    stream.read_u8().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let (tls, last_seen, dialled) = (ca.tls(1, &node.key), [127, 0, 0, 2], [127, 0, 0, 3]);
+    let listener = tokio::net::TcpListener::bind(SocketAddr::from((dialled, 0))).await.unwrap();
+    admit(&node, listener.local_addr().unwrap(), &KeyPair::generate().unwrap()).await;
+    listener.accept().await.unwrap().0.read_u8().await.unwrap();
+    handshake(connect_from(last_seen, &node).await, &tls, &node).await.unwrap();
+
+    let members = [connect_from(dialled, &node).await, connect_from(last_seen, &node).await];
+    let mut flood = Vec::new();
+    for number in 0..150 {
+        flood.push(connect_from([127, 0, 1, number], &node).await);
+        // Waits for the node. If its queue overflowed, the flood could outlast the time limit of
+        // the members' handshakes.
+        if number % 50 == 49 {
+            handshake(connect_from(last_seen, &node).await, &tls, &node).await.unwrap();
+        }
+    }
+    assert!(handshake(flood.remove(0), &tls, &node).await.is_err(), "the oldest stranger is displaced");
+    for member in members {
+        handshake(member, &tls, &node).await.unwrap();
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
+    use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
+
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let member = ca.tls(1, &node.key);
+
+    // During its handshake, a member is a stranger, too.
+    let mut padded = (*member.client).clone();
+    padded.alpn_protocols = vec![b"h2".to_vec()];
+    padded.alpn_protocols.extend(vec![vec![b'x'; 200]; 50]);
+    let padded = PeerTls { client: Arc::new(padded), server: member.server.clone() };
+    assert!(handshake(connect_from([127, 0, 0, 1], &node).await, &padded, &node).await.is_err());
+
+    // A large call gets its answer. Calls for another cluster are refused after they were read.
+    let (header, change) = (Some(header("another", 1, 1)), vec![0; 100_000].into());
+    let large = ClusterChangeRequest { header, change, ..Default::default() };
+    for (tls, code) in
+        [(None, tonic::Code::Unauthenticated), (Some(&member), tonic::Code::FailedPrecondition)]
+    {
+        let refused =
+            ForwardClient::new(dial(&ca, &node, tls)).cluster_change(large.clone()).await.unwrap_err();
+        assert_eq!(refused.code(), code);
+    }
+
+    // Many small calls of a stranger end the connection.
+    let mut stranger = ForwardClient::new(dial(&ca, &node, None));
+    let mut answers = 0;
+    let small = ClusterChangeRequest::default;
+    while stranger.cluster_change(small()).await.unwrap_err().code() == tonic::Code::Unauthenticated {
+        answers += 1;
+        assert!(answers < 1_000, "the connection is still open");
+    }
+    assert!(answers > 10, "{answers}");
+
+    // Nor may a stranger send many headers.
+    let mut request = tonic::Request::new(small());
+    for _ in 0..100 {
+        request.metadata_mut().append("a", "".parse().unwrap());
+    }
+    let refused = ForwardClient::new(dial(&ca, &node, None)).cluster_change(request).await.unwrap_err();
+    assert_ne!(refused.code(), tonic::Code::Unauthenticated, "the headers were accepted");
+
+    // The limit of a connection ends when its caller becomes a member. The id of a node is the
+    // index of its log entry, and the leader may write other entries first.
+    let (other_dir, mut early) = (tempfile::tempdir().unwrap(), HashMap::new());
+    for id in (node.consensus.status().last_log_index.unwrap()..).take(10) {
+        let mut client = ForwardClient::new(dial(&ca, &node, Some(&ca.tls(id, &ca.key(other_dir.path())))));
+        assert_eq!(client.cluster_change(small()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+        early.insert(id, client);
+    }
+    let second = join(&ca, &node, other_dir.path()).await;
+    let refused = early.get_mut(&second.id).unwrap().cluster_change(large).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
+    second.stop().await;
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

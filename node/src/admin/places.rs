@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -20,8 +20,6 @@ const STRANGERS_BY_ADDRESS_MAX: usize = 16;
 /// Connections on which somebody has shown a valid token. Above this limit, such a connection
 /// counts as a stranger's.
 const TOKEN_HOLDERS_MAX: usize = 256;
-/// The part of an IPv6 address that identifies its network.
-const IPV6_NETWORK: u128 = !0 << 64;
 
 /// The connections that are open.
 #[derive(Default)]
@@ -47,7 +45,7 @@ impl Places {
     /// without a token, or `is_full` says that the process has too many open files, this evicts the
     /// oldest connection of the address with the most connections.
     pub(super) fn enter(self: &Arc<Self>, address: IpAddr, is_full: bool) -> Place {
-        let address = group(address);
+        let address = raft::network_of(address);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let mut strangers = BTreeMap::<IpAddr, usize>::new();
         for one in open.values().filter(|one| !one.has_token) {
@@ -106,16 +104,6 @@ fn max_of(address: IpAddr) -> usize {
     if address.is_loopback() { STRANGERS_MAX } else { STRANGERS_BY_ADDRESS_MAX }
 }
 
-/// The address that connections are counted under: an IPv6 network of 64 bits counts as one.
-fn group(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) if !address.is_loopback() => {
-            Ipv6Addr::from(u128::from(address) & IPV6_NETWORK).into()
-        }
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,14 +143,5 @@ mod tests {
         let before = count();
         let _newcomer = places.enter(address(101), true);
         assert_eq!(count(), before, "without file descriptors, another connection is closed");
-    }
-
-    #[test]
-    fn addresses_of_one_ipv6_network_are_counted_together() {
-        let group = |text: &str| group(text.parse().unwrap());
-        assert_eq!(group("2001:db8::1"), group("2001:db8::ffff:1"));
-        assert_ne!(group("2001:db8::1"), group("2001:db8:0:1::1"));
-        assert_eq!(group("::ffff:127.0.0.1"), group("127.0.0.1"));
-        assert_ne!(group("::1"), group("::2"));
     }
 }

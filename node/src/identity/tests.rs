@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use raft::server_name;
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ServerConfig, sign::SingleCertAndKey};
 use rustls_pki_types::ServerName;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -61,6 +61,20 @@ async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
     let (server, client) = (one.peer_tls().unwrap().server, other.peer_tls().unwrap().client);
     let shown = handshake(server, client, "any.name").await.unwrap();
     assert_eq!(leaf_public_key(&shown).unwrap(), one.key.public_key_sha256());
+}
+
+#[tokio::test]
+async fn a_client_with_a_long_chain_of_certificates_is_refused() {
+    let data = tempfile::tempdir().unwrap();
+    let tls = found(data.path(), &place()).unwrap().identity.peer_tls().unwrap();
+    let own = tls.client.client_auth_cert_resolver.resolve(&[], &[]).unwrap();
+    for (length, is_accepted) in [(3, true), (4, false), (1_000, false)] {
+        let (mut client, mut padded) = ((*tls.client).clone(), (*own).clone());
+        padded.cert.resize(length, vec![0].into());
+        client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(padded));
+        let result = handshake(tls.server.clone(), Arc::new(client), "any.name").await;
+        assert_eq!(result.is_ok(), is_accepted, "{length}: {result:?}");
+    }
 }
 
 #[tokio::test]

@@ -160,6 +160,9 @@ pub(super) fn peer_client(live: &Arc<Live>) -> Result<Arc<ClientConfig>, Error> 
     Ok(Arc::new(config))
 }
 
+/// The most certificates that a client may send after its own. Nodes send one, for the CA.
+const INTERMEDIATES_MAX: usize = 2;
+
 /// Accepts clients with any certificate or none. TLS still verifies that a client has the private
 /// key of its certificate.
 #[derive(Debug)]
@@ -177,9 +180,14 @@ impl ClientCertVerifier for AnyClient {
     fn verify_client_cert(
         &self,
         _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
+        // rustls keeps the chain, and needs 13 times as much memory for an empty certificate as the
+        // client has sent.
+        if intermediates.len() > INTERMEDIATES_MAX {
+            return Err(rustls::Error::General("the client has sent too many certificates".to_owned()));
+        }
         Ok(ClientCertVerified::assertion())
     }
 

@@ -35,8 +35,8 @@ use crate::{
     tokens::{self, JoinSecret},
 };
 
-/// The largest request, in bytes.
-const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The largest request, in bytes. With all fields at their limits, a request has less than 3 KiB.
+const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// The longest name, address or version, in bytes.
 const TEXT_BYTES_MAX: usize = 300;
 /// The most requests of one [`Queue`] that are handled at a time. Others wait.

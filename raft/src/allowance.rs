@@ -1,0 +1,96 @@
+//! Limits the bytes that are read from a connection until its caller is known to be a member.
+//!
+//! TLS, HTTP/2 and gRPC each buffer unfinished messages, together some hundred KB for a connection.
+//! One limit below these layers keeps all these buffers small. Lists of headers and certificates
+//! grow when they are parsed, and need limits of their own (ADR 0073).
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, ReadBuf, Take},
+    time::{Timeout, timeout},
+};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+/// The most bytes that are read from a stranger. With the longest names, joining needs about 5 KiB
+/// and the handshake of a member about 4 KiB.
+const STRANGER_BYTES_MAX: u64 = 6 << 10;
+/// How long a connection stays open after its last allowed byte. Meanwhile, calls whose headers
+/// were read get their refusal, or show that the caller is a member. This can take a roll call.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// The permission of a connection to send bytes. Clones belong to the same connection.
+#[derive(Clone, Default)]
+pub(crate) struct Allowance {
+    lifted: CancellationToken,
+}
+
+impl Allowance {
+    /// Returns a reader that fails after [`STRANGER_BYTES_MAX`], unless the limit is lifted.
+    pub(crate) fn limit<R: AsyncRead>(&self, reader: R) -> LimitedReader<R> {
+        LimitedReader { reader: reader.take(STRANGER_BYTES_MAX), allowance: self.clone(), grace: None }
+    }
+
+    /// Lifts the limit, because the caller is a member.
+    pub(crate) fn lift(&self) {
+        self.lifted.cancel();
+    }
+}
+
+/// The reading half of a connection, with the limit of an [`Allowance`].
+pub(crate) struct LimitedReader<R> {
+    reader: Take<R>,
+    allowance: Allowance,
+    /// Set when the allowed bytes are used up.
+    grace: Option<Pin<Box<Timeout<WaitForCancellationFutureOwned>>>>,
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let Self { reader, allowance, grace } = self.get_mut();
+        if reader.limit() == 0 {
+            let lifted = || Box::pin(timeout(GRACE, allowance.lifted.clone().cancelled_owned()));
+            if ready!(grace.get_or_insert_with(lifted).as_mut().poll(context)).is_err() {
+                let reason = format!("a caller that is not a member may send {STRANGER_BYTES_MAX} bytes");
+                return Poll::Ready(Err(io::Error::other(reason)));
+            }
+            reader.set_limit(u64::MAX);
+        }
+        Pin::new(reader).poll_read(context, buffer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::io::{copy, repeat, sink};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stranger_is_read_up_to_the_limit() {
+        let (mut reader, mut read) = (Allowance::default().limit(repeat(0).take(1 << 20)), Vec::new());
+        assert!(reader.read_to_end(&mut read).await.is_err());
+        assert_eq!(read.len() as u64, STRANGER_BYTES_MAX);
+        assert!(reader.read_u8().await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_waits_at_the_limit_continues_for_a_member() {
+        let allowance = Allowance::default();
+        let (mut reader, mut sink) = (allowance.limit(repeat(0).take(1 << 20)), sink());
+        let mut reading = Box::pin(copy(&mut reader, &mut sink));
+        assert!((&mut reading).now_or_never().is_none());
+        allowance.lift();
+        assert_eq!(reading.await.unwrap(), 1 << 20);
+    }
+}
