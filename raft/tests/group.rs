@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
 use model::{
     Change, Code, Config, Feature, Kind, Name, NodeId, Op, Outcome, Revision, Violation,
     cluster::{
@@ -589,7 +590,7 @@ async fn refusals(
     channel: tonic::transport::Channel,
     header: cluster_proto::common::Header,
 ) -> [tonic::Status; 3] {
-    use cluster_proto::{forward::forward_client::ForwardClient, raft::raft_client::RaftClient};
+    use cluster_proto::raft::raft_client::RaftClient;
 
     // A vote with a term far ahead would depose the leader if it were accepted.
     let vote = cluster_proto::raft::VoteRequest {
@@ -610,7 +611,7 @@ async fn refusals(
         expires_at_ms: None,
     };
     let token = ClusterChange::PutAdminToken { id: "stranger".into(), token };
-    let token = cluster_proto::forward::ClusterChangeRequest {
+    let token = ClusterChangeRequest {
         header: Some(header),
         change: cluster_proto::convert::cluster_change_bytes(&token),
         timeout_ms: 1_000,
@@ -715,14 +716,13 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     let mut entry = first.consensus.cluster().borrow().nodes[&NodeId(1)].clone();
     entry.public_key = public_key(&forged);
     let change = ClusterChange::Update { node_id: NodeId(1), node: entry };
-    let request = cluster_proto::forward::ClusterChangeRequest {
+    let request = ClusterChangeRequest {
         header: Some(header(CLUSTER, 1, second_id.0)),
         change: cluster_proto::convert::cluster_change_bytes(&change),
         timeout_ms: 5_000,
         ..Default::default()
     };
-    let mut client =
-        cluster_proto::forward::forward_client::ForwardClient::new(dial(&ca, &first, Some(&removed)));
+    let mut client = ForwardClient::new(dial(&ca, &first, Some(&removed)));
     assert_eq!(client.cluster_change(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
     first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
     assert_eq!(first.consensus.cluster().borrow().nodes[&NodeId(1)].public_key, public_key(&first.key));
@@ -784,10 +784,15 @@ async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member
     node.stop().await;
 }
 
+/// Returns a call of 100 KB for another cluster. A node refuses it with `FailedPrecondition` if it
+/// has read all of it.
+fn large_call() -> ClusterChangeRequest {
+    let (header, change) = (Some(header("another", 1, 1)), vec![0; 100_000].into());
+    ClusterChangeRequest { header, change, ..Default::default() }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
-    use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
-
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
@@ -800,45 +805,59 @@ async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
     let padded = PeerTls { client: Arc::new(padded), server: member.server.clone() };
     assert!(handshake(connect_from([127, 0, 0, 1], &node).await, &padded, &node).await.is_err());
 
-    // A large call gets its answer. Calls for another cluster are refused after they were read.
-    let (header, change) = (Some(header("another", 1, 1)), vec![0; 100_000].into());
-    let large = ClusterChangeRequest { header, change, ..Default::default() };
+    // A stranger gets the refusal, although the node does not read the whole call.
     for (tls, code) in
         [(None, tonic::Code::Unauthenticated), (Some(&member), tonic::Code::FailedPrecondition)]
     {
         let refused =
-            ForwardClient::new(dial(&ca, &node, tls)).cluster_change(large.clone()).await.unwrap_err();
+            ForwardClient::new(dial(&ca, &node, tls)).cluster_change(large_call()).await.unwrap_err();
         assert_eq!(refused.code(), code);
     }
 
     // Many small calls of a stranger end the connection.
     let mut stranger = ForwardClient::new(dial(&ca, &node, None));
     let mut answers = 0;
-    let small = ClusterChangeRequest::default;
-    while stranger.cluster_change(small()).await.unwrap_err().code() == tonic::Code::Unauthenticated {
+    while stranger.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code()
+        == tonic::Code::Unauthenticated
+    {
         answers += 1;
         assert!(answers < 1_000, "the connection is still open");
     }
     assert!(answers > 10, "{answers}");
+    node.stop().await;
+}
 
-    // Nor may a stranger send many headers.
-    let mut request = tonic::Request::new(small());
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stranger_cannot_send_many_headers() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let mut request = tonic::Request::new(ClusterChangeRequest::default());
     for _ in 0..100 {
         request.metadata_mut().append("a", "".parse().unwrap());
     }
     let refused = ForwardClient::new(dial(&ca, &node, None)).cluster_change(request).await.unwrap_err();
     assert_ne!(refused.code(), tonic::Code::Unauthenticated, "the headers were accepted");
+    node.stop().await;
+}
 
-    // The limit of a connection ends when its caller becomes a member. The id of a node is the
-    // index of its log entry, and the leader may write other entries first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    // The id of a node is the index of its log entry, and the leader may write other entries first.
     let (other_dir, mut early) = (tempfile::tempdir().unwrap(), HashMap::new());
     for id in (node.consensus.status().last_log_index.unwrap()..).take(10) {
         let mut client = ForwardClient::new(dial(&ca, &node, Some(&ca.tls(id, &ca.key(other_dir.path())))));
-        assert_eq!(client.cluster_change(small()).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+        assert_eq!(
+            client.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code(),
+            tonic::Code::PermissionDenied
+        );
         early.insert(id, client);
     }
     let second = join(&ca, &node, other_dir.path()).await;
-    let refused = early.get_mut(&second.id).unwrap().cluster_change(large).await.unwrap_err();
+    let refused = early.get_mut(&second.id).unwrap().cluster_change(large_call()).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
     second.stop().await;
     node.stop().await;
