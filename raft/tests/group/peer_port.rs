@@ -1,0 +1,404 @@
+//! The peer port refuses and limits strangers and removed nodes.
+
+use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
+use raft::PeerId;
+use tokio::{
+    io::AsyncReadExt,
+    net::{TcpSocket, TcpStream},
+};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_for_another_cluster_node_or_sender_is_refused() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let first = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&first).await;
+    let header = |cluster_id: &str, from, to| {
+        let cluster_id = cluster_id.to_owned();
+        Some(cluster_proto::common::Header {
+            cluster_id,
+            epoch: 1,
+            from,
+            to,
+            protocol: cluster_proto::PROTOCOL,
+        })
+    };
+    let consensus = &first.consensus;
+    let peer = PeerId(NodeId(1));
+    assert!(consensus.check_peer(Some(&peer), header(CLUSTER, 1, 1)).is_ok());
+    for (peer, header, code) in [
+        (Some(peer), None, tonic::Code::InvalidArgument),
+        (Some(peer), header("another", 1, 1), tonic::Code::FailedPrecondition),
+        (Some(peer), header(CLUSTER, 1, 2), tonic::Code::FailedPrecondition),
+        (Some(peer), header(CLUSTER, 2, 1), tonic::Code::PermissionDenied),
+        (None, header(CLUSTER, 1, 1), tonic::Code::Unauthenticated),
+    ] {
+        assert_eq!(consensus.check_peer(peer.as_ref(), header).unwrap_err().code(), code);
+    }
+    let unknown = consensus.channel(NodeId(99));
+    assert!(matches!(unknown, Err(Error::Refused { code: Code::NotFound, .. })));
+    first.stop().await;
+}
+
+/// A channel to node `to`, with this client certificate if any.
+fn dial(ca: &Ca, to: &Running, certificate: Option<&PeerTls>) -> tonic::transport::Channel {
+    let mut tls = match certificate {
+        Some(tls) => (*tls.client).clone(),
+        None => {
+            let mut roots = rustls::RootCertStore::empty();
+            roots.add(ca.certificate.clone()).unwrap();
+            let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+            rustls::ClientConfig::builder_with_provider(provider)
+                .with_protocol_versions(&[&rustls::version::TLS13])
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_no_client_auth()
+        }
+    };
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    let (tls, address) = (tokio_rustls::TlsConnector::from(Arc::new(tls)), to.address);
+    let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(to.id), CLUSTER)).unwrap();
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}")).unwrap();
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+        let (tls, name) = (tls.clone(), name.clone());
+        async move {
+            let tcp = tokio::net::TcpStream::connect(address).await?;
+            tls.connect(name, tcp).await.map(hyper_util::rt::TokioIo::new)
+        }
+    }))
+}
+
+fn header(cluster_id: &str, epoch: u64, from: u64) -> cluster_proto::common::Header {
+    let cluster_id = cluster_id.to_owned();
+    cluster_proto::common::Header { cluster_id, epoch, from, to: 1, protocol: cluster_proto::PROTOCOL }
+}
+
+/// Makes one call of each service to `to` as node `from`, and returns the errors.
+async fn refusals(
+    channel: tonic::transport::Channel,
+    header: cluster_proto::common::Header,
+) -> [tonic::Status; 3] {
+    use cluster_proto::raft::raft_client::RaftClient;
+
+    // A vote with a term far ahead would depose the leader if it were accepted.
+    let vote = cluster_proto::raft::VoteRequest {
+        header: Some(header.clone()),
+        vote: Some(cluster_proto::raft::Vote { term: 99, ..Default::default() }),
+        ..Default::default()
+    };
+    let change = cluster_proto::forward::ChangeRequest {
+        header: Some(header.clone()),
+        ops: vec![(&put("stranger")).into()],
+        timeout_ms: 1_000,
+        ..Default::default()
+    };
+    let token = AdminToken {
+        digest: "stranger".into(),
+        role: Role::Admin,
+        label: "stranger".into(),
+        expires_at_ms: None,
+    };
+    let token = ClusterChange::PutAdminToken { id: "stranger".into(), token };
+    let token = ClusterChangeRequest {
+        header: Some(header),
+        change: cluster_proto::convert::cluster_change_bytes(&token),
+        timeout_ms: 1_000,
+        ..Default::default()
+    };
+    [
+        RaftClient::new(channel.clone()).vote(vote).await.unwrap_err(),
+        ForwardClient::new(channel.clone()).change(change).await.unwrap_err(),
+        ForwardClient::new(channel).cluster_change(token).await.unwrap_err(),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_the_leader_did_not_send_is_rejected_by_its_header() {
+    use cluster_proto::raft::{SnapshotChunk, SnapshotHead, Vote, raft_client::RaftClient};
+
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let id = second.id;
+    let term = first.consensus.status().term;
+    let channel = dial(&ca, &first, Some(&ca.tls(id, &second.key)));
+    let send = |term, node_id, committed| {
+        let head = SnapshotHead {
+            header: Some(header(CLUSTER, 1, id)),
+            vote: Some(Vote { term, node_id, committed }),
+            bytes: 1_000,
+            ..Default::default()
+        };
+        let chunk = SnapshotChunk { head: Some(head), data: vec![0; 10].into() };
+        // The stream never ends, so the test fails if the answer waits for the rest.
+        let chunks = futures::StreamExt::chain(futures::stream::iter([chunk]), futures::stream::pending());
+        let mut client = RaftClient::new(channel.clone());
+        async move { tokio::time::timeout(LONG, client.snapshot(chunks)).await.expect("an answer") }
+    };
+    for (term, node_id, committed, code) in
+        [(term, 1, true, tonic::Code::InvalidArgument), (term + 1, id, false, tonic::Code::PermissionDenied)]
+    {
+        let refused = send(term, node_id, committed).await.unwrap_err();
+        assert_eq!(refused.code(), code, "{refused}");
+    }
+    for old in [term, term - 1] {
+        let current = send(old, id, true).await.unwrap().into_inner().vote.unwrap();
+        assert_eq!((current.term, current.node_id), (term, 1));
+    }
+    second.stop().await;
+    first.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let second_id = NodeId(second.id);
+    let term = first.consensus.status().term;
+
+    let (member, forged) = (ca.key(dirs[0].path()), KeyPair::generate().unwrap());
+    let another = Ca::new();
+    for (who, certificate, header, code) in [
+        ("a stranger", None, header(CLUSTER, 1, 1), tonic::Code::Unauthenticated),
+        ("a forged member", Some(ca.tls(1, &forged)), header(CLUSTER, 1, 1), tonic::Code::PermissionDenied),
+        ("an old id", Some(ca.tls(2, &forged)), header(CLUSTER, 1, 2), tonic::Code::PermissionDenied),
+        (
+            "a future id",
+            Some(ca.tls(1 << 40, &forged)),
+            header(CLUSTER, 1, 1 << 40),
+            tonic::Code::PermissionDenied,
+        ),
+        (
+            "another cluster",
+            Some(ca.tls(1, &member)),
+            header("another", 1, 1),
+            tonic::Code::FailedPrecondition,
+        ),
+        ("another epoch", Some(ca.tls(1, &member)), header(CLUSTER, 2, 1), tonic::Code::FailedPrecondition),
+    ] {
+        for refused in refusals(dial(&ca, &first, certificate.as_ref()), header).await {
+            assert_eq!(refused.code(), code, "{who}: {refused}");
+        }
+    }
+    // The caller does not know the CA of the server's certificate, so there is no connection.
+    let foreign = dial(&another, &first, Some(&another.tls(1, &forged)));
+    assert_eq!(refusals(foreign, header(CLUSTER, 1, 1)).await[0].code(), tonic::Code::Unavailable);
+
+    // A member can't stop another node with the highest possible term, nor vote in the name of
+    // another node.
+    let removed = ca.tls(second_id.0, &second.key);
+    for (term, node_id) in [(u64::MAX, second_id.0), (term + 1, 1)] {
+        let append = cluster_proto::raft::AppendRequest {
+            header: Some(header(CLUSTER, 1, second_id.0)),
+            vote: Some(cluster_proto::raft::Vote { term, node_id, committed: true }),
+            ..Default::default()
+        };
+        let mut client = cluster_proto::raft::raft_client::RaftClient::new(dial(&ca, &first, Some(&removed)));
+        assert_eq!(client.append(append).await.unwrap_err().code(), tonic::Code::InvalidArgument);
+    }
+
+    // Nor can it change the entry of another node, whose public key stays in any case.
+    let mut entry = first.consensus.cluster().borrow().nodes[&NodeId(1)].clone();
+    entry.public_key = public_key(&forged);
+    let change = ClusterChange::Update { node_id: NodeId(1), node: entry };
+    let request = ClusterChangeRequest {
+        header: Some(header(CLUSTER, 1, second_id.0)),
+        change: cluster_proto::convert::cluster_change_bytes(&change),
+        timeout_ms: 5_000,
+        ..Default::default()
+    };
+    let mut client = ForwardClient::new(dial(&ca, &first, Some(&removed)));
+    assert_eq!(client.cluster_change(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    assert_eq!(first.consensus.cluster().borrow().nodes[&NodeId(1)].public_key, public_key(&first.key));
+
+    // A removed node still has its key and its certificate, but all its calls are rejected.
+    let change = ClusterChange::Remove { node_id: second_id };
+    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    for refused in refusals(dial(&ca, &first, Some(&removed)), header(CLUSTER, 1, second_id.0)).await {
+        assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
+    }
+
+    assert_eq!(first.consensus.status().term, term);
+    assert!(first.refused.load(Ordering::SeqCst) > 0);
+    assert!(!first.consensus.config().borrow().upstreams.contains_key("stranger"));
+    assert!(!first.consensus.cluster().borrow().admin_tokens.contains_key("stranger"));
+    first.stop().await;
+    second.stop().await;
+}
+
+/// Opens a TCP connection to a node from this loopback address.
+async fn connect_from(address: [u8; 4], to: &Running) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind((address, 0).into()).unwrap();
+    socket.connect(to.address).await.unwrap()
+}
+
+/// Does the TLS handshake of a member. Returns once the node has sent its first byte of HTTP/2.
+async fn handshake(tcp: TcpStream, tls: &PeerTls, to: &Running) -> std::io::Result<u8> {
+    let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(to.id), CLUSTER)).unwrap();
+    let mut stream = tokio_rustls::TlsConnector::from(tls.client.clone()).connect(name, tcp).await?;
+    stream.read_u8().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let (tls, last_seen, dialled) = (ca.tls(1, &node.key), [127, 0, 0, 2], [127, 0, 0, 3]);
+    let listener = tokio::net::TcpListener::bind(SocketAddr::from((dialled, 0))).await.unwrap();
+    admit(&node, listener.local_addr().unwrap(), &KeyPair::generate().unwrap()).await;
+    listener.accept().await.unwrap().0.read_u8().await.unwrap();
+    handshake(connect_from(last_seen, &node).await, &tls, &node).await.unwrap();
+
+    let members = [connect_from(dialled, &node).await, connect_from(last_seen, &node).await];
+    let mut flood = Vec::new();
+    for number in 0..150 {
+        flood.push(connect_from([127, 0, 1, number], &node).await);
+        // Waits for the node. If its queue overflowed, the flood could outlast the time limit of
+        // the members' handshakes.
+        if number % 50 == 49 {
+            handshake(connect_from(last_seen, &node).await, &tls, &node).await.unwrap();
+        }
+    }
+    assert!(handshake(flood.remove(0), &tls, &node).await.is_err(), "the oldest stranger is displaced");
+    for member in members {
+        handshake(member, &tls, &node).await.unwrap();
+    }
+    node.stop().await;
+}
+
+/// Returns a call of 100 KB for another cluster. A node refuses it with `FailedPrecondition` if it
+/// has read all of it.
+fn large_call() -> ClusterChangeRequest {
+    let (header, change) = (Some(header("another", 1, 1)), vec![0; 100_000].into());
+    ClusterChangeRequest { header, change, ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let member = ca.tls(1, &node.key);
+
+    // During its handshake, a member is a stranger, too.
+    let mut padded = (*member.client).clone();
+    padded.alpn_protocols = vec![b"h2".to_vec()];
+    padded.alpn_protocols.extend(vec![vec![b'x'; 200]; 50]);
+    let padded = PeerTls { client: Arc::new(padded), server: member.server.clone() };
+    assert!(handshake(connect_from([127, 0, 0, 1], &node).await, &padded, &node).await.is_err());
+
+    // A stranger gets the refusal, although the node does not read the whole call.
+    for (tls, code) in
+        [(None, tonic::Code::Unauthenticated), (Some(&member), tonic::Code::FailedPrecondition)]
+    {
+        let refused =
+            ForwardClient::new(dial(&ca, &node, tls)).cluster_change(large_call()).await.unwrap_err();
+        assert_eq!(refused.code(), code);
+    }
+
+    // Many small calls of a stranger end the connection.
+    let mut stranger = ForwardClient::new(dial(&ca, &node, None));
+    let mut answers = 0;
+    while stranger.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code()
+        == tonic::Code::Unauthenticated
+    {
+        answers += 1;
+        assert!(answers < 1_000, "the connection is still open");
+    }
+    assert!(answers > 10, "{answers}");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stranger_cannot_send_many_headers() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let mut request = tonic::Request::new(ClusterChangeRequest::default());
+    for _ in 0..100 {
+        request.metadata_mut().append("a", "".parse().unwrap());
+    }
+    let refused = ForwardClient::new(dial(&ca, &node, None)).cluster_change(request).await.unwrap_err();
+    assert_ne!(refused.code(), tonic::Code::Unauthenticated, "the headers were accepted");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    // The id of a node is the index of its log entry, and the leader may write other entries first.
+    let (other_dir, mut early) = (tempfile::tempdir().unwrap(), HashMap::new());
+    for id in (node.consensus.status().last_log_index.unwrap()..).take(10) {
+        let mut client = ForwardClient::new(dial(&ca, &node, Some(&ca.tls(id, &ca.key(other_dir.path())))));
+        assert_eq!(
+            client.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code(),
+            tonic::Code::PermissionDenied
+        );
+        early.insert(id, client);
+    }
+    let second = join(&ca, &node, other_dir.path()).await;
+    let refused = early.get_mut(&second.id).unwrap().cluster_change(large_call()).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
+    second.stop().await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_off_does_not_follow_a_node_that_was_removed_meanwhile() {
+    let (ca, dirs) = (Ca::new(), [(); 4].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let third = join(&ca, &first, dirs[2].path()).await;
+    let fourth = join(&ca, &first, dirs[3].path()).await;
+    let (second_id, address) = (second.id, second.address);
+    second.stop().await;
+    let change = ClusterChange::Remove { node_id: NodeId(fourth.id) };
+    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+
+    let second = Running::start(&ca, second_id, dirs[1].path(), Some(address), settings()).await;
+    let removed = ca.tls(fourth.id, &fourth.key);
+    let vote = cluster_proto::raft::Vote { term: 1_000, node_id: fourth.id, committed: true };
+    let header = cluster_proto::common::Header { to: second_id, ..header(CLUSTER, 1, fourth.id) };
+    let append =
+        cluster_proto::raft::AppendRequest { header: Some(header), vote: Some(vote), ..Default::default() };
+    let mut client = cluster_proto::raft::raft_client::RaftClient::new(dial(&ca, &second, Some(&removed)));
+    let refused = client.append(append).await.unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
+    let revision = applied(second.consensus.change(edit("after"), LONG).await);
+    first.until_revision(revision).await;
+    assert!(first.consensus.status().term < 1_000);
+    for node in [first, second, third, fourth] {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_never_receives_the_new_secrets() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let removed = NodeId(second.id);
+    let old = first.consensus.cluster().borrow().gossip_keys.clone();
+    let change = ClusterChange::Remove { node_id: removed };
+    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+
+    let cluster = first.consensus.cluster().borrow().clone();
+    assert_eq!(cluster.gossip_keys.len(), 1);
+    assert!(cluster.gossip_keys != old && cluster.ticket_secret.is_some());
+    assert_eq!(second.consensus.cluster().borrow().gossip_keys, old);
+    second.stop().await;
+    let seen = Storage::open(dirs[1].path()).unwrap();
+    assert_eq!(seen.cluster().borrow().gossip_keys, old);
+    first.stop().await;
+}
