@@ -1,26 +1,17 @@
 //! The listeners of the admin API, and the connections on them.
+//!
+//! They only speak HTTP/1.1. With HTTP/2, a few bytes from a stranger can take megabytes of memory
+//! (ADR 0074).
 
-use std::{
-    convert::Infallible,
-    io,
-    os::fd::AsRawFd,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{convert::Infallible, io, os::fd::AsRawFd, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use http::{Request, Response};
-use hyper::{
-    body::{Frame, Incoming, SizeHint},
-    service::service_fn,
-};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, UnixListener, UnixStream},
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::timeout,
 };
@@ -34,10 +25,11 @@ use crate::{descriptors::Descriptors, node::Node};
 const SOCKET_CONNECTIONS_MAX: usize = 64;
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit from the TLS handshake to the end of the first request's head.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit from the end of a request to the end of the next one's head.
+/// How long a connection may wait for the complete head of a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of a connection's buffers for requests and for encrypted responses. The head of a
+/// request must fit into its buffer.
+const BUFFER_BYTES_MAX: usize = 16 << 10;
 /// The pause after a connection could not be accepted, for example because there are no file
 /// descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -112,6 +104,8 @@ pub(crate) async fn serve_tls(
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
+            // Ended tasks come first. Otherwise they would pile up in a flood.
+            biased;
             () = stop.cancelled() => break,
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
@@ -123,7 +117,8 @@ pub(crate) async fn serve_tls(
                     let place = Arc::new(places.enter(from.ip(), is_full));
                     connections.spawn(async move {
                         let serving = async {
-                            match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+                            let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
+                            match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                                 Ok(Ok(stream)) => {
                                     let origin = Origin::Network { address: from.ip(), place: place.clone() };
                                     serve(api, stream, origin, stop).await;
@@ -154,20 +149,13 @@ async fn serve<S>(api: impl Api, stream: S, origin: Origin, stop: CancellationTo
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (in_flight, idle) = watch::channel(0_usize);
-    let in_flight = Arc::new(in_flight);
-    let service = service_fn(move |request| {
-        let (api, origin, request_in_flight) = (api.clone(), origin.clone(), InFlight::begin(&in_flight));
-        async move {
-            let response = api.answer(request, &origin).await;
-            Ok::<_, Infallible>(response.map(|body| Sending { body, _in_flight: request_in_flight }))
-        }
-    });
-    let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-    // `idle_for_too_long` limits the time for heads, in both versions of HTTP.
-    server.http1().timer(TokioTimer::new()).header_read_timeout(None::<Duration>);
-    server.http2().timer(TokioTimer::new()).max_concurrent_streams(64);
-    let connection = server.serve_connection(TokioIo::new(stream), service);
+    let service = service_fn(|request| async { Ok::<_, Infallible>(api.answer(request, &origin).await) });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .max_header_size(BUFFER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
     tokio::pin!(connection);
     tokio::select! {
         ended = &mut connection => {
@@ -177,85 +165,7 @@ where
             return;
         }
         () = stop.cancelled() => {}
-        () = idle_for_too_long(idle, (FIRST_REQUEST_TIMEOUT, IDLE_TIMEOUT)) => {}
     }
     connection.as_mut().graceful_shutdown();
     let _ = timeout(STOP_GRACE * 2, connection).await;
-}
-
-/// Returns once the connection has been idle for too long. `first` is the limit before the first
-/// request, `other` the limit after it.
-async fn idle_for_too_long(mut in_flight: watch::Receiver<usize>, (first, other): (Duration, Duration)) {
-    let mut limit = first;
-    loop {
-        let is_idle = *in_flight.borrow_and_update() == 0;
-        let changed = in_flight.changed();
-        // An error of `changed` says that the connection is gone.
-        let is_over = match is_idle {
-            true => !matches!(timeout(limit, changed).await, Ok(Ok(()))),
-            false => changed.await.is_err(),
-        };
-        if is_over {
-            return;
-        }
-        limit = other;
-    }
-}
-
-/// A response's body. Its request is in flight until the last part is sent.
-struct Sending {
-    body: Body,
-    _in_flight: InFlight,
-}
-
-impl hyper::body::Body for Sending {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// Counts a request of a connection until this is dropped.
-struct InFlight(Arc<watch::Sender<usize>>);
-
-impl InFlight {
-    fn begin(count: &Arc<watch::Sender<usize>>) -> Self {
-        count.send_modify(|count| *count += 1);
-        Self(count.clone())
-    }
-}
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::FutureExt;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn only_a_connection_without_requests_is_idle() {
-        let (count, seen) = watch::channel(0);
-        let (count, at_once) = (Arc::new(count), (Duration::ZERO, Duration::ZERO));
-        idle_for_too_long(seen.clone(), at_once).await;
-        let request = InFlight::begin(&count);
-        let mut idle = Box::pin(idle_for_too_long(seen, at_once));
-        assert!((&mut idle).now_or_never().is_none());
-        drop(request);
-        idle.await;
-    }
 }

@@ -218,11 +218,12 @@ fn no_tls12() -> rustls::Error {
     rustls::Error::General("nodes do not use TLS 1.2 between each other".to_owned())
 }
 
+/// TLS of the admin port. Callers prove their identity with a token, not with a certificate.
 pub(super) fn admin_server(live: &Arc<Live>) -> Result<Arc<ServerConfig>, Error> {
     let config = ServerConfig::builder_with_provider(provider());
     let config = config.with_protocol_versions(&[&TLS13, &TLS12]).map_err(bad)?;
     let mut config = config.with_no_client_auth().with_cert_resolver(live.clone());
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
 

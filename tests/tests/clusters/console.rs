@@ -73,22 +73,32 @@ impl Drop for Console {
     }
 }
 
-/// Sends a request to an admin port. Fails unless the certificate is for this host and from this CA.
-fn over_tls(
+/// Connects to an admin port. Using the stream fails unless the certificate is for this host and
+/// from this CA.
+pub(crate) fn connect_with_tls(
     (address, host, ca): (SocketAddr, &str, &str),
-    offers_protocols: bool,
-    (method, path): (&str, &str),
-    headers: &[(&str, &str)],
-) -> std::io::Result<Answer> {
+    is_browser: bool,
+) -> std::io::Result<BufReader<StreamOwned<ClientConnection, TcpStream>>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.as_bytes()).unwrap()).unwrap();
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap();
     let mut config = builder.with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols.extend(offers_protocols.then(|| b"http/1.1".to_vec()));
+    if is_browser {
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    }
     let session = ClientConnection::new(Arc::new(config), ServerName::try_from(host.to_owned()).unwrap());
-    let mut stream = BufReader::new(StreamOwned::new(session.unwrap(), TcpStream::connect(address)?));
-    http::exchange(&mut stream, method, path, headers, &[])
+    Ok(BufReader::new(StreamOwned::new(session.unwrap(), TcpStream::connect(address)?)))
+}
+
+/// Sends a request to an admin port, on a new connection.
+fn over_tls(
+    port: (SocketAddr, &str, &str),
+    is_browser: bool,
+    (method, path): (&str, &str),
+    headers: &[(&str, &str)],
+) -> std::io::Result<Answer> {
+    http::exchange(&mut connect_with_tls(port, is_browser)?, method, path, headers, &[])
 }
 
 #[test]
