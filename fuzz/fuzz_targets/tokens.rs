@@ -111,14 +111,15 @@ fn check_session(bytes: &[u8], at: usize, to: u8) {
         pepper_number: 0,
     };
     let mut cluster = Cluster { founding: Some(founding), ..Cluster::default() };
-    cluster
-        .admin_tokens
-        .insert("a".into(), tokens::Admin::generate().stored(Role::Admin, "ana".into(), None));
+    let token = tokens::Admin::generate();
+    cluster.admin_tokens.insert(token.id.clone(), token.stored(Role::Admin, "ana".into(), None));
     let is_valid = |cookie: &str, key: &str| credentials::verify(&cluster, cookie, key, 0).is_some();
-    let credentials::Issued { cookie, key } = credentials::issue(&cluster, "a", 5).expect("the token exists");
+    let credentials::Issued { cookie, key } =
+        credentials::issue(&cluster, &token.text(), 5).expect("the cluster is formed");
     assert!(is_valid(&cookie, &key));
     assert!(damaged(&cookie, at, to).is_none_or(|other| !is_valid(&other, &key)));
     assert!(damaged(&key, at, to).is_none_or(|other| !is_valid(&cookie, &other)));
+    assert!(!is_valid(&String::from_utf8_lossy(bytes), &key));
     let Ok(value) = HeaderValue::from_bytes(bytes) else { return };
     let mut request = Request::new(());
     for name in ["authorization", "cookie", "origin", "host", credentials::KEY_HEADER] {

@@ -217,20 +217,13 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
         });
     };
     let mut action = describe_action(&request, origin, request_id);
-    let caller = match authorise(node, &request, operation, origin).await {
-        Ok(caller) => caller,
-        Err(Unauthorised { refusal, why }) => {
-            if let Some((reason, owner)) = why {
-                node.refusals.add(reason, owner.as_deref(), action);
-            }
-            return Err(refusal);
-        }
-    };
+    let (head, body) = request.into_parts();
+    let request = Request::from_parts(head, ());
+    let caller = admit(node, &request, operation, origin, &action).await?;
     action.role = Some(caller.role);
-    let (parts, body) = request.into_parts();
     // Operations without a token need neither query nor body, so strangers get neither parsed nor stored.
     let is_open = operation.role.is_none();
-    let query = parts.uri.query().filter(|_| !is_open).unwrap_or_default();
+    let query = request.uri().query().filter(|_| !is_open).unwrap_or_default();
     // A body without a length may reach the size limit.
     let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
     let bytes_max = operation.body_bytes_max();
@@ -240,11 +233,16 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
         length => Some(memory::for_body(length.unwrap_or(bytes_max).min(bytes_max)).await?),
     };
     let body = if is_open { Bytes::new() } else { read_body(body, bytes_max).await? };
+    // The caller may have delayed the body until after the deletion of its token.
+    if !is_open && length != Some(0) {
+        admit(node, &request, operation, origin, &action).await?;
+    }
+    let (query, headers) = (read_query(query), request.into_parts().0.headers);
     let known = match operation.method == Method::GET {
-        true => parts.headers.get(header::IF_NONE_MATCH).cloned(),
+        true => headers.get(header::IF_NONE_MATCH).cloned(),
         false => None,
     };
-    let call = Call { caller, arguments, query: read_query(query), headers: parts.headers, body, action };
+    let call = Call { caller, arguments, query, headers, body, action };
     let mut response = (operation.handle)(node.clone(), call).await?;
     if operation.method == Method::GET {
         add_age_headers(node, &mut response).await;
@@ -255,6 +253,38 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
         *response.body_mut() = reply::whole(Bytes::new());
     }
     Ok(response)
+}
+
+/// Returns the caller if it may do the operation now. Otherwise records the attempt for the audit log.
+async fn admit(
+    node: &Node,
+    request: &Request<()>,
+    operation: &Operation,
+    origin: &Origin,
+    action: &Action,
+) -> Result<Caller, Refusal> {
+    let caller =
+        authorise(node, request, operation, origin).await.map_err(|Unauthorised { refusal, why }| {
+            if let Some((reason, owner)) = why {
+                node.refusals.add(reason, owner.as_deref(), action.clone());
+            }
+            refusal
+        })?;
+    check_membership(node, operation, origin).await?;
+    Ok(caller)
+}
+
+/// Fails if this node was removed, because its data and its list of tokens are out of date. It still
+/// reports its own state, and answers all requests on the local socket.
+async fn check_membership(node: &Node, operation: &Operation, origin: &Origin) -> Result<(), Refusal> {
+    let is_about_itself = ["/v1/cluster", "/metrics"].contains(&operation.path);
+    if matches!(origin, Origin::Socket) || operation.role.is_none() || is_about_itself {
+        return Ok(());
+    }
+    match &*node.member.read().await {
+        Some(member) if member.consensus.was_removed_itself() => Err(Refusal::removed()),
+        _ => Ok(()),
+    }
 }
 
 /// Describes a request for the history.
@@ -323,7 +353,7 @@ impl From<Refusal> for Unauthorised {
 
 async fn authorise(
     node: &Node,
-    request: &Request<Incoming>,
+    request: &Request<()>,
     operation: &Operation,
     origin: &Origin,
 ) -> Result<Caller, Unauthorised> {
@@ -363,7 +393,7 @@ async fn authorise(
 /// without a token and without a valid session is no error.
 async fn identify(
     node: &Node,
-    request: &Request<Incoming>,
+    request: &Request<()>,
     address: IpAddr,
     is_needed: bool,
 ) -> Result<Option<Caller>, Unauthorised> {
@@ -394,11 +424,11 @@ async fn identify(
     let is_own = credentials::is_same_origin(request);
     let key = credentials::key(request.headers());
     match cookie.and_then(|cookie| credentials::verify(&cluster, cookie, key, now_ms)) {
-        Some(token) if is_own => Ok(Some(Caller { label: token.label.clone(), role: token.role })),
+        Some((label, role)) if is_own => Ok(Some(Caller { label, role })),
         _ if !is_needed => Ok(None),
-        Some(token) => {
+        Some((label, _)) => {
             let detail = "the cookie of a session is only valid in requests of the console itself";
-            Err(refuse(RefusalReason::TokenInvalid, Some(token.label.as_str()), detail))
+            Err(refuse(RefusalReason::TokenInvalid, Some(&label), detail))
         }
         None => Err(refuse(RefusalReason::TokenInvalid, None, "the session has ended: log in again")),
     }

@@ -1,13 +1,18 @@
 //! The credentials in a request to the admin API. They are read before the caller is known, so the fuzz
 //! target `tokens` covers this file.
 //!
-//! A session has two halves (docs/adr/0064). Scripts can't read the cookie, `ID.END.SIGNATURE`, but browsers
-//! send it to all ports of the host. Only pages from the admin port can read the key. Nothing is stored for a
-//! session, so it is valid on every node, needs no quorum, and ends with its token.
+//! A session has two halves (docs/adr/0064). The cookie, `END.TOKEN`, has the encrypted admin token.
+//! Scripts can't read it, but browsers send it to all ports of the host. The key is needed to decrypt
+//! the token, and only pages from the admin port can read it. Nothing is stored for a session, so it is
+//! valid on every node, needs no quorum, and ends with its token. The data of a node or a backup is not
+//! enough to make a session, because it has only the digests of tokens.
 
-use aws_lc_rs::hmac;
+use aws_lc_rs::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
+    hmac,
+};
 use http::{HeaderMap, Request, header};
-use model::cluster::{AdminToken, Cluster};
+use model::cluster::{Cluster, Role};
 
 use crate::tokens;
 
@@ -15,6 +20,9 @@ use crate::tokens;
 pub(super) const COOKIE: &str = "__Host-phalanx";
 /// The header with the key of a session: in the response to a login, and in all later requests.
 pub(super) const KEY_HEADER: &str = "x-phalanx-session-key";
+
+/// Each key encrypts only one token, so the nonce can be fixed.
+const NONCE: [u8; 12] = [0; 12];
 
 /// The halves of a new session.
 pub(super) struct Issued {
@@ -27,7 +35,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
 }
 
-/// The value of the session cookie. HTTP/2 may split cookies into several lines.
+/// The value of the session cookie. Proxies may split cookies into several lines.
 pub(super) fn cookie(headers: &HeaderMap) -> Option<&str> {
     let lines = headers.get_all(header::COOKIE).into_iter();
     let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
@@ -52,44 +60,41 @@ pub(super) fn key(headers: &HeaderMap) -> &str {
     headers.get(KEY_HEADER).and_then(|key| key.to_str().ok()).unwrap_or_default()
 }
 
-/// Returns a session for the token with this id. `None` if there is no such token.
-pub(super) fn issue(cluster: &Cluster, id: &str, ends_s: u64) -> Option<Issued> {
-    let (pepper, token) = (&cluster.founding.as_ref()?.pepper.0, cluster.admin_tokens.get(id)?);
-    let pepper = hmac::Key::new(hmac::HMAC_SHA256, pepper.as_bytes());
-    let signed = format!("{id}.{ends_s}");
-    let sign = |half: &str| {
-        let key = hmac::sign(&pepper, format!("phalanx session {half} {}", token.digest).as_bytes());
-        tokens::hex(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_ref()), signed.as_bytes()).as_ref())
-    };
-    Some(Issued { cookie: format!("{signed}.{}", sign("cookie")), key: sign("key") })
+/// Returns a session for the admin token with this text. `None` if the cluster is not formed.
+pub(super) fn issue(cluster: &Cluster, token: &str, ends_s: u64) -> Option<Issued> {
+    let (key, ends_s, mut sealed) = (tokens::secret().0, ends_s.to_string(), token.as_bytes().to_vec());
+    let nonce = Nonce::assume_unique_for_key(NONCE);
+    derive_cipher(cluster, &key)?.seal_in_place_append_tag(nonce, Aad::from(&ends_s), &mut sealed).ok()?;
+    Some(Issued { cookie: format!("{ends_s}.{}", tokens::hex(&sealed)), key })
 }
 
-/// Returns the token for which a session stands, or `None` if the session is invalid at `now_ms`.
-pub(super) fn verify<'c>(
-    cluster: &'c Cluster,
-    cookie: &str,
-    key: &str,
-    now_ms: u64,
-) -> Option<&'c AdminToken> {
-    let mut parts = cookie.split('.');
-    let (id, ends_s) = (parts.next()?, parts.next()?.parse().ok()?);
-    let (token, issued) = (cluster.admin_tokens.get(id)?, issue(cluster, id, ends_s)?);
-    let is_valid = tokens::same(cookie, &issued.cookie)
-        && tokens::same(key, &issued.key)
-        && now_ms / 1_000 < ends_s
-        && token.expires_at_ms.is_none_or(|end_ms| now_ms < end_ms);
-    is_valid.then_some(token)
+/// Returns the label and the role of the session's token, or `None` if the session is invalid at `now_ms`.
+pub(super) fn verify(cluster: &Cluster, cookie: &str, key: &str, now_ms: u64) -> Option<(String, Role)> {
+    let (ends_s, digits) = cookie.split_once('.')?;
+    ends_s.parse::<u64>().ok().filter(|ends_s| now_ms / 1_000 < *ends_s)?;
+    let mut sealed = tokens::unhex(digits).filter(|sealed| tokens::hex(sealed) == digits)?;
+    let nonce = Nonce::assume_unique_for_key(NONCE);
+    let token = derive_cipher(cluster, key)?.open_in_place(nonce, Aad::from(ends_s), &mut sealed).ok()?;
+    tokens::verify_admin(cluster, std::str::from_utf8(token).ok()?, now_ms)
+}
+
+/// Derives the cipher of a session from its key and the pepper, so that `rotate-secrets` ends the session.
+fn derive_cipher(cluster: &Cluster, key: &str) -> Option<LessSafeKey> {
+    let pepper = hmac::Key::new(hmac::HMAC_SHA256, cluster.founding.as_ref()?.pepper.0.as_bytes());
+    let derived = hmac::sign(&pepper, format!("phalanx session {key}").as_bytes());
+    UnboundKey::new(&AES_256_GCM, derived.as_ref()).ok().map(LessSafeKey::new)
 }
 
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;
-    use model::cluster::{Founding, Role, Secret};
+    use model::cluster::{Founding, Secret};
 
     use super::*;
     use crate::tokens::Admin;
 
-    fn cluster() -> Cluster {
+    /// Returns a cluster with one token, which expires after 9 s, and this token.
+    fn cluster() -> (Cluster, Admin) {
         let founding = Founding {
             cluster_id: String::new(),
             epoch: 1,
@@ -98,48 +103,58 @@ mod tests {
             pepper: tokens::secret(),
             pepper_number: 0,
         };
-        let token = |role, end_ms| Admin::generate().stored(role, "ana".into(), end_ms);
-        let admin_tokens =
-            [("a".into(), token(Role::Viewer, Some(9_000))), ("b".into(), token(Role::Admin, None))];
-        Cluster { founding: Some(founding), admin_tokens: admin_tokens.into(), ..Cluster::default() }
+        let token = Admin::generate();
+        let admin_tokens = [(token.id.clone(), token.stored(Role::Viewer, "ana".into(), Some(9_000)))].into();
+        (Cluster { founding: Some(founding), admin_tokens, ..Cluster::default() }, token)
     }
 
     #[test]
     fn a_session_ends_at_its_time_with_its_token_and_with_the_pepper() {
         let role = |cluster: &Cluster, session: &Issued, now_ms| {
-            verify(cluster, &session.cookie, &session.key, now_ms).map(|token| token.role)
+            verify(cluster, &session.cookie, &session.key, now_ms).map(|(_, role)| role)
         };
-        let mut cluster = cluster();
-        let (short, long) = (issue(&cluster, "a", 5).unwrap(), issue(&cluster, "a", 50).unwrap());
+        let (mut cluster, token) = cluster();
+        let [short, long] = [5, 50].map(|ends_s| issue(&cluster, &token.text(), ends_s).unwrap());
         assert_eq!([4_999, 5_000].map(|now_ms| role(&cluster, &short, now_ms)), [Some(Role::Viewer), None]);
         assert_eq!([8_999, 9_000].map(|now_ms| role(&cluster, &long, now_ms)), [Some(Role::Viewer), None]);
         let mut rotated = cluster.clone();
         rotated.founding.as_mut().unwrap().pepper = tokens::secret();
         assert_eq!(role(&rotated, &long, 0), None);
-        cluster.admin_tokens.remove("a");
+        cluster.admin_tokens.clear();
         assert_eq!(role(&cluster, &long, 0), None);
     }
 
     #[test]
-    fn no_part_of_a_cookie_can_be_changed() {
-        let cluster = cluster();
-        let Issued { cookie, key } = issue(&cluster, "a", 5).unwrap();
-        let signature = cookie.rsplit('.').next().unwrap();
-        for head in ["b.5", "a.6", "a.+5", "a", "", "a.5.", "a.99999999999999999999999"] {
-            assert!(verify(&cluster, &format!("{head}.{signature}"), &key, 0).is_none(), "{head}");
+    fn the_stored_data_is_not_enough_to_make_a_session() {
+        let (cluster, token) = cluster();
+        let mut guessed = Admin::generate();
+        guessed.id.clone_from(&token.id);
+        for text in [guessed.text(), token.id.clone(), cluster.admin_tokens[&token.id].digest.clone()] {
+            let Issued { cookie, key } = issue(&cluster, &text, 5).unwrap();
+            assert_eq!(verify(&cluster, &cookie, &key, 0), None);
         }
-        assert!(verify(&cluster, "a.5", &key, 0).is_none() && verify(&cluster, "a.5.", &key, 0).is_none());
+    }
+
+    #[test]
+    fn no_part_of_a_cookie_can_be_changed() {
+        let (cluster, token) = cluster();
+        let Issued { cookie, key } = issue(&cluster, &token.text(), 5).unwrap();
+        let sealed = cookie.strip_prefix("5.").unwrap();
+        for head in ["6", "+5", "05", "", "5.", "99999999999999999999999"] {
+            assert_eq!(verify(&cluster, &format!("{head}.{sealed}"), &key, 0), None, "{head}");
+        }
+        for changed in ["5", "5.", &cookie[..cookie.len() - 2], &cookie.to_uppercase()] {
+            assert_eq!(verify(&cluster, changed, &key, 0), None, "{changed}");
+        }
     }
 
     #[test]
     fn a_stolen_half_of_a_session_is_useless() {
-        let cluster = cluster();
-        let (Issued { cookie, key }, own) =
-            (issue(&cluster, "b", 5).unwrap(), issue(&cluster, "a", 5).unwrap());
-        for guess in ["", own.key.as_str(), cookie.rsplit('.').next().unwrap()] {
-            assert!(verify(&cluster, &cookie, guess, 0).is_none(), "{guess}");
-        }
-        assert!(verify(&cluster, &format!("b.5.{key}"), &key, 0).is_none());
+        let (cluster, token) = cluster();
+        let [stolen, other] = [(); 2].map(|()| issue(&cluster, &token.text(), 5).unwrap());
+        assert_eq!(verify(&cluster, &stolen.cookie, "", 0), None);
+        assert_eq!(verify(&cluster, &stolen.cookie, &other.key, 0), None);
+        assert_eq!(verify(&cluster, &other.cookie, &stolen.key, 0), None);
     }
 
     #[test]

@@ -73,8 +73,8 @@ impl Refusal {
     }
 
     pub(crate) fn removed() -> Self {
-        let detail = "this node was removed from its cluster; nothing was changed. Ask another node; to have \
-                      this one join again, stop it and empty its data folder";
+        let detail = "this node was removed from its cluster; nothing was changed. Ask another node \
+                      (gwctl --address HOST:PORT). To use this one again, stop it and empty its data folder";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "removed", detail)
     }
 

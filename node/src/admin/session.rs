@@ -13,7 +13,6 @@ use crate::{
     },
     identity,
     node::Node,
-    tokens::Admin,
 };
 
 /// The path of the operations on the session.
@@ -35,13 +34,12 @@ pub(super) async fn get(_: Arc<Node>, call: Call) -> Answer {
 pub(super) async fn begin(node: Arc<Node>, call: Call) -> Answer {
     console::check_enabled(&node)?;
     // A cookie must not renew itself.
-    let token = bearer(&call.headers).and_then(|text| Admin::parse(text).ok());
     let missing =
         || Refusal::unauthenticated("a session begins with an admin token: Authorization: Bearer gwa1.…");
-    let id = token.ok_or_else(missing)?.id;
+    let token = bearer(&call.headers).ok_or_else(missing)?;
     let member = node.member.read().await;
     let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
-    let issued = issue(&cluster, &id, identity::now_ms() / 1_000 + LIFETIME_S).ok_or_else(missing)?;
+    let issued = issue(&cluster, token, identity::now_ms() / 1_000 + LIFETIME_S).ok_or_else(missing)?;
     let mut response = set_cookie(describe(call, true)?, &issued.cookie, LIFETIME_S)?;
     response.headers_mut().insert(KEY_HEADER, header_value(&issued.key)?);
     Ok(response)
