@@ -260,6 +260,11 @@ fn answer<'a, R>(
         let mut places = raft::Places::new(HANDSHAKES_MAX, HANDSHAKES_MAX);
         loop {
             tokio::select! {
+                // Ended tasks come first. Otherwise they would pile up in a flood.
+                biased;
+                Some(ended) = handshakes.join_next_with_id() => {
+                    places.remove(ended.map_or_else(|error| error.id(), |(id, ())| id));
+                }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
                         let handshake = acceptor.accept(stream);
@@ -274,9 +279,6 @@ fn answer<'a, R>(
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
                 },
-                Some(ended) = handshakes.join_next_with_id() => {
-                    places.remove(ended.map_or_else(|error| error.id(), |(id, ())| id));
-                }
             }
         }
     })

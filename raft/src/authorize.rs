@@ -86,7 +86,7 @@ where
             let connection = request.extensions().get::<PeerConnection>();
             let certificate = connection.and_then(|connection| connection.certificate.clone());
             match authorize(&consensus, request.uri().path(), certificate).await {
-                Ok(Some(peer)) => {
+                Ok(Access::Member(peer)) => {
                     // A new member may have been unknown at its handshake.
                     if let Some(allowance) = request.extensions().get::<Allowance>() {
                         allowance.lift();
@@ -100,7 +100,12 @@ where
                     drop(reserved);
                     answer
                 }
-                Ok(None) => routes.oneshot(request).await,
+                Ok(Access::Join) => routes.oneshot(request).await,
+                // This happens in a normal join or removal, so it is not logged as a refusal.
+                Ok(Access::RaftOnly(id)) => Ok(Status::permission_denied(format!(
+                    "node {id} is about to join or leave the cluster and may only make calls of the Raft group"
+                ))
+                .into_http()),
                 Err(status) => {
                     if let Some(connection) = connection {
                         on_refusal(connection.address.ip(), status.message());
@@ -112,15 +117,25 @@ where
     }
 }
 
-/// The member that may call `path`; `None` if everyone may.
+/// What the caller of a service may do.
+enum Access {
+    /// Everyone may ask to join.
+    Join,
+    /// This member may make the call.
+    Member(PeerId),
+    /// This node is joining or leaving, and has called another service than Raft.
+    RaftOnly(NodeId),
+}
+
+/// Decides about a call of `path`. Fails for strangers and removed nodes.
 async fn authorize(
     consensus: &Consensus,
     path: &str,
     certificate: Option<PeerCertificate>,
-) -> Result<Option<PeerId>, Status> {
+) -> Result<Access, Status> {
     let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     if service == join_server::SERVICE_NAME {
-        return Ok(None);
+        return Ok(Access::Join);
     }
     let certificate =
         certificate.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
@@ -130,12 +145,11 @@ async fn authorize(
         consensus.directory().first_roll_call().await;
     }
     match recognise(consensus, &certificate).await {
-        Standing::Member => Ok(Some(PeerId(certificate.node_id))),
-        Standing::RaftOnly if service == raft_server::SERVICE_NAME => Ok(Some(PeerId(certificate.node_id))),
-        Standing::RaftOnly => Err(Status::permission_denied(format!(
-            "node {} is about to join or leave the cluster and may only make calls of the Raft group",
-            certificate.node_id
-        ))),
+        Standing::Member => Ok(Access::Member(PeerId(certificate.node_id))),
+        Standing::RaftOnly if service == raft_server::SERVICE_NAME => {
+            Ok(Access::Member(PeerId(certificate.node_id)))
+        }
+        Standing::RaftOnly => Ok(Access::RaftOnly(certificate.node_id)),
         Standing::Unknown => Err(Status::permission_denied(format!(
             "none of the members that this node can reach knows node {} with this public key",
             certificate.node_id
@@ -156,13 +170,20 @@ pub(crate) async fn recognise(consensus: &Consensus, certificate: &PeerCertifica
     if standing != Standing::Unknown {
         return standing;
     }
-    let mut asked = consensus.members_asked().lock().await;
+    let mut asked = consensus.members_asked().clone().lock_owned().await;
     // Another call may have asked the members in the meantime.
     let standing = consensus.directory().standing(certificate);
     if standing != Standing::Unknown || asked.is_some_and(|at: Instant| at.elapsed() < MEMBERS_INTERVAL) {
         return standing;
     }
-    roll_call::ask(consensus).await;
-    *asked = Some(Instant::now());
+    // In a task of its own, because the caller can cancel its call. It could then start roll calls
+    // without a pause, and keep each of them from finishing.
+    let asker = consensus.clone();
+    let asking = tokio::spawn(async move {
+        roll_call::ask(&asker).await;
+        *asked = Some(Instant::now());
+    });
+    // The task only fails if the node stops.
+    let _ = asking.await;
     consensus.directory().standing(certificate)
 }

@@ -71,7 +71,7 @@ struct Inner {
     levels: Levels,
     clock_offsets: watch::Sender<ClockOffsets>,
     /// When the other members were last asked who the members are.
-    members_asked: tokio::sync::Mutex<Option<Instant>>,
+    members_asked: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 /// This node's membership in the Raft group. Cheap to clone.
@@ -145,7 +145,7 @@ impl Consensus {
             addresses,
             levels,
             clock_offsets: watch::Sender::default(),
-            members_asked: tokio::sync::Mutex::default(),
+            members_asked: Arc::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;
@@ -379,7 +379,7 @@ impl Consensus {
         self.inner.levels.get(node)
     }
 
-    pub(crate) fn members_asked(&self) -> &tokio::sync::Mutex<Option<Instant>> {
+    pub(crate) fn members_asked(&self) -> &Arc<tokio::sync::Mutex<Option<Instant>>> {
         &self.inner.members_asked
     }
 

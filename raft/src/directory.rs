@@ -165,6 +165,15 @@ impl Directory {
         ))
     }
 
+    /// Returns once the holder of the certificate was removed, or `None` if this node stops first.
+    pub(crate) async fn wait_for_removal(&self, certificate: &PeerCertificate) -> Option<()> {
+        let mut cluster = self.cluster.clone();
+        while !matches!(self.standing(certificate), Standing::Removed(_)) {
+            cluster.changed().await.ok()?;
+        }
+        Some(())
+    }
+
     /// The public key of a node that this one may call.
     pub(crate) fn public_key(&self, node: NodeId) -> Option<String> {
         let cluster = self.cluster.borrow();

@@ -52,6 +52,8 @@ const MEMBER_CONNECTIONS_MAX: usize = 8;
 const STRANGER_CONNECTIONS_MAX: usize = 32;
 /// The longest that a connection of a stranger may last. Joining takes up to 15 s.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the calls of a removed node may take to finish. One of them may be its own removal.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls in progress may take to finish at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -83,7 +85,32 @@ pub(crate) async fn serve(
     let mut stranger_places = Places::<IpAddr>::new(STRANGER_CONNECTIONS_MAX, STRANGER_CONNECTIONS_MAX);
     loop {
         tokio::select! {
+            // New connections come last. Otherwise ended tasks would pile up in a flood, and the
+            // finished handshakes of members would wait behind them.
+            biased;
             () = shutdown.cancelled() => break,
+            Some(ended) = connections.join_next_with_id() => {
+                member_places.remove(task_id(&ended));
+                stranger_places.remove(task_id(&ended));
+            }
+            Some(ended) = handshakes.join_next_with_id() => {
+                handshake_places.remove(task_id(&ended));
+                let Ok((_, accepted)) = ended else { continue };
+                match accepted {
+                    Ok(accepted) => {
+                        let (member, address) = (accepted.member, accepted.connection.address);
+                        let task = connections.spawn(serve_connection(accepted, services.clone(), shutdown.clone()));
+                        match member {
+                            Some(member) => {
+                                member_ips.note(member, Direction::Incoming, address.ip());
+                                member_places.add(member, task);
+                            }
+                            None => stranger_places.add(network_of(address.ip()), task),
+                        }
+                    }
+                    Err(error) => tracing::debug!(%error, "a connection to the peer port failed in its handshake"),
+                }
+            }
             accepted = listener.accept() => match accepted {
                 Ok((tcp, address)) => {
                     // The number of a new descriptor shows how many are open. Storage needs the
@@ -106,28 +133,6 @@ pub(crate) async fn serve(
                     sleep(Duration::from_millis(50)).await;
                 }
             },
-            Some(ended) = handshakes.join_next_with_id() => {
-                handshake_places.remove(task_id(&ended));
-                let Ok((_, accepted)) = ended else { continue };
-                match accepted {
-                    Ok(accepted) => {
-                        let (member, address) = (accepted.member, accepted.connection.address);
-                        let task = connections.spawn(serve_connection(accepted, services.clone(), shutdown.clone()));
-                        match member {
-                            Some(member) => {
-                                member_ips.note(member, Direction::Incoming, address.ip());
-                                member_places.add(member, task);
-                            }
-                            None => stranger_places.add(network_of(address.ip()), task),
-                        }
-                    }
-                    Err(error) => tracing::debug!(%error, "a connection to the peer port failed in its handshake"),
-                }
-            }
-            Some(ended) = connections.join_next_with_id() => {
-                member_places.remove(task_id(&ended));
-                stranger_places.remove(task_id(&ended));
-            }
         }
     }
     drop(handshakes);
@@ -195,6 +200,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
             .max_concurrent_streams(4);
         STRANGER_TIMEOUT
     };
+    let (consensus, certificate) = (services.consensus().clone(), member.and(connection.certificate.clone()));
     let service = tower::service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(connection.clone());
         request.extensions_mut().insert(allowance.clone());
@@ -206,7 +212,9 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
         // An error means that the connection broke: the caller sees that, too.
         _ = timeout(limit, &mut serving) => return,
         () = shutdown.cancelled() => {}
+        // The connection has the limits of a member, so a removed node must not keep it.
+        Some(()) = async { consensus.directory().wait_for_removal(certificate.as_ref()?).await } => {}
     }
     serving.as_mut().graceful_shutdown();
-    let _ = serving.await;
+    let _ = timeout(CLOSE_TIMEOUT, serving).await;
 }

@@ -22,13 +22,13 @@ use rustls::CertificateError;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::{
     net::TcpStream,
-    sync::{Semaphore, SemaphorePermit, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
 use tonic::{Request, Response, Status};
 
-use super::{ANY_NAME, Group, rate::AddressRates, status};
+use super::{ANY_NAME, Group, JOIN_TIMEOUT, rate::AddressRates, status};
 use crate::{
     identity::{self, NodeIdentity},
     logins::{PEER_PORT, RefusedLogins},
@@ -54,8 +54,9 @@ pub(crate) struct JoinService<G> {
     cluster: watch::Receiver<Arc<Cluster>>,
     /// The queue for callers with a valid join token.
     invited: Queue,
-    /// The queue for callers whose token this node doesn't know. It may be a new token that only
-    /// the leader knows yet.
+    /// The queue for callers whose token is unknown, expired or used up. Only the leader may know a
+    /// new token yet, and a node may repeat the request that has used up its token. All these callers
+    /// share one rate limit, so that many addresses can't keep the leader busy.
     strangers: Queue,
     logins: Arc<RefusedLogins>,
     /// The secret of the installation, for nodes that want to know whether to trust this one.
@@ -64,21 +65,25 @@ pub(crate) struct JoinService<G> {
 
 /// The limits for one group of callers, so that strangers can't use up the limits of valid callers.
 struct Queue {
-    slots: Semaphore,
+    slots: Arc<Semaphore>,
     rates: AddressRates,
 }
 
 impl Queue {
     fn new() -> Self {
-        Self { slots: Semaphore::new(JOINS_MAX), rates: AddressRates::new() }
+        Self { slots: Arc::new(Semaphore::new(JOINS_MAX)), rates: AddressRates::new() }
     }
 
-    async fn enter(&self, address: IpAddr) -> Result<SemaphorePermit<'_>, Status> {
+    async fn enter(&self, address: IpAddr) -> Result<OwnedSemaphorePermit, Status> {
         if !self.rates.admit(address, Instant::now()) {
-            let reason = "too many join requests from this address: try again in 10 s";
+            let reason = "too many join requests: try again in 10 s";
             return Err(status(Code::Exhausted, reason));
         }
-        self.slots.acquire().await.map_err(|_| status(Code::Unavailable, "this node is shutting down"))
+        self.slots
+            .clone()
+            .acquire_owned()
+            .await
+            .map_err(|_| status(Code::Unavailable, "this node is shutting down"))
     }
 }
 
@@ -99,13 +104,25 @@ impl<G: Group> JoinService<G> {
         JoinServer::new(self).max_decoding_message_size(REQUEST_BYTES_MAX)
     }
 
-    async fn forward(&self, request: JoinRequest, forwarded: bool) -> Result<JoinReply, Status> {
+    async fn forward(
+        &self,
+        request: JoinRequest,
+        forwarded: bool,
+        slot: OwnedSemaphorePermit,
+    ) -> Result<JoinReply, Status> {
         let nobody = || status(Code::Unavailable, "the cluster has no leader now: try again");
         let leader = self.group.leader().filter(|_| !forwarded).ok_or_else(nobody)?;
         let channel = self.group.channel(leader).map_err(|error| refusal(&error))?;
         let mut request = Request::new(request);
         request.metadata_mut().insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
-        Ok(JoinClient::new(channel).join(request).await?.into_inner())
+        // The caller must not be able to cancel the call. After many cancelled calls, the leader
+        // would close the connection, which Raft uses too.
+        let call = tokio::spawn(async move {
+            let _slot = slot;
+            timeout(JOIN_TIMEOUT, JoinClient::new(channel).join(request)).await.ok()
+        });
+        let silent = || status(Code::Unavailable, "the leader did not answer: try again");
+        Ok(call.await.ok().flatten().ok_or_else(silent)??.into_inner())
     }
 
     async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
@@ -231,16 +248,14 @@ impl<G: Group> JoinService<G> {
         check_form(&request)?;
         let leads = self.group.leader() == Some(self.identity.node_id);
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
-        let invited = find_token(&self.cluster.borrow(), &request.token_id, &digest).map(drop);
-        if leads {
-            invited?;
-            let _slot = self.invited.enter(address).await?;
-            self.admit(request).await
-        } else {
-            let queue = if invited.is_ok() { &self.invited } else { &self.strangers };
-            let _slot = queue.enter(address).await?;
-            self.forward(request, forwarded).await
-        }
+        let is_usable = |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > identity::now_ms();
+        let invited = find_token(&self.cluster.borrow(), &request.token_id, &digest).map(is_usable);
+        let slot = match invited {
+            Err(unknown) if leads => return Err(unknown),
+            Ok(true) => self.invited.enter(address).await?,
+            Ok(false) | Err(_) => self.strangers.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+        };
+        if leads { self.admit(request).await } else { self.forward(request, forwarded, slot).await }
     }
 }
 

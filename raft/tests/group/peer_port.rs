@@ -383,6 +383,25 @@ async fn a_node_that_was_off_does_not_follow_a_node_that_was_removed_meanwhile()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_open_connections_of_a_removed_node_are_closed() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(1), CLUSTER)).unwrap();
+    let connector = tokio_rustls::TlsConnector::from(ca.tls(second.id, &second.key).client);
+    let mut stream = connector.connect(name, connect_from([127, 0, 0, 1], &first).await).await.unwrap();
+    stream.read_u8().await.unwrap();
+
+    let change = ClusterChange::Remove { node_id: NodeId(second.id) };
+    first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    let closed = tokio::time::timeout(LONG, stream.read_to_end(&mut Vec::new())).await;
+    assert!(closed.is_ok(), "the connection is still open");
+    first.stop().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_node_never_receives_the_new_secrets() {
     let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;

@@ -1,6 +1,7 @@
 //! Tests nodes against unauthenticated clients, local users, and users with few permissions.
 
 use std::{
+    io::{BufRead, Read, Write},
     net::TcpStream,
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
@@ -9,6 +10,11 @@ use std::{
 
 use phalanx_tests::{Cluster, Origin, http, until};
 use serde_json::{Value, json};
+
+use crate::console::connect_with_tls;
+
+/// The first bytes of a client in HTTP/2.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Returns the arguments with which gwctl connects to the admin port of the first node, with this
 /// token. Writes the token and the CA to files in `dir`.
@@ -36,6 +42,67 @@ fn idle_connections_do_not_block_the_admin_port() {
         (0..600).map(|_| TcpStream::connect(cluster.nodes[0].admin_tls).unwrap()).collect();
     assert!(gwctl(&cluster, &connection, "cluster status").contains("healthy"));
     drop(idle);
+}
+
+#[test]
+fn the_admin_port_refuses_a_head_of_more_than_16_kib() {
+    let cluster = Cluster::form(1);
+    let port = (cluster.nodes[0].admin_tls, "127.0.0.1", cluster.formed["ca_certificate"].as_str().unwrap());
+    for (length, status) in [(16_000, 200), (16_400, 431)] {
+        let (mut stream, cookie) = (connect_with_tls(port, true).unwrap(), "a".repeat(length));
+        let answer = http::exchange(&mut stream, "GET", "/healthz", &[("cookie", &cookie)], &[]).unwrap();
+        assert_eq!(answer.status, status, "{length} bytes");
+    }
+}
+
+#[test]
+fn the_admin_port_does_not_speak_http_2() {
+    let cluster = Cluster::form(1);
+    let port = (cluster.nodes[0].admin_tls, "127.0.0.1", cluster.formed["ca_certificate"].as_str().unwrap());
+    let mut stream = connect_with_tls(port, true).unwrap().into_inner();
+    stream.write_all(PREFACE).unwrap();
+    assert_eq!(stream.conn.alpn_protocol(), Some(&b"http/1.1"[..]));
+    assert!(stream.read_exact(&mut [0]).is_err(), "the node has answered the preface of HTTP/2");
+}
+
+#[test]
+fn frames_of_a_stranger_do_not_fill_the_log() {
+    let cluster = Cluster::form(1);
+    let port = (cluster.nodes[0].peer, "127.0.0.1", cluster.formed["ca_certificate"].as_str().unwrap());
+    let mut stream = connect_with_tls(port, true).unwrap().into_inner();
+    let (settings, ack, ping) =
+        (b"\0\0\0\x04\0\0\0\0\0", b"\0\0\x08\x06\x01\0\0\0\0no ping!", b"\0\0\x08\x06\0\0\0\0\0the end.");
+    stream.write_all(&[PREFACE, settings, &ack.repeat(100), ping].concat()).unwrap();
+    let mut received = Vec::new();
+    while !received.ends_with(b"the end.") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).unwrap();
+        received.extend(byte);
+    }
+    let log = cluster.nodes[0].log_text();
+    assert!(!log.contains("PING"), "{log}");
+}
+
+#[test]
+fn a_request_fails_if_its_token_is_deleted_before_its_body_arrives() {
+    let cluster = Cluster::form(1);
+    let port = (cluster.nodes[0].admin_tls, "127.0.0.1", cluster.formed["ca_certificate"].as_str().unwrap());
+    let body = json!({"role": "admin", "label": "thief"});
+    let stolen = cluster.admin(0).must("POST", "/v1/tokens", &body);
+    let (mut stream, body) = (connect_with_tls(port, false).unwrap(), body.to_string());
+    let head = format!(
+        "POST /v1/tokens HTTP/1.1\r\nauthorization: Bearer {}\r\ncontent-length: {}\r\nexpect: 100-continue\r\n\r\n",
+        stolen["token"].as_str().unwrap(),
+        body.len()
+    );
+    stream.get_mut().write_all(head.as_bytes()).unwrap();
+    let mut interim = [0; 25];
+    stream.read_exact(&mut interim).unwrap();
+    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+
+    cluster.admin(0).must("DELETE", &format!("/v1/tokens/{}", stolen["id"].as_str().unwrap()), &Value::Null);
+    stream.get_mut().write_all(body.as_bytes()).unwrap();
+    assert_eq!(stream.lines().next().unwrap().unwrap(), "HTTP/1.1 401 Unauthorized");
 }
 
 #[test]
