@@ -20,6 +20,8 @@ use crate::{Command, Consensus, Error, PeerNode, Request, Response, forward::For
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of one step. A failed step is tried again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the remaining members have to answer before a removal is refused.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A learner that is at most this many entries behind counts as up to date.
 const LAG_MAX: u64 = 100;
 
@@ -201,7 +203,11 @@ pub(crate) async fn change_cluster(
         Command::Cluster(ClusterChange::Admit { feature_level, .. }) => Some(*feature_level),
         _ => None,
     };
-    let response = consensus.proposer().request(request, timeout).await?;
+    if let Some(node) = removed {
+        wait_for_majority_without(consensus, node, timeout.min(ANSWER_TIMEOUT)).await?;
+    }
+    let left = until.saturating_duration_since(Instant::now());
+    let response = consensus.proposer().request(request, left).await?;
     if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) = (joining, &response) {
         consensus.levels().set(*node, level);
     }
@@ -212,6 +218,54 @@ pub(crate) async fn change_cluster(
             out.unwrap_or(Err(Forwarded::Lost)).map(|()| response)
         }
         _ => Ok(response),
+    }
+}
+
+/// Waits until most voters other than `node` have answered a new heartbeat. Otherwise the removal of
+/// `node` would leave the cluster without a quorum.
+async fn wait_for_majority_without(
+    consensus: &Consensus,
+    node: NodeId,
+    timeout: Duration,
+) -> Result<(), Forwarded> {
+    let (start, mut watched) = (Instant::now(), consensus.raft().metrics());
+    loop {
+        let (cluster, metrics) = (consensus.cluster().borrow().clone(), watched.borrow_watched().clone());
+        if metrics.current_leader != Some(metrics.id) {
+            return Err(Forwarded::NotReady);
+        }
+        let is_voter = |id: &NodeId| metrics.membership_config.voter_ids().any(|voter| voter == id.0);
+        let mut others: Vec<NodeId> = cluster.nodes.keys().copied().filter(|id| *id != node).collect();
+        // If the only voter leaves, the learners take its place.
+        if others.iter().any(is_voter) {
+            others.retain(is_voter);
+        }
+        let has_answered = |id: &NodeId| {
+            let at = metrics.heartbeat.as_ref().and_then(|all| all.get(&id.0)?.as_ref());
+            id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed())
+        };
+        let silent: Vec<String> =
+            others.iter().filter(|id| !has_answered(id)).map(NodeId::to_string).collect();
+        let loses_voter = cluster.nodes.contains_key(&node) && is_voter(&node);
+        if !loses_voter || silent.is_empty() || 2 * silent.len() < others.len() {
+            return Ok(());
+        }
+        if start.elapsed() >= timeout && !consensus.status().quorum {
+            return Err(Forwarded::NotReady);
+        }
+        if start.elapsed() >= timeout {
+            let reason = format!(
+                "without node {node}, the cluster would have no quorum. First start or remove the nodes that don't \
+                 answer: {}",
+                silent.join(", ")
+            );
+            return Err(Error::Refused { code: Code::Conflict, reason }.into());
+        }
+        if let Ok(changed) =
+            tokio::time::timeout_at(start + timeout, WatchReceiver::changed(&mut watched)).await
+        {
+            changed.map_err(|_| Forwarded::NotReady)?;
+        }
     }
 }
 

@@ -75,7 +75,6 @@ async fn remove_member(node: &Node, member: &Member, call: &Call, node_id: NodeI
     if is_itself && member.consensus.was_removed_itself() {
         return reply::done();
     }
-    last_one_stays(member, node_id)?;
     crate::traffic::hand_over_before_removal(node, member, node_id).await;
     let removed = propose(member, call, ClusterChange::Remove { node_id }).await;
     // If this node has already removed itself, the others reject a repeated call because it is no
@@ -92,17 +91,6 @@ pub(super) async fn remove(node: Arc<Node>, call: Call) -> Answer {
     let id = call.arguments.first().and_then(|id| id.parse().ok()).map(NodeId);
     let node_id = id.ok_or_else(|| Refusal::invalid("a node's id is a number"))?;
     remove_member(&node, member, &call, node_id).await
-}
-
-fn last_one_stays(member: &Member, node_id: NodeId) -> Result<(), Refusal> {
-    let cluster = member.consensus.cluster().borrow().clone();
-    if cluster.nodes.len() == 1 && cluster.nodes.contains_key(&node_id) {
-        return Err(Refusal::of_code(
-            model::Code::Conflict,
-            "this is the last node of the cluster: stop it instead",
-        ));
-    }
-    Ok(())
 }
 
 /// `PUT /v1/cluster/freeze`

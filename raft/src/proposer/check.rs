@@ -1,7 +1,7 @@
 //! Checks a batch of jobs in order, each against the config as changed by the jobs before it.
 
 use model::{
-    Change, Code, Config, Feature, Outcome, Revision,
+    Change, Code, Config, Feature, NodeId, Outcome, Revision,
     cluster::{Cluster, ClusterChange, ConfigFreeze},
 };
 
@@ -28,6 +28,8 @@ struct Expected<'a> {
     /// The id of the change that makes the revision of `config`.
     made_by: u64,
     cluster: &'a Cluster,
+    /// The members that earlier jobs of the batch remove.
+    removed: Vec<NodeId>,
     waiting: Option<Waiting>,
     /// True if the history may remember actions: all members know it.
     has_history: bool,
@@ -45,7 +47,8 @@ pub(super) fn check(
     let State { config, made_by, cluster, history, .. } = state_machine.state();
     let waiting = history.unconfirmed().map(|change| state_machine.waiting_for(change));
     let has_history = may_have_history(levels, &cluster);
-    let mut expected = Expected { config, made_by, cluster: &cluster, waiting, has_history, admission };
+    let mut expected =
+        Expected { config, made_by, cluster: &cluster, removed: Vec::new(), waiting, has_history, admission };
     let (mut admitted, mut refused) = (Vec::with_capacity(jobs.len()), Vec::new());
     let mut admits_node = false;
     for job in jobs {
@@ -67,7 +70,7 @@ pub(super) fn check(
             continue;
         }
         let request = levels.check(feature, &cluster).and_then(|()| match &job.proposal {
-            Proposal::Request(request) => Ok(expected.request(request)),
+            Proposal::Request(request) => expected.request(request),
             Proposal::Edit(edit) => expected.admit(edit),
         });
         match request {
@@ -104,7 +107,7 @@ fn check_freeze(cluster: &Cluster) -> Result<(), Error> {
 
 impl Expected<'_> {
     /// Returns a request that does not change the config, as it is proposed.
-    fn request(&mut self, request: &Request) -> Request {
+    fn request(&mut self, request: &Request) -> Result<Request, Error> {
         let mut request = request.clone();
         match &request.command {
             // A freeze keeps the history from beginning, so it does not begin the history itself.
@@ -114,10 +117,17 @@ impl Expected<'_> {
             Command::Cluster(ClusterChange::Confirm { revision }) => {
                 self.waiting.take_if(|waiting| waiting.change.revision == *revision);
             }
+            Command::Cluster(ClusterChange::Remove { node_id }) => {
+                if self.cluster.nodes.keys().all(|id| id == node_id || self.removed.contains(id)) {
+                    let reason = "this is the last node of the cluster: stop it instead".to_owned();
+                    return Err(Error::Refused { code: Code::Conflict, reason });
+                }
+                self.removed.push(*node_id);
+            }
             _ => {}
         }
         request.action.take_if(|_| !self.has_history);
-        request
+        Ok(request)
     }
 
     /// Returns the request for an edit that may be made.

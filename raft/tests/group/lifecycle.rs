@@ -120,6 +120,44 @@ async fn a_removed_leader_transfers_the_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_would_lose_the_quorum_is_refused() {
+    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let third = join(&ca, &first, dirs[2].path()).await;
+    let (running, stopped) = (NodeId(second.id), NodeId(third.id));
+    third.stop().await;
+    let remove =
+        |node_id| first.consensus.cluster_change(ClusterChange::Remove { node_id }, "test", None, LONG);
+    let refused = remove(running).await.unwrap_err();
+    assert!(refused.to_string().ends_with(&format!("don't answer: {stopped}")), "{refused}");
+    for node_id in [stopped, running] {
+        assert_eq!(remove(node_id).await.unwrap(), ClusterOutcome::Done);
+    }
+    first.stop().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_stays_if_the_last_two_are_removed_at_once() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let remove = |id| {
+        first.consensus.cluster_change(ClusterChange::Remove { node_id: NodeId(id) }, "test", None, LONG)
+    };
+    let outcomes = <[_; 2]>::from(tokio::join!(remove(second.id), remove(first.id)));
+    let is_refused =
+        |outcome: &Result<_, _>| matches!(outcome, Err(Error::Refused { code: Code::Conflict, .. }));
+    assert!(outcomes.iter().any(is_refused), "{outcomes:?}");
+    assert_eq!(first.consensus.cluster().borrow().nodes.len(), 1);
+    first.stop().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
     let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
