@@ -103,8 +103,8 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
     // A restarted node gets the counters of the others, and they still have its own.
     cluster.nodes[1].kill();
     cluster.nodes[1].start();
-    until("the restarted node reaches the others", || {
-        (connected_nodes(&cluster, 1) == (3, false)).then_some(())
+    until("the restarted node and the others reach each other", || {
+        (0..3).all(|index| connected_nodes(&cluster, index) == (3, false)).then_some(())
     });
     assert!(admits(&cluster, 0, 5) + admits(&cluster, 2, 5) <= 2);
     let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).expect("the node responds").body;
