@@ -154,9 +154,9 @@ impl Client {
 
     /// Sends the request and returns the body of a successful response.
     ///
-    /// Nodes that cannot be reached are skipped. If a request was sent but got no response, it is
-    /// only repeated with another node if this is harmless: for reads, and for writes whose
-    /// `Idempotency-Key` leads to the same response.
+    /// Nodes that cannot be reached or were removed are skipped. If a request was sent but got no
+    /// response, it is only repeated with another node if this is harmless: for reads, and for
+    /// writes whose `Idempotency-Key` leads to the same response.
     pub(crate) async fn send(&self, call: Call) -> Result<Bytes, Failure> {
         self.exchange(call, read_body).await
     }
@@ -237,6 +237,11 @@ impl Client {
                 read(response).await.map_err(|reason| Attempt::Broken(format!("{from}: {reason}")))
             };
             match tokio::time::timeout(self.timeout, attempt).await {
+                Ok(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
+                    self.record(address, Addresses::avoid);
+                    let address = address.unwrap_or_default();
+                    reasons.push(format!("{address}: the node was removed from the cluster"));
+                }
                 Ok(Ok(answer)) => {
                     self.record(address, Addresses::record_success);
                     return answer;
@@ -275,6 +280,11 @@ impl Client {
         if let (Transport::Network { addresses, .. }, Some(address)) = (&self.transport, address) {
             note(addresses, address);
         }
+    }
+
+    /// Tries this address last from now on, because its node leaves the cluster.
+    pub(crate) fn avoid(&self, address: &str) {
+        self.record(Some(address), Addresses::avoid);
     }
 
     /// Removes the address of the node that responded last, because the node was removed from the

@@ -4,12 +4,13 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
-use crate::{Config, Kind, Route, cluster::Cluster, credential::is_credential};
+use crate::{Config, Kind, Name, cluster::Cluster, credential};
 
 const CERTIFICATES: &str = "private keys of certificates";
 const SECRETS: &str = "secrets of policies and upstreams";
-const CREDENTIALS: &str = "credentials in routes";
+const CREDENTIALS: &str = "credentials in the config";
 const ADMIN_TOKENS: &str = "admin tokens, as digests";
 
 /// The stored secrets of one kind.
@@ -39,7 +40,8 @@ impl fmt::Display for StoredSecrets {
 }
 
 /// Lists all secrets by kind, with at most `names_max` names for each kind. Names contain only
-/// printable ASCII characters. Kinds without secrets are omitted.
+/// printable ASCII characters. Kinds without secrets are omitted. This parses all routes, so it
+/// can take a second.
 pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredSecrets> {
     // All fields are listed here, so that the compiler reminds us to consider a new one.
     let Cluster {
@@ -69,16 +71,31 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
         let names = config.names_after(kind, "").chain(unreadable.map(|(_, name)| name.clone()));
         names.map(|name| name.to_string())
     };
-    add(CERTIFICATES, &mut objects(Kind::Certificate));
-    add(SECRETS, &mut objects(Kind::Secret));
-    let routes = config.routes.iter();
-    add(
-        CREDENTIALS,
-        &mut routes.flat_map(|(name, route)| {
-            credential_headers(&route.spec).map(move |header| format!("{name}: {header}"))
-        }),
-    );
-    add("API keys, as digests", &mut objects(Kind::Key));
+    let mut with_credentials = Vec::new();
+    for kind in Kind::ALL {
+        match kind {
+            Kind::Key => add("API keys, as digests", &mut objects(kind)),
+            Kind::Certificate => add(CERTIFICATES, &mut objects(kind)),
+            Kind::Secret => add(SECRETS, &mut objects(kind)),
+            Kind::RotatingKey => add(
+                "keys of token issuers and logins",
+                &mut config.rotating_keys.values().map(|key| key.spec.policy.to_string()),
+            ),
+            Kind::Upstream
+            | Kind::Policy
+            | Kind::Group
+            | Kind::Consumer
+            | Kind::Route
+            | Kind::TcpRoute
+            | Kind::Sink => {
+                let names = config.names_after(kind, "").filter(|name| has_credential(config, kind, name));
+                with_credentials.extend(names.map(|name| format!("{kind} {name}")));
+            }
+            // There is no wildcard, so that the compiler reminds us to consider a new kind.
+            Kind::Revocation | Kind::Schema | Kind::RuleSet => {}
+        }
+    }
+    add(CREDENTIALS, &mut with_credentials.into_iter());
     add(ADMIN_TOKENS, &mut admin_tokens.iter().map(|(id, token)| format!("{id} {}", token.label)));
     add("join tokens, as digests", &mut join_tokens.keys().cloned());
     let formed = usize::from(founding.is_some());
@@ -93,11 +110,14 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
     unnamed.chain(list).collect()
 }
 
-/// Returns the headers that the route adds to requests and that probably contain credentials.
-fn credential_headers(route: &Route) -> impl Iterator<Item = &str> {
-    let headers = &route.request.headers;
-    let names = headers.set.keys().chain(headers.add.keys().filter(|name| !headers.set.contains_key(*name)));
-    names.map(String::as_str).filter(|name| is_credential(name))
+/// True if a part of this object is hidden from viewers.
+fn has_credential(config: &Config, kind: Kind, name: &Name) -> bool {
+    let spec = config.get(kind, name).and_then(|stored| serde_json::from_slice::<Value>(&stored.doc).ok());
+    spec.is_some_and(|spec| {
+        let mut hidden = spec.clone();
+        credential::hide(&mut hidden);
+        hidden != spec
+    })
 }
 
 /// Like [`list`], but only returns secrets that the cluster cannot replace automatically.
@@ -113,7 +133,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Name, Revision,
+        Revision,
         cluster::{Founding, GossipKey, JoinToken, Secret},
         config::StoredObject,
     };
@@ -128,9 +148,12 @@ mod tests {
         };
         let headers = json!({"set": {"Authorization": "hush", "x-tier": "1"}, "add": {"X-Api-Key": "hush"}});
         put(Kind::Route, "orders", json!({"request": {"headers": headers}}));
+        put(Kind::Route, "inbound", json!({"match": [{"headers": {"x-api-key": {"exact": "hush"}}}]}));
         put(Kind::Route, "open", json!({}));
         put(Kind::Certificate, "shop", json!({"chain": "c", "key": "hush"}));
         put(Kind::Certificate, "newer", json!({"written": "by a newer version"}));
+        let key = json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
+        put(Kind::RotatingKey, "r1", key);
         let founding = Founding {
             cluster_id: String::new(),
             epoch: 1,
@@ -158,7 +181,8 @@ mod tests {
                 "pepper of API keys: 1",
                 "gossip keys: 1",
                 "private keys of certificates: 2 (shop, newer)",
-                "credentials in routes: 2 (orders: Authorization, orders: X-Api-Key)",
+                "keys of token issuers and logins: 1 (tokens)",
+                "credentials in the config: 2 (route inbound, route orders)",
                 "join tokens, as digests: 3 (a, b\\u{1b}, and 1 more)",
             ]
         );

@@ -151,6 +151,13 @@ pub(crate) async fn run(settings: Settings) -> anyhow::Result<()> {
             _ => return Err(error.into()),
         },
     };
+    let has_state = storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
+    anyhow::ensure!(
+        identity.is_some() || !has_state,
+        "{} has data of a cluster, but no identity of a node. If a restore has failed, empty the folder and restore \
+         again",
+        settings.data.display()
+    );
     let registry = prometheus::Registry::new();
     let logins = Arc::new(RefusedLogins::new(&registry).context("metrics of logins")?);
     let refusals = Refusals::new(&registry).context("metrics of the admin API")?;

@@ -39,6 +39,12 @@ impl Addresses {
         self.state.borrow_mut().lost.push(address.to_owned());
     }
 
+    /// Tries this address last, and drops it from contexts, because its node leaves the cluster.
+    pub(super) fn avoid(&self, address: &str) {
+        self.record_failure(address);
+        self.state.borrow_mut().order.sort_by_key(|known| known == address);
+    }
+
     /// Removes the address that responded last. Returns false if it is the only one.
     pub(super) fn skip_current(&self) -> bool {
         let mut state = self.state.borrow_mut();

@@ -72,8 +72,8 @@ pub(crate) enum Command {
     },
     /// Allow changes to the configuration again.
     Unfreeze,
-    /// Replace the CA and all other secrets of the running cluster, for example after a disk was
-    /// stolen or a backup was lost.
+    /// Replace the CA and the other secrets that the cluster has created, for example after a disk
+    /// was stolen. This ends login sessions and the access tokens of token issuers.
     RotateSecrets,
     /// Make another node the leader.
     Transfer {
@@ -163,22 +163,7 @@ impl Command {
                     reached.join(", ")
                 ))
             }
-            Self::Remove { id } => {
-                let client = global.client()?;
-                // Removing a node that is not a member succeeds, so the API would not report a
-                // mistyped id.
-                let status = status::fetch(&client).await?;
-                if !status.members.iter().any(|member| member.id == NodeId(id)) {
-                    return Err(Failure::not_found(format!("no member has the id {id}"))
-                        .hint("`gwctl cluster status` shows the ids"));
-                }
-                let call = Call::new(Method::DELETE, format!("/v1/cluster/members/{id}"));
-                client.send(call).await?;
-                output::write(&format!(
-                    "Node {id} is no longer a member. Its id is never used again.\n\
-                     If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"
-                ))
-            }
+            Self::Remove { id } => remove(global, NodeId(id)).await,
             Self::Freeze { reason } => {
                 let call = Call::new(Method::PUT, FREEZE).json(&FreezeRequest { reason })?;
                 global.client()?.send(call).await?;
@@ -201,6 +186,25 @@ impl Command {
             Self::Token(command) => command.run(global).await,
         }
     }
+}
+
+/// Removes a member from the cluster, and its address from this user's contexts.
+async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
+    // Removing a node that is not a member succeeds, so the API would not report a mistyped id.
+    let mut status = status::fetch_and_learn(global).await?;
+    let Some(at) = status.members.iter().position(|member| member.id == id) else {
+        return Err(Failure::not_found(format!("no member has the id {id}"))
+            .hint("`gwctl cluster status` shows the ids"));
+    };
+    let client = global.client()?;
+    // A stolen node could pretend that it has left.
+    client.avoid(&status.members.remove(at).admin);
+    client.send(Call::new(Method::DELETE, format!("/v1/cluster/members/{id}"))).await?;
+    members::learn(&client, &status).await;
+    output::write(&format!(
+        "Node {id} is no longer a member. Its id is never used again.\n\
+         If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"
+    ))
 }
 
 impl TokenCommand {

@@ -1,5 +1,7 @@
 //! The JSON for forming and managing a cluster: members, tokens and status.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +57,9 @@ pub struct JoinResult {
     pub cluster_id: String,
     /// The id of this node.
     pub node_id: NodeId,
+    /// True if the node was a member before the request, which has therefore changed nothing.
+    #[serde(default)]
+    pub was_member: bool,
 }
 
 /// `POST /v1/cluster/tokens`: creates a join token.
@@ -149,6 +154,10 @@ pub struct RotateSecretsResult {
     /// The members that still use a certificate of the old CA. They renew it when they become
     /// reachable.
     pub waiting: Vec<NodeId>,
+    /// The peer addresses of all members. They get the new secrets, so an operator should check
+    /// that a thief has not added one.
+    #[serde(default)]
+    pub members: BTreeMap<NodeId, String>,
     /// The secrets that an operator must replace.
     pub remaining: Vec<StoredSecrets>,
 }

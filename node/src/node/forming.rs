@@ -257,9 +257,13 @@ impl Node {
                 return Err(identity::Error::Refused { code: Code::Conflict, reason });
             }
             if same {
-                // A retry of a join that worked.
+                // Most likely a retry of a join that worked. But a restored cluster has the same CA.
                 let identity = &member.identity;
-                return Ok(JoinResult { cluster_id: identity.cluster_id.clone(), node_id: identity.node_id });
+                return Ok(JoinResult {
+                    cluster_id: identity.cluster_id.clone(),
+                    node_id: identity.node_id,
+                    was_member: true,
+                });
             }
             let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` if that cluster has \
                           other members, stop gwnode, empty its data folder and start it again";
@@ -302,7 +306,11 @@ impl Node {
             };
             join::join(&self.settings.data, address, invitation, &place, &port.tcp).await?
         };
-        let joined = JoinResult { cluster_id: identity.cluster_id.clone(), node_id: identity.node_id };
+        let joined = JoinResult {
+            cluster_id: identity.cluster_id.clone(),
+            node_id: identity.node_id,
+            was_member: false,
+        };
         self.become_member(identity, None, admin, Some(place.advertise)).await.map_err(failed)?;
         Ok(joined)
     }

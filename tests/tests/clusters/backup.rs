@@ -62,7 +62,7 @@ fn a_backup_lists_its_secrets_and_only_its_owner_can_read_it() {
     {
         assert!(text.contains(secret) && checked.contains(secret), "{secret} in {text}{checked}");
     }
-    let credential = "credentials in routes: 1 (orders: authorization)";
+    let credential = "credentials in the config: 1 (route orders)";
     assert!(text.contains(credential) && checked.contains(credential), "{text}{checked}");
     assert!(!text.contains("hush") && !checked.contains("hush"));
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
@@ -148,4 +148,19 @@ fn a_backup_is_not_written_if_it_cannot_be_encrypted_as_asked() {
         assert!(!text.contains(KEYS[0].1), "a private key is never repeated: {text}");
         assert!(!file.exists());
     }
+}
+
+#[test]
+fn a_node_does_not_start_after_an_interrupted_restore() {
+    let (mut cluster, dir) = (Cluster::form(1), tempfile::tempdir().unwrap());
+    let file = dir.path().join("backup");
+    assert!(backup(&cluster.nodes[0], &file, &[]).0);
+    let node = &mut cluster.nodes[0];
+    node.stop();
+    fs::remove_dir_all(&node.data).unwrap();
+    assert!(node.restore(&file).status.success());
+    // A restore writes this file last.
+    fs::remove_file(node.data.join("identity.json")).unwrap();
+    assert!(node.try_start().is_err());
+    assert!(node.log_text().contains("If a restore has failed"), "{}", node.log_text());
 }

@@ -44,6 +44,29 @@ fn a_context_learns_all_members_and_works_without_the_first_node() {
 }
 
 #[test]
+fn commands_skip_a_removed_node_that_still_runs() {
+    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (mut cluster, gwctl) = formed(first.path());
+    cluster.join();
+    let other = Gwctl::new(second.path());
+    let token = gwctl.json("token create --role admin --label other");
+    assert_eq!(other.feed("context add", token["context"].as_str().unwrap()).code, 0);
+    let [removed, member] = [0, 1].map(|node| cluster.nodes[node].admin_tls.to_string());
+    assert_eq!(addresses(&other), [removed.as_str(), &member]);
+
+    gwctl.must(&format!("cluster remove {}", cluster.nodes[0].admin.id()));
+    assert_eq!(addresses(&gwctl), [member]);
+
+    phalanx_tests::until("the node knows that it was removed", || {
+        (cluster.nodes[0].admin.status()["removed"] == true).then_some(())
+    });
+    other.must("consumer add acme");
+    other.must("consumer get acme");
+    other.fails(&format!("--address {removed} consumer list"), 5, "was removed from its cluster");
+    other.must("cluster rotate-secrets");
+}
+
+#[test]
 fn a_second_administrator_needs_one_line() {
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (cluster, gwctl) = formed(first.path());

@@ -91,3 +91,19 @@ fn a_node_shows_a_change_immediately_after_confirming_it() {
         assert!(listed.to_string().contains(created["id"].as_str().expect("an id")), "{created} in {listed}");
     }
 }
+
+#[test]
+fn the_ca_stays_if_the_keys_of_issuers_cannot_be_replaced() {
+    let cluster = Cluster::form(1);
+    let (admin, old_ca) = (cluster.admin(0), ca(&cluster, 0));
+    let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"]});
+    admin.must("PUT", "/v1/policies/tokens", &issuer);
+    admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
+    let refused = admin.ask("POST", "/v1/cluster/rotate-secrets", &Value::Null).unwrap();
+    assert_eq!((refused.status, ca(&cluster, 0)), (503, old_ca));
+
+    admin.must("DELETE", "/v1/cluster/freeze", &Value::Null);
+    let replaced = admin.must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
+    assert_eq!(replaced["ca_certificate"], ca(&cluster, 0));
+    assert_eq!(replaced["members"], json!({"1": cluster.nodes[0].peer.to_string()}));
+}

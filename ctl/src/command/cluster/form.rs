@@ -142,7 +142,11 @@ impl Join {
         })?;
         members::learn(&client, &status).await;
         output::print(global.output, &status, |status| {
-            format!("Node {} joined.\n{}\n", joined.node_id, status::summary(status))
+            let result = match joined.was_member {
+                true => "was already a member. To join a restored cluster, it needs an empty data folder",
+                false => "joined",
+            };
+            format!("Node {} {result}.\n{}\n", joined.node_id, status::summary(status))
         })
     }
 }

@@ -1,4 +1,4 @@
-//! `gwctl cluster rotate-secrets`: replaces all secrets of the cluster.
+//! `gwctl cluster rotate-secrets`: replaces the secrets that the cluster has created.
 
 use std::fmt::Write as _;
 
@@ -37,7 +37,8 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
 
 fn text(replaced: &RotateSecretsResult, contexts: &[String]) -> String {
     let mut text = "The cluster has a new CA, gossip key, pepper and secret of TLS session tickets.\n\
-                    API keys and admin tokens are still valid. Join tokens were deleted.\n"
+                    Join tokens, login sessions and the access tokens of token issuers have ended.\n\
+                    API keys and admin tokens are still valid.\n"
         .to_owned();
     for id in &replaced.waiting {
         let _ = writeln!(
@@ -47,6 +48,14 @@ fn text(replaced: &RotateSecretsResult, contexts: &[String]) -> String {
     }
     for context in contexts {
         let _ = writeln!(text, "Context {} now trusts the new CA.", sanitize(context));
+    }
+    if !replaced.members.is_empty() {
+        text.push_str(
+            "\nThese nodes get the new secrets. If one is not yours, remove it and repeat this command:\n",
+        );
+    }
+    for (id, address) in &replaced.members {
+        let _ = writeln!(text, "  node {id} at {}", sanitize(address));
     }
     if !replaced.remaining.is_empty() {
         text.push_str(
@@ -73,11 +82,12 @@ mod tests {
         let replaced: RotateSecretsResult = serde_json::from_value(serde_json::json!({
             "ca_certificate": "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n",
             "waiting": [7],
+            "members": {"7": "a:1"},
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
         .unwrap();
         let text = text(&replaced, &["default".to_owned()]);
-        for part in ["Node 7 still", "Context default", "certificates: 1 (shop)", "\nAA\n"] {
+        for part in ["Node 7 still", "node 7 at a:1", "Context default", "certificates: 1 (shop)", "\nAA\n"] {
             assert!(text.contains(part), "{part} is missing in:\n{text}");
         }
     }

@@ -25,7 +25,7 @@ const STABLE_FOR: Duration = Duration::from_secs(5);
 const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Fetches the status, and updates the addresses in this user's contexts.
-async fn fetch_and_learn(global: &Global) -> Result<ClusterStatus, Failure> {
+pub(super) async fn fetch_and_learn(global: &Global) -> Result<ClusterStatus, Failure> {
     let client = global.client()?;
     let status = fetch(&client).await?;
     members::learn(&client, &status).await;
