@@ -32,7 +32,9 @@ expect.set_options(timeout=PATIENCE_MS)
 
 
 def launch(playwright):
-    return playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox", "--disable-gpu"])
+    # Chromium doesn't know the cluster's CA. Without the last flag, it repeats the handshake of each new connection.
+    flags = ["--no-sandbox", "--disable-gpu", "--ignore-certificate-errors"]
+    return playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags)
 
 
 class Visitor:
