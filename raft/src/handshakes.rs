@@ -14,7 +14,7 @@ use crate::places::{Places, network_of};
 
 /// The most handshakes in the places that all addresses share. `bench/security.py` measures their
 /// memory.
-const SHARED_MAX: usize = 128;
+const SHARED_MAX: usize = 96;
 /// The additional places for each address of a member.
 const RESERVED_MAX: usize = 2;
 

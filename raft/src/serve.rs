@@ -49,7 +49,7 @@ const DISPLACED_MAX: i32 = 20;
 const MEMBER_CONNECTIONS_MAX: usize = 8;
 /// The most connections of callers that are not members. `bench/security.py` measures their
 /// memory.
-const STRANGER_CONNECTIONS_MAX: usize = 32;
+const STRANGER_CONNECTIONS_MAX: usize = 24;
 /// The longest that a connection of a stranger may last. Joining takes up to 15 s.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the calls of a removed node may take to finish. One of them may be its own removal.
