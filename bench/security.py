@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures attacks of strangers on the peer port, and the replacement of all secrets under load.
+"""Measures attacks on the peer and admin ports, and the replacement of all secrets under load.
 
     cargo build --release --bin gwnode && bench/security.py [--megabytes 30] [--rate 2000]
 
@@ -32,10 +32,12 @@ CONFIG = {"version": 1, "policies": {"key": {"type": "api-key", "in": {"header":
 CONNECTIONS = 4
 TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
-TLS.set_alpn_protocols(["h2"])
+TLS.set_alpn_protocols(["h2", "http/1.1"])
 KEY = X25519PrivateKey.generate()
 # The types of frames and a flag of HTTP/2.
 DATA, HEADERS, SETTINGS, END_HEADERS = 0, 1, 4, 4
+# The first node's ports.
+PEER, ADMIN = ("127.0.0.1", 22004), ("127.0.0.1", 22008)
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 
@@ -114,11 +116,11 @@ def encode_long_hello(length):
     return b"".join(b"\x16\x03\x01" + with_length(2, chunk) for chunk in split(message))[:length]
 
 
-def encode_hello(key):
+def encode_hello(key, more_extensions=()):
     """Returns a ClientHello for TLS 1.3 with X25519, AES-128 and ECDSA."""
     share = b"\x00\x1d" + with_length(2, key.public_key().public_bytes_raw())
     extensions = {10: with_length(2, b"\x00\x1d"), 13: with_length(2, b"\x04\x03"), 43: with_length(1, b"\x03\x04"),
-                  51: with_length(2, share)}
+                  51: with_length(2, share), **dict(more_extensions)}
     encoded = b"".join(struct.pack(">H", kind) + with_length(2, body) for kind, body in extensions.items())
     return b"\x01" + with_length(3, b"\x03\x03" + bytes(33) + b"\0\x02\x13\x01\x01\0" + with_length(2, encoded))
 
@@ -170,14 +172,43 @@ def send_in_tls(stack, address, data):
     stack.enter_context(TLS.wrap_socket(send_tcp(stack, address, b""))).sendall(data)
 
 
-def list_attacks():
+def send_without_reading(stack, address, data):
+    """Sends in TLS. Small segments and buffers keep the kernel from taking the responses."""
+    connection = stack.enter_context(socket.socket())
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 500)
+    connection.settimeout(5)
+    connection.connect(address)
+    stack.enter_context(TLS.wrap_socket(connection)).sendall(data)
+
+
+def list_admin_attacks():
+    """Like `list_peer_attacks`, for the admin port."""
+    # The error message repeats the path, and escapes each quote.
+    unknown = b"GET /" + b'"' * 16_000 + b" HTTP/1.1\r\n\r\n"
+    return [
+        ("an unfinished ClientHello of 60 KB", send_tcp, encode_long_hello(60_000)),
+        ("an unfinished head of 16 KB", send_in_tls, b"GET / HTTP/1.1\r\na: " + b"a" * 16_000),
+        ("an unfinished head of 60 KB", send_in_tls, b"GET / HTTP/1.1\r\na: " + b"a" * 60_000),
+        ("large responses that are not read", send_without_reading, b"GET /openapi.json HTTP/1.1\r\n\r\n" * 1_500),
+        ("long errors that are not read", send_without_reading, unknown * 4),
+        ("HTTP/2 with DATA frames of one byte", send_in_tls,
+         encode_calls(b"/readyz", 1, 0, 0) + encode_frame(DATA, 0, 1, b"a") * 5_000),
+        ("HTTP/2 with 64 requests of 400 headers", send_in_tls, encode_calls(b"/readyz", 64, 0, 0, 400)),
+    ]
+
+
+def list_peer_attacks():
     """Returns the name of each attack, how it sends, and what it sends on each connection."""
     append, join = b"/phalanx.raft.Raft/Append", b"/phalanx.peer.Join/Join"
+    authorities = encode_hello(KEY, {47: with_length(2, with_length(2, b"a") * 1_900)})
+    tiny_frames = b"".join(encode_frame(DATA, 0, stream, b"a") for stream in (1, 3, 5, 7)) * 24
     return [
         ("random datagrams", send_udp, os.urandom(60_000)),
         ("random bytes", send_tcp, os.urandom(60_000)),
         ("an unfinished ClientHello of 6 KB", send_tcp, encode_long_hello(6_000)),
         ("an unfinished ClientHello of 60 KB", send_tcp, encode_long_hello(60_000)),
+        ("a ClientHello with 1,900 CAs", send_tcp, b"\x16\x03\x01" + with_length(2, authorities)),
         ("a certificate of 6 KB", send_in_handshake, encode_certificates(1, 5_900)),
         ("a certificate of 16 KB", send_in_handshake, encode_certificates(1, 16_000)),
         ("a chain of 1,150 empty certificates", send_in_handshake, encode_certificates(1_150, 0)),
@@ -186,12 +217,12 @@ def list_attacks():
         ("a request to join of 4 MB", send_in_tls, encode_calls(join, 1, 4_000_000, 4_000_000)),
         ("four unfinished requests to join", send_in_tls, encode_calls(join, 4, 4_000, 1_000, 20)),
         ("the same with 480 headers each", send_in_tls, encode_calls(join, 4, 4_000, 600, 475)),
+        ("the same with DATA frames of one byte", send_in_tls, encode_calls(join, 4, 4_000, 0, 20) + tiny_frames),
     ]
 
 
-def attack(node, forms, total):
+def attack(address, forms, total):
     """Sends `total` bytes in these forms, on many connections, and keeps all of them open."""
-    address = ("127.0.0.1", 22004 + node.number)
     with contextlib.ExitStack() as stack:
         for _ in range(-(-total // sum(len(data) for _, data in forms))):
             for send, data in forms:
@@ -203,24 +234,46 @@ def attack(node, forms, total):
         time.sleep(1)
 
 
-def measure(name, forms, total):
-    """Shows and returns the growth of a node's memory in MB."""
+def flood(address, seconds):
+    """Opens and resets connections as fast as possible."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        with socket.socket() as connection:
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            connection.setblocking(False)
+            connection.connect_ex(address)
+
+
+def measure(name, run, *arguments):
+    """Runs an attack. Shows and returns the largest growth of a node's memory in MB.
+
+    Pages of the program file don't count, because the kernel drops and reloads them at any time.
+    They are part of the kernel's own peak (VmHWM), so this takes samples instead.
+    """
     # A new node, because an old one would reuse the memory of the last attack.
     with alone(1) as ([node], _):
-        with Clients([node], 100) as clients:
-            before = node.rss_mb()
-            attack(node, forms, total)
-            growth = node.rss_mb("VmHWM") - before
-    show(name, f"{growth:4.1f} MB more at the peak; {clients}")
-    return growth
+        with Clients([node], 100) as clients, concurrent.futures.ThreadPoolExecutor() as pool:
+            before = peak = node.rss_mb("RssAnon")
+            attacking = pool.submit(run, *arguments)
+            while not attacking.done():
+                peak = max(peak, node.rss_mb("RssAnon"))
+                time.sleep(0.002)
+            attacking.result()
+    show(name, f"{peak - before:5.1f} MB more at the peak; {clients}")
+    return peak - before
 
 
 def measure_attacks(total):
-    growth = {(send, data): measure(name, [(send, data)], total) for name, send, data in list_attacks()}
+    growth = {(send, data): measure(f"peer: {name}", attack, PEER, [(send, data)], total)
+              for name, send, data in list_peer_attacks()}
     # Handshakes and connections have separate places.
     worst = [max((form for form in growth if form[0] in kinds), key=growth.get)
              for kinds in ((send_tcp, send_in_handshake), (send_in_tls,))]
-    measure("the worst forms during and after the handshake together", worst, total)
+    measure("peer: the worst forms during and after the handshake together", attack, PEER, worst, total)
+    for name, send, data in list_admin_attacks():
+        measure(f"admin: {name}", attack, ADMIN, [(send, data)], total)
+    for name, address in ("peer", PEER), ("admin", ADMIN):
+        measure(f"{name}: connections without data, for 10 s", flood, address, 10)
 
 
 def replace_secrets(rate):
