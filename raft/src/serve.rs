@@ -52,7 +52,7 @@ const MEMBER_CONNECTIONS_MAX: usize = 8;
 const STRANGER_CONNECTIONS_MAX: usize = 24;
 /// The longest that a connection of a stranger may last. Joining takes up to 15 s.
 const STRANGER_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the calls of a removed node may take to finish. One of them may be its own removal.
+/// How long the calls of a removed node may take to finish, such as the call that removes it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls in progress may take to finish at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
