@@ -219,7 +219,7 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
     let mut action = describe_action(&request, origin, request_id);
     let (head, body) = request.into_parts();
     let request = Request::from_parts(head, ());
-    let caller = admit(node, &request, operation, origin, &action).await?;
+    let caller = check_access(node, &request, operation, origin, &action).await?;
     action.role = Some(caller.role);
     // Operations without a token need neither query nor body, so strangers get neither parsed nor stored.
     let is_open = operation.role.is_none();
@@ -235,7 +235,7 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
     let body = if is_open { Bytes::new() } else { read_body(body, bytes_max).await? };
     // The caller may have delayed the body until after the deletion of its token.
     if !is_open && length != Some(0) {
-        admit(node, &request, operation, origin, &action).await?;
+        check_access(node, &request, operation, origin, &action).await?;
     }
     let (query, headers) = (read_query(query), request.into_parts().0.headers);
     let known = match operation.method == Method::GET {
@@ -256,7 +256,7 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
 }
 
 /// Returns the caller if it may do the operation now. Otherwise records the attempt for the audit log.
-async fn admit(
+async fn check_access(
     node: &Node,
     request: &Request<()>,
     operation: &Operation,

@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of one step. A failed step is tried again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the remaining members have to answer before a removal is refused.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A learner that is at most this many entries behind counts as up to date.
 const LAG_MAX: u64 = 100;
 
@@ -204,7 +204,7 @@ pub(crate) async fn change_cluster(
         _ => None,
     };
     if let Some(node) = removed {
-        wait_for_majority_without(consensus, node, timeout.min(ANSWER_TIMEOUT)).await?;
+        wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
     }
     let left = until.saturating_duration_since(Instant::now());
     let response = consensus.proposer().request(request, left).await?;
