@@ -205,7 +205,8 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
 }
 
 fn start_log(settings: &settings::Settings) {
-    // h2 warns of single frames, so any client could fill the log. The setting can override this.
+    // h2 logs a warning for each unexpected frame, so any client could fill the log. The setting
+    // `log` can override this.
     let filter = tracing_subscriber::EnvFilter::try_new(format!("h2=off,{}", settings.log))
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let log = tracing_subscriber::fmt()

@@ -176,8 +176,8 @@ pub(crate) async fn recognise(consensus: &Consensus, certificate: &PeerCertifica
     if standing != Standing::Unknown || asked.is_some_and(|at: Instant| at.elapsed() < MEMBERS_INTERVAL) {
         return standing;
     }
-    // In a task of its own, because the caller can cancel its call. It could then start roll calls
-    // without a pause, and keep each of them from finishing.
+    // The roll call runs in its own task. Otherwise a caller could cancel each roll call and start
+    // the next one at once.
     let asker = consensus.clone();
     let asking = tokio::spawn(async move {
         roll_call::ask(&asker).await;

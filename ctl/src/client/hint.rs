@@ -53,8 +53,8 @@ pub(super) fn unreachable(reasons: &[String], is_local: bool) -> Failure {
     if says(&["UnknownIssuer", "BadSignature"]) {
         return failure.hint(
             "the certificate was issued by an untrusted CA. Is this the admin port of a node? If the cluster's CA \
-             was replaced or restored: gwctl context trust FILE. On a node, `gwctl --socket DIR/admin.sock cluster \
-             ca` prints FILE",
+             was replaced or restored: gwctl context trust FILE. To create FILE, run on a node: gwctl --socket \
+             DIR/admin.sock cluster ca > FILE",
         );
     }
     // These messages already explain what to change.

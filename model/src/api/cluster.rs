@@ -145,7 +145,7 @@ pub struct CaCertificate {
     pub pem: String,
 }
 
-/// `POST /v1/cluster/rotate-secrets`: the response after all secrets were replaced.
+/// `POST /v1/cluster/rotate-secrets`: the response after the cluster has replaced its own secrets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RotateSecretsResult {
     /// The certificate of the new CA in PEM format. Clients of the admin API must trust it from now
@@ -154,8 +154,8 @@ pub struct RotateSecretsResult {
     /// The members that still use a certificate of the old CA. They renew it when they become
     /// reachable.
     pub waiting: Vec<NodeId>,
-    /// The peer addresses of all members. They get the new secrets, so an operator should check
-    /// that a thief has not added one.
+    /// The peer address of each member. All members get the new secrets, so check for nodes that a
+    /// thief has added.
     #[serde(default)]
     pub members: BTreeMap<NodeId, String>,
     /// The secrets that an operator must replace.

@@ -151,7 +151,7 @@ pub(super) static OPERATIONS: &[Operation] = operations! {
     POST "/v1/cluster/transfer" ADMIN, false, cluster::transfer, "Move the leadership";
     PUT "/v1/cluster/freeze" ADMIN, false, cluster::freeze, "Refuse all changes to the config until it is unfrozen";
     DELETE "/v1/cluster/freeze" ADMIN, false, cluster::unfreeze, "Allow changes to the config again";
-    POST "/v1/cluster/rotate-secrets" ADMIN, false, secrets::rotate, "Replace all secrets of the cluster";
+    POST "/v1/cluster/rotate-secrets" ADMIN, false, secrets::rotate, "Replace the secrets that the cluster has created";
     GET "/v1/cluster/ca" VIEWER, false, secrets::ca, "The certificate of the cluster's CA";
     DELETE "/v1/cluster/members/{id}" ADMIN, false, cluster::remove, "Remove a member for good";
     GET "/v1/cluster/tokens" ADMIN, false, tokens::list_join, "Join tokens, without their secrets";
