@@ -265,3 +265,33 @@ fn nodes_and_tokens_are_limited() {
     assert_eq!(cluster.apply(&put_token("x", 1, 200), 502, 100), ClusterOutcome::Done);
     assert_eq!(cluster.join_tokens.len(), 1);
 }
+
+/// Replaces all secrets with this text.
+fn replace_secrets(text: &str) -> ClusterChange {
+    let secret = || Secret(text.to_owned());
+    let secrets = MemberSecrets { gossip: secret(), tickets: secret() };
+    ClusterChange::ReplaceSecrets { ca_certificate: text.into(), ca_key: secret(), pepper: secret(), secrets }
+}
+
+#[test]
+fn a_replacement_changes_every_secret() {
+    let mut cluster = formed();
+    cluster.apply(&put_token("s", 1, 100), 2, 0);
+    cluster.apply(&replace_secrets("new"), 3, 0);
+    let founding = cluster.founding.as_ref().unwrap();
+    let mut secrets = vec![&founding.ca_key, &founding.pepper, cluster.ticket_secret.as_ref().unwrap()];
+    secrets.extend(cluster.gossip_keys.iter().map(|key| &key.secret));
+    assert_eq!(secrets.iter().map(|secret| secret.0.as_str()).collect::<Vec<_>>(), ["new"; 4]);
+    assert!(founding.ca_certificate == "new" && cluster.join_tokens.is_empty());
+}
+
+#[test]
+fn an_old_pepper_stays_if_a_key_uses_it_or_if_it_is_the_last_one() {
+    let mut cluster = formed();
+    for (index, pepper) in (2..).zip(["one", "two", "three", "four"]) {
+        cluster.apply(&replace_secrets(pepper), index, 0);
+    }
+    cluster.forget_old_peppers(&BTreeSet::from([1]));
+    let kept: Vec<&str> = cluster.old_peppers.values().map(|pepper| pepper.0.as_str()).collect();
+    assert_eq!(kept, ["one", "three"]);
+}

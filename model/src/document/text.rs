@@ -103,6 +103,13 @@ mod tests {
     }
 
     #[test]
+    fn the_number_of_values_has_a_limit() {
+        let text = format!("{{\"a\": [{}null]}}", "null,".repeat(VALUES_MAX));
+        let message = parse(&text).map(drop).unwrap_err().message;
+        assert!(message.contains("too many values"), "{message}");
+    }
+
+    #[test]
     fn an_error_names_its_cause() {
         for (text, cause) in [
             ("", "the document is empty"),

@@ -169,3 +169,39 @@ where
     connection.as_mut().graceful_shutdown();
     let _ = timeout(STOP_GRACE * 2, connection).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+    use crate::admin::reply;
+
+    /// Answers each request with an empty body, after twice the idle timeout.
+    #[derive(Clone)]
+    struct Slow;
+
+    impl Api for Slow {
+        fn descriptors(&self) -> &Descriptors {
+            &Descriptors { proxy_end: 0, admin_end: 0, peer_end: 0, clients_max: 0 }
+        }
+
+        async fn answer(&self, _: Request<Incoming>, _: &Origin) -> Response<Body> {
+            tokio::time::sleep(IDLE_TIMEOUT * 2).await;
+            Response::new(reply::whole(Bytes::new()))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_is_closed_but_a_slow_request_is_answered() {
+        for (sent, responses) in [("", 0), ("GET / HTTP/1.1\r\n", 0), ("GET / HTTP/1.1\r\n\r\n", 1)] {
+            let ((mut client, server), mut received) = (duplex(1_024), String::new());
+            tokio::spawn(serve(Slow, server, Origin::Socket, CancellationToken::new()));
+            client.write_all(sent.as_bytes()).await.unwrap();
+            let closed = timeout(IDLE_TIMEOUT * 4, client.read_to_string(&mut received)).await;
+            assert!(closed.is_ok(), "the connection is still open after {sent:?}");
+            assert_eq!(received.matches("200 OK").count(), responses, "{sent:?}");
+        }
+    }
+}

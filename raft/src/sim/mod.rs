@@ -6,6 +6,7 @@
 //! [`records`], [`files`] and tokio's paused time. To repeat a failing seed, run `raft/simulate
 //! --seed N`.
 
+mod callers;
 mod client;
 mod disk;
 mod fault;

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that can not go on has failed")]
 
 mod lifecycle;
+mod limits;
 mod peer_port;
 
 use std::{

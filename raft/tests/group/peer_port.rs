@@ -1,11 +1,8 @@
-//! The peer port refuses and limits strangers and removed nodes.
+//! The peer port refuses strangers and removed nodes.
 
 use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
 use raft::PeerId;
-use tokio::{
-    io::AsyncReadExt,
-    net::{TcpSocket, TcpStream},
-};
+use tokio::{io::AsyncReadExt, net::TcpStream};
 
 use super::*;
 
@@ -42,7 +39,7 @@ async fn a_call_for_another_cluster_node_or_sender_is_refused() {
 }
 
 /// A channel to node `to`, with this client certificate if any.
-fn dial(ca: &Ca, to: &Running, certificate: Option<&PeerTls>) -> tonic::transport::Channel {
+pub(super) fn dial(ca: &Ca, to: &Running, certificate: Option<&PeerTls>) -> tonic::transport::Channel {
     let mut tls = match certificate {
         Some(tls) => (*tls.client).clone(),
         None => {
@@ -69,7 +66,7 @@ fn dial(ca: &Ca, to: &Running, certificate: Option<&PeerTls>) -> tonic::transpor
     }))
 }
 
-fn header(cluster_id: &str, epoch: u64, from: u64) -> cluster_proto::common::Header {
+pub(super) fn header(cluster_id: &str, epoch: u64, from: u64) -> cluster_proto::common::Header {
     let cluster_id = cluster_id.to_owned();
     cluster_proto::common::Header { cluster_id, epoch, from, to: 1, protocol: cluster_proto::PROTOCOL }
 }
@@ -219,136 +216,37 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     // A removed node still has its key and its certificate, but all its calls are rejected.
     let change = ClusterChange::Remove { node_id: second_id };
     first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
+    second.stop().await;
+    let counted = first.refused.load(Ordering::SeqCst);
     for refused in refusals(dial(&ca, &first, Some(&removed)), header(CLUSTER, 1, second_id.0)).await {
         assert_eq!(refused.code(), tonic::Code::PermissionDenied, "{refused}");
     }
 
     assert_eq!(first.consensus.status().term, term);
-    assert!(first.refused.load(Ordering::SeqCst) > 0);
+    assert!(first.refused.load(Ordering::SeqCst) >= counted + 3);
     assert!(!first.consensus.config().borrow().upstreams.contains_key("stranger"));
     assert!(!first.consensus.cluster().borrow().admin_tokens.contains_key("stranger"));
     first.stop().await;
-    second.stop().await;
-}
-
-/// Opens a TCP connection to a node from this loopback address.
-async fn connect_from(address: [u8; 4], to: &Running) -> TcpStream {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind((address, 0).into()).unwrap();
-    socket.connect(to.address).await.unwrap()
-}
-
-/// Does the TLS handshake of a member. Returns once the node has sent its first byte of HTTP/2.
-async fn handshake(tcp: TcpStream, tls: &PeerTls, to: &Running) -> std::io::Result<u8> {
-    let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(to.id), CLUSTER)).unwrap();
-    let mut stream = tokio_rustls::TlsConnector::from(tls.client.clone()).connect(name, tcp).await?;
-    stream.read_u8().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member() {
+async fn a_node_sends_nothing_to_a_server_with_a_members_id_and_another_key() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
-    let (tls, last_seen, dialled) = (ca.tls(1, &node.key), [127, 0, 0, 2], [127, 0, 0, 3]);
-    let listener = tokio::net::TcpListener::bind(SocketAddr::from((dialled, 0))).await.unwrap();
-    admit(&node, listener.local_addr().unwrap(), &KeyPair::generate().unwrap()).await;
-    listener.accept().await.unwrap().0.read_u8().await.unwrap();
-    handshake(connect_from(last_seen, &node).await, &tls, &node).await.unwrap();
-
-    let members = [connect_from(dialled, &node).await, connect_from(last_seen, &node).await];
-    let mut flood = Vec::new();
-    for number in 0..150 {
-        flood.push(connect_from([127, 0, 1, number], &node).await);
-        // Waits for the node. If its queue overflowed, the flood could outlast the time limit of
-        // the members' handshakes.
-        if number % 50 == 49 {
-            handshake(connect_from(last_seen, &node).await, &tls, &node).await.unwrap();
-        }
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let [real, forged] = [(); 2].map(|()| KeyPair::generate().unwrap());
+    let id = admit(&node, listener.local_addr().unwrap(), &real).await;
+    let is_called = async |key| {
+        let acceptor = tokio_rustls::TlsAcceptor::from(ca.tls(id.0, key).server);
+        let stream = acceptor.accept(listener.accept().await?.0).await;
+        stream?.read_u8().await
+    };
+    for _ in 0..3 {
+        assert!(is_called(&forged).await.is_err());
     }
-    assert!(handshake(flood.remove(0), &tls, &node).await.is_err(), "the oldest stranger is displaced");
-    for member in members {
-        handshake(member, &tls, &node).await.unwrap();
-    }
-    node.stop().await;
-}
-
-/// Returns a call of 100 KB for another cluster. A node refuses it with `FailedPrecondition` if it
-/// has read all of it.
-fn large_call() -> ClusterChangeRequest {
-    let (header, change) = (Some(header("another", 1, 1)), vec![0; 100_000].into());
-    ClusterChangeRequest { header, change, ..Default::default() }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
-    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
-    form(&node).await;
-    let member = ca.tls(1, &node.key);
-
-    // During its handshake, a member is a stranger, too.
-    let mut padded = (*member.client).clone();
-    padded.alpn_protocols = vec![b"h2".to_vec()];
-    padded.alpn_protocols.extend(vec![vec![b'x'; 200]; 50]);
-    let padded = PeerTls { client: Arc::new(padded), server: member.server.clone() };
-    assert!(handshake(connect_from([127, 0, 0, 1], &node).await, &padded, &node).await.is_err());
-
-    // A stranger gets the refusal, although the node does not read the whole call.
-    for (tls, code) in
-        [(None, tonic::Code::Unauthenticated), (Some(&member), tonic::Code::FailedPrecondition)]
-    {
-        let refused =
-            ForwardClient::new(dial(&ca, &node, tls)).cluster_change(large_call()).await.unwrap_err();
-        assert_eq!(refused.code(), code);
-    }
-
-    // Many small calls of a stranger end the connection.
-    let mut stranger = ForwardClient::new(dial(&ca, &node, None));
-    let mut answers = 0;
-    while stranger.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code()
-        == tonic::Code::Unauthenticated
-    {
-        answers += 1;
-        assert!(answers < 1_000, "the connection is still open");
-    }
-    assert!(answers > 10, "{answers}");
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_cannot_send_many_headers() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
-    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
-    form(&node).await;
-    let mut request = tonic::Request::new(ClusterChangeRequest::default());
-    for _ in 0..100 {
-        request.metadata_mut().append("a", "".parse().unwrap());
-    }
-    let refused = ForwardClient::new(dial(&ca, &node, None)).cluster_change(request).await.unwrap_err();
-    assert_ne!(refused.code(), tonic::Code::Unauthenticated, "the headers were accepted");
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
-    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
-    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
-    form(&node).await;
-    // The id of a node is the index of its log entry, and the leader may write other entries first.
-    let (other_dir, mut early) = (tempfile::tempdir().unwrap(), HashMap::new());
-    for id in (node.consensus.status().last_log_index.unwrap()..).take(10) {
-        let mut client = ForwardClient::new(dial(&ca, &node, Some(&ca.tls(id, &ca.key(other_dir.path())))));
-        assert_eq!(
-            client.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code(),
-            tonic::Code::PermissionDenied
-        );
-        early.insert(id, client);
-    }
-    let second = join(&ca, &node, other_dir.path()).await;
-    let refused = early.get_mut(&second.id).unwrap().cluster_change(large_call()).await.unwrap_err();
-    assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
-    second.stop().await;
+    let called = async { while is_called(&real).await.is_err() {} };
+    tokio::time::timeout(LONG, called).await.expect("the real member is called");
     node.stop().await;
 }
 
@@ -390,7 +288,7 @@ async fn the_open_connections_of_a_removed_node_are_closed() {
     let second = join(&ca, &first, dirs[1].path()).await;
     let name = rustls_pki_types::ServerName::try_from(server_name(NodeId(1), CLUSTER)).unwrap();
     let connector = tokio_rustls::TlsConnector::from(ca.tls(second.id, &second.key).client);
-    let mut stream = connector.connect(name, connect_from([127, 0, 0, 1], &first).await).await.unwrap();
+    let mut stream = connector.connect(name, TcpStream::connect(first.address).await.unwrap()).await.unwrap();
     stream.read_u8().await.unwrap();
 
     let change = ClusterChange::Remove { node_id: NodeId(second.id) };

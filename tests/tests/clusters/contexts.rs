@@ -54,7 +54,8 @@ fn commands_skip_a_removed_node_that_still_runs() {
     let [removed, member] = [0, 1].map(|node| cluster.nodes[node].admin_tls.to_string());
     assert_eq!(addresses(&other), [removed.as_str(), &member]);
 
-    gwctl.must(&format!("cluster remove {}", cluster.nodes[0].admin.id()));
+    let printed = gwctl.must(&format!("cluster remove {}", cluster.nodes[0].admin.id()));
+    assert!(printed.contains("gwctl cluster rotate-secrets"), "{printed}");
     assert_eq!(addresses(&gwctl), [member]);
 
     phalanx_tests::until("the node knows that it was removed", || {
@@ -64,6 +65,21 @@ fn commands_skip_a_removed_node_that_still_runs() {
     other.must("consumer get acme");
     other.fails(&format!("--address {removed} consumer list"), 5, "was removed from its cluster");
     other.must("cluster rotate-secrets");
+}
+
+#[test]
+fn contexts_trust_the_new_ca_after_the_secrets_were_replaced() {
+    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let ((_cluster, gwctl), other) = (formed(first.path()), Gwctl::new(second.path()));
+    let token = gwctl.json("token create --role viewer --label other");
+    assert_eq!(other.feed("context add", token["context"].as_str().unwrap()).code, 0);
+
+    let replaced = gwctl.json("cluster rotate-secrets");
+    gwctl.must("cluster status");
+    let refused = other.run("cluster status");
+    assert!(refused.code != 0 && refused.err.contains("gwctl context trust"), "{}", refused.err);
+    assert_eq!(other.feed("context trust -", replaced["ca_certificate"].as_str().unwrap()).code, 0);
+    other.must("cluster status");
 }
 
 #[test]
@@ -119,4 +135,6 @@ fn the_printed_join_command_works_as_printed() {
     let joined = gwctl.feed(&join.replace(&old, &data), token);
     assert_eq!(joined.code, 0, "{}{}", joined.out, joined.err);
     assert_eq!(addresses(&gwctl).len(), 2, "the context learns the new node");
+    let again = gwctl.feed(&join.replace(&old, &data), token);
+    assert!(again.code == 0 && again.out.contains("was already a member"), "{}{}", again.out, again.err);
 }

@@ -98,6 +98,9 @@ fn the_ca_stays_if_the_keys_of_issuers_cannot_be_replaced() {
     let (admin, old_ca) = (cluster.admin(0), ca(&cluster, 0));
     let issuer = json!({"type": "token-issuer", "host": "api.example", "audience": ["shop"]});
     admin.must("PUT", "/v1/policies/tokens", &issuer);
+    let route =
+        json!({"request": {"headers": {"set": {"authorization": "hush"}}}, "respond": {"status": 200}});
+    admin.must("PUT", "/v1/routes/orders", &route);
     admin.must("PUT", "/v1/cluster/freeze", &json!({"reason": "incident"}));
     let refused = admin.ask("POST", "/v1/cluster/rotate-secrets", &Value::Null).unwrap();
     assert_eq!((refused.status, ca(&cluster, 0)), (503, old_ca));
@@ -106,4 +109,6 @@ fn the_ca_stays_if_the_keys_of_issuers_cannot_be_replaced() {
     let replaced = admin.must("POST", "/v1/cluster/rotate-secrets", &Value::Null);
     assert_eq!(replaced["ca_certificate"], ca(&cluster, 0));
     assert_eq!(replaced["members"], json!({"1": cluster.nodes[0].peer.to_string()}));
+    let remaining = replaced["remaining"].to_string();
+    assert!(remaining.contains("route orders") && !remaining.contains("issuers"), "{remaining}");
 }

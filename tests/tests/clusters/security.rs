@@ -112,13 +112,16 @@ fn clients_do_not_use_up_all_file_descriptors() {
     let node = &mut cluster.nodes[0];
     node.stop();
     let limited = dir.path().join("gwnode");
-    std::fs::write(&limited, format!("#!/bin/sh\nulimit -n 256\nexec {} \"$@\"\n", node.program.display()))
-        .unwrap();
+    let script =
+        format!("#!/bin/sh\nulimit -n 256\nulimit -Sn 100\nexec {} \"$@\"\n", node.program.display());
+    std::fs::write(&limited, script).unwrap();
     std::fs::set_permissions(&limited, PermissionsExt::from_mode(0o700)).unwrap();
     node.program = limited;
     node.start();
     until("the node is the leader again", || node.admin.is_ready().then_some(()));
-    assert!(node.log_text().contains("lowered connections_max"), "{}", node.log_text());
+    for line in ["raised the limit of open files", "lowered connections_max"] {
+        assert!(node.log_text().contains(line), "{line}: {}", node.log_text());
+    }
 
     let proxy = node.proxy;
     let idle: Vec<TcpStream> = (0..400).map(|_| TcpStream::connect(proxy).unwrap()).collect();
@@ -204,4 +207,24 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
         let line = format!("phalanx_refused_logins_total{{port=\"{port}\"}} 1");
         assert!(metrics.contains(&line), "{line}: {metrics}");
     }
+}
+
+#[test]
+fn the_calls_of_a_removed_node_are_logged_and_counted() {
+    let mut cluster = Cluster::form(3);
+    let removed = cluster.admin(2).id();
+    cluster.nodes[2].kill();
+    let admin = cluster.admin(cluster.leader_among(&[0, 1]));
+    admin.must("DELETE", &format!("/v1/cluster/members/{removed}"), &Value::Null);
+    let is_counted = |cluster: &Cluster| {
+        let metrics = cluster.admin(0).ask("GET", "/metrics", &Value::Null).unwrap().body;
+        !String::from_utf8(metrics).unwrap().contains("phalanx_refused_logins_total{port=\"peer\"} 0")
+    };
+    assert!(!is_counted(&cluster));
+    cluster.nodes[2].start();
+    until("a refused call is logged", || {
+        let (log, reason) = (cluster.nodes[0].log_text(), format!("node {removed} is not a member"));
+        log.lines().any(|line| line.contains("a login was refused") && line.contains(&reason)).then_some(())
+    });
+    assert!(is_counted(&cluster));
 }

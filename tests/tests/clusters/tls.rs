@@ -182,3 +182,26 @@ fn sessions_are_resumed_at_other_nodes_and_after_a_restart() {
         assert_eq!(resumed, [false, true, true, true, true], "{version:?}");
     }
 }
+
+#[test]
+fn session_tickets_end_with_the_removal_of_a_node_and_the_replacement_of_secrets() {
+    let served = TestCluster::form(2);
+    served.cluster.route_to(&Origin::start(), 0);
+    let made = served.create_certificate("a");
+    served.put(0, &made);
+    let is_resumed = |config: &Arc<ClientConfig>| {
+        let mut stream = connect(served.tls[0], config);
+        assert_eq!(get(&mut stream).unwrap().status, 200);
+        stream.get_ref().conn.handshake_kind() == Some(HandshakeKind::Resumed)
+    };
+    let remove = format!("cluster remove {}", served.cluster.admin(1).id());
+    for command in [remove.as_str(), "cluster rotate-secrets"] {
+        let configs = [&TLS13, &TLS12].map(|version| trusting(&made, version));
+        assert!(configs.iter().all(|config| !is_resumed(config) && is_resumed(config)));
+        served.gwctl(0, command);
+        // The data plane installs the new secret a moment after the command has returned.
+        for config in &configs {
+            until("the old ticket is refused", || (!is_resumed(config)).then_some(()));
+        }
+    }
+}

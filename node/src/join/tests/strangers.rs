@@ -1,0 +1,165 @@
+//! Strangers can't block joins, hide their attempts or cause much work.
+
+use futures::FutureExt;
+
+use super::*;
+
+/// A client that an attacker could write. It sends any request, and all of them over one
+/// connection.
+async fn client(fixture: &Fixture, address: &str) -> JoinClient<Channel> {
+    JoinClient::new(over(connect(address, Some(fixture.token.ca_sha256)).await.unwrap()).await.unwrap())
+}
+
+/// A request with an unknown token and a broken signing request.
+fn request_of_stranger() -> JoinRequest {
+    JoinRequest {
+        token_id: "unknown".to_owned(),
+        token_secret: "wrong".to_owned(),
+        csr_der: vec![0x30; 64].into(),
+        protocol_min: cluster_proto::PROTOCOL_MIN,
+        protocol_max: cluster_proto::PROTOCOL,
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn the_token_is_checked_before_the_signing_request_and_strangers_do_not_block_valid_callers() {
+    let fixture = Fixture::new().await;
+    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let (text, second) = (fixture.token.text(), place("two", &listener));
+    let two =
+        join(data.path(), &fixture.address, &Invitation::Token(&text), &second, &listener).await.unwrap();
+    let follower = Shared { me: two.node_id, identity: two.clone(), ..fixture.group.clone() };
+    let _installed = serve(&follower, listener);
+
+    // The listeners stay open. Otherwise the system could give the same address to the next one.
+    let mut listeners = Vec::new();
+    for (member, name) in [(&fixture.address, "three"), (&second.advertise, "four")] {
+        let mut client = client(&fixture, member).await;
+        let refused = client.join(request_of_stranger()).await.unwrap_err();
+        assert!(refused.message().starts_with("the join token is unknown"), "{refused}");
+        let more = (0..300).map(|_| {
+            let mut client = client.clone();
+            async move { client.join(request_of_stranger()).await.unwrap_err() }
+        });
+        futures::future::join_all(more).await;
+        let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+        let token = tokens::Join::generate(fixture.token.ca_sha256);
+        let stored = token.stored(identity::now_ms() + 3_600_000, 1);
+        let change = ClusterChange::PutJoinToken { id: token.id.clone(), token: stored };
+        fixture.group.propose(change, "").await.unwrap();
+        join(data.path(), member, &Invitation::Token(&token.text()), &place(name, &listener), &listener)
+            .await
+            .unwrap();
+        listeners.push(listener);
+    }
+}
+
+#[tokio::test]
+async fn only_members_can_say_that_they_forward_a_request() {
+    let fixture = Fixture::new().await;
+    let registry = prometheus::Registry::new();
+    let logins = Arc::new(RefusedLogins::new(&registry).unwrap());
+    let (group, identity) = (fixture.group.clone(), fixture.group.identity.clone());
+    let service = JoinService::new(group, identity, fixture.group.cluster.subscribe(), logins, None);
+    let refused = || {
+        let family = registry.gather().remove(0);
+        family.get_metric().iter().map(|metric| metric.get_counter().get_value()).sum::<f64>()
+    };
+    let (node_id, public_key) = (NodeId(1), fixture.before().nodes[&NodeId(1)].public_key.clone());
+    let member = raft::PeerCertificate { node_id, public_key };
+    let forged = raft::PeerCertificate { node_id, public_key: "forged".to_owned() };
+    for (certificate, counted) in [(None, 1.0), (Some(forged), 2.0), (Some(member), 2.0)] {
+        let mut request = tonic::Request::new(request_of_stranger());
+        request.metadata_mut().insert("phalanx-forwarded", "1".parse().unwrap());
+        let address = "192.0.2.1:1".parse().unwrap();
+        request.extensions_mut().insert(raft::PeerConnection { address, certificate });
+        let error = Join::join(&service, request).await.unwrap_err();
+        assert_eq!(error.code(), tonic::Code::Unauthenticated);
+        assert!((refused() - counted).abs() < 0.1, "{} refused joins are counted", refused());
+    }
+}
+
+#[tokio::test]
+async fn silent_connections_do_not_keep_the_leader_from_calling_back() {
+    let fixture = Fixture::new().await;
+    let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
+    let place = place("two", &listener);
+    let mut silent = Vec::new();
+    for _ in 0..2 * HANDSHAKES_MAX {
+        silent.push(TcpStream::connect(&place.advertise).await.unwrap());
+    }
+    join(data.path(), &fixture.address, &Invitation::Token(&fixture.token.text()), &place, &listener)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn every_field_of_a_request_has_a_size_limit() {
+    let fixture = Fixture::new().await;
+    let mut client = client(&fixture, &fixture.address).await;
+    let long = "x".repeat(301);
+    let good = request_of_stranger();
+    for request in [
+        JoinRequest { token_id: long.clone(), ..good.clone() },
+        JoinRequest { token_secret: long.clone(), ..good.clone() },
+        JoinRequest { csr_der: vec![0; 1_025].into(), ..good.clone() },
+        JoinRequest { name: long.clone(), ..good.clone() },
+        JoinRequest { advertise: long.clone(), ..good.clone() },
+        JoinRequest { admin: long.clone(), ..good.clone() },
+        JoinRequest { version: long, ..good },
+    ] {
+        let refused = client.join(request).await.unwrap_err();
+        assert!(refused.message().contains("longer than 300 bytes") || refused.message().contains("1 KiB"));
+    }
+}
+
+/// The join service of a node that takes the fixture's node for the leader.
+fn follower_service(fixture: &Fixture) -> JoinService<Shared> {
+    let mut identity = fixture.group.identity.clone();
+    identity.node_id = NodeId(2);
+    let logins = Arc::new(RefusedLogins::new(&prometheus::Registry::new()).unwrap());
+    JoinService::new(fixture.group.clone(), identity, fixture.group.cluster.subscribe(), logins, None)
+}
+
+/// A request with the fixture's token, for a node at this address.
+fn request_of_invited(fixture: &Fixture, advertise: String) -> JoinRequest {
+    JoinRequest {
+        token_id: fixture.token.id.clone(),
+        token_secret: fixture.token.secret.clone(),
+        csr_der: Key::generate().unwrap().csr().unwrap().into(),
+        advertise,
+        admin: "127.0.0.1:9080".to_owned(),
+        feature_level: feature_level(),
+        ..request_of_stranger()
+    }
+}
+
+#[tokio::test]
+async fn callers_with_unknown_tokens_share_one_rate_limit() {
+    let fixture = Fixture::new().await;
+    fixture.group.leader.store(0, Ordering::SeqCst);
+    let service = follower_service(&fixture);
+    let is_limited = async |request: JoinRequest, number: u16| {
+        let ([high, low], mut request) = (number.to_be_bytes(), tonic::Request::new(request));
+        let address = ([10, 0, high, low], 1).into();
+        request.extensions_mut().insert(raft::PeerConnection { address, certificate: None });
+        code_of(&Join::join(&service, request).await.unwrap_err()) == Code::Exhausted
+    };
+    let mut addresses = 0;
+    while !is_limited(request_of_stranger(), addresses).await {
+        addresses += 1;
+        assert!(addresses < 1_000, "each address has a limit of its own");
+    }
+    assert!(!is_limited(request_of_invited(&fixture, "127.0.0.1:1".to_owned()), addresses).await);
+}
+
+/// After many cancelled calls, the leader would close the connection that Raft uses too.
+#[tokio::test]
+async fn a_caller_cannot_cancel_the_call_to_the_leader() {
+    let (fixture, listener) = (Fixture::new().await, listen().await);
+    let request = request_of_invited(&fixture, listener.local_addr().unwrap().to_string());
+    let service = follower_service(&fixture);
+    assert!(Join::join(&service, tonic::Request::new(request)).now_or_never().is_none());
+    timeout(Duration::from_secs(30), listener.accept()).await.expect("the leader calls back").unwrap();
+}
