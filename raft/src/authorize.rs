@@ -1,5 +1,5 @@
 //! Decides for every call on the peer port whether the caller may make it, before any of the
-//! request's body is read.
+//! request's body is read. The caller of a member's call is checked again for each part of the body.
 
 use std::{
     convert::Infallible,
@@ -7,16 +7,17 @@ use std::{
     net::IpAddr,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
 use cluster_proto::{peer::join_server, raft::raft_server};
 use http::{Request, Response};
+use http_body::{Body, Frame};
 use model::NodeId;
 use tokio::time::Instant;
-use tonic::{Code, Status, body::Body, metadata::MetadataValue, service::Routes};
-use tower::{Service, ServiceExt};
+use tonic::{Code, Status, metadata::MetadataValue, service::Routes};
+use tower::{BoxError, Service, ServiceExt};
 
 use crate::{
     Consensus,
@@ -69,12 +70,12 @@ impl Authorized {
 
 impl<B> Service<Request<B>> for Authorized
 where
-    B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    B: Body<Data = bytes::Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
 {
-    type Response = Response<Body>;
+    type Response = Response<tonic::body::Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<tonic::body::Body>, Infallible>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -84,9 +85,17 @@ where
         let Self { consensus, routes, budgets, on_refusal } = self.clone();
         Box::pin(async move {
             let connection = request.extensions().get::<PeerConnection>();
-            let certificate = connection.and_then(|connection| connection.certificate.clone());
+            let certificate = connection.and_then(|connection| connection.certificate.as_ref());
+            let address = connection.map(|connection| connection.address.ip());
+            let refuse = move |status: Status| {
+                if let Some(address) = address {
+                    on_refusal(address, status.message());
+                }
+                status
+            };
             match authorize(&consensus, request.uri().path(), certificate).await {
-                Ok(Access::Member(peer)) => {
+                Ok(Access::Member(caller)) => {
+                    let peer = PeerId(caller.certificate.node_id);
                     // A new member may have been unknown at its handshake.
                     if let Some(allowance) = request.extensions().get::<Allowance>() {
                         allowance.lift();
@@ -94,27 +103,36 @@ where
                     request.extensions_mut().insert(peer);
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);
-                    let answered =
-                        routes.oneshot(request.map(|body| Budgeted::new(body, budget, reserved.clone())));
-                    let answer = answered.await;
+                    let check =
+                        move || match caller.decide(consensus.directory().standing(&caller.certificate)) {
+                            Ok(true) => Ok(()),
+                            Ok(false) => Err(raft_only(peer.0)),
+                            Err(status) => Err(refuse(status)),
+                        };
+                    let request = request.map(|body| {
+                        tonic::body::Body::new(Checked {
+                            inner: Budgeted::new(body, budget, reserved.clone()),
+                            check,
+                        })
+                    });
+                    let answer = routes.oneshot(request).await;
                     drop(reserved);
                     answer
                 }
                 Ok(Access::Join) => routes.oneshot(request).await,
-                // This happens in a normal join or removal, so it is not logged as a refusal.
-                Ok(Access::RaftOnly(id)) => Ok(Status::permission_denied(format!(
-                    "node {id} is about to join or leave the cluster and may only make calls of the Raft group"
-                ))
-                .into_http()),
-                Err(status) => {
-                    if let Some(connection) = connection {
-                        on_refusal(connection.address.ip(), status.message());
-                    }
-                    Ok(status.into_http())
-                }
+                Ok(Access::RaftOnly(id)) => Ok(raft_only(id).into_http()),
+                Err(status) => Ok(refuse(status).into_http()),
             }
         })
     }
+}
+
+/// The answer to a node that may only call Raft. This happens in a normal join or removal, so it is
+/// not logged as a refusal.
+fn raft_only(id: NodeId) -> Status {
+    Status::permission_denied(format!(
+        "node {id} is about to join or leave the cluster and may only make calls of the Raft group"
+    ))
 }
 
 /// What the caller of a service may do.
@@ -122,16 +140,43 @@ enum Access {
     /// Everyone may ask to join.
     Join,
     /// This member may make the call.
-    Member(PeerId),
+    Member(Caller),
     /// This node is joining or leaving, and has called another service than Raft.
     RaftOnly(NodeId),
+}
+
+/// The caller of a service that is only for members.
+struct Caller {
+    certificate: PeerCertificate,
+    calls_raft: bool,
+}
+
+impl Caller {
+    /// Returns `false` if the caller may only call Raft, but calls another service. Fails for
+    /// strangers and removed nodes.
+    fn decide(&self, standing: Standing) -> Result<bool, Status> {
+        match standing {
+            Standing::Member => Ok(true),
+            Standing::RaftOnly => Ok(self.calls_raft),
+            Standing::Unknown => Err(Status::permission_denied(format!(
+                "none of the members that this node can reach knows node {} with this public key",
+                self.certificate.node_id
+            ))),
+            Standing::Removed(reason) => {
+                let mut refusal = Status::permission_denied(reason);
+                refusal.metadata_mut().insert(REMOVED, MetadataValue::from_static("1"));
+                Err(refusal)
+            }
+            Standing::Stranger(reason) => Err(Status::permission_denied(reason)),
+        }
+    }
 }
 
 /// Decides about a call of `path`. Fails for strangers and removed nodes.
 async fn authorize(
     consensus: &Consensus,
     path: &str,
-    certificate: Option<PeerCertificate>,
+    certificate: Option<&PeerCertificate>,
 ) -> Result<Access, Status> {
     let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     if service == join_server::SERVICE_NAME {
@@ -144,22 +189,37 @@ async fn authorize(
     if path != MEMBERS_PATH {
         consensus.directory().first_roll_call().await;
     }
-    match recognise(consensus, &certificate).await {
-        Standing::Member => Ok(Access::Member(PeerId(certificate.node_id))),
-        Standing::RaftOnly if service == raft_server::SERVICE_NAME => {
-            Ok(Access::Member(PeerId(certificate.node_id)))
-        }
-        Standing::RaftOnly => Ok(Access::RaftOnly(certificate.node_id)),
-        Standing::Unknown => Err(Status::permission_denied(format!(
-            "none of the members that this node can reach knows node {} with this public key",
-            certificate.node_id
-        ))),
-        Standing::Removed(reason) => {
-            let mut refusal = Status::permission_denied(reason);
-            refusal.metadata_mut().insert(REMOVED, MetadataValue::from_static("1"));
-            Err(refusal)
-        }
-        Standing::Stranger(reason) => Err(Status::permission_denied(reason)),
+    let caller =
+        Caller { certificate: certificate.clone(), calls_raft: service == raft_server::SERVICE_NAME };
+    match caller.decide(recognise(consensus, certificate).await)? {
+        true => Ok(Access::Member(caller)),
+        false => Ok(Access::RaftOnly(certificate.node_id)),
+    }
+}
+
+/// A request's body that fails as soon as `check` fails. Otherwise a member could begin a call, and
+/// finish it after its own removal.
+struct Checked<B, F> {
+    inner: B,
+    check: F,
+}
+
+impl<B, F> Body for Checked<B, F>
+where
+    B: Body<Error: Into<BoxError>> + Unpin,
+    F: Fn() -> Result<(), Status> + Unpin,
+{
+    type Data = B::Data;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, BoxError>>> {
+        let frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
+        // The end counts too, because tonic waits for it before it starts a call.
+        (self.check)()?;
+        Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
     }
 }
 

@@ -72,6 +72,8 @@ struct Inner {
     clock_offsets: watch::Sender<ClockOffsets>,
     /// When the other members were last asked who the members are.
     members_asked: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    /// Held on the leader from the check of a removal until its commit.
+    removal: tokio::sync::Mutex<()>,
 }
 
 /// This node's membership in the Raft group. Cheap to clone.
@@ -87,10 +89,12 @@ impl Consensus {
         storage: Storage,
         identity: Identity,
         tls: &PeerTls,
-        announced: PublicKeys,
+        mut announced: PublicKeys,
         admission: Arc<dyn Admission>,
         settings: Settings,
     ) -> Result<Self, Error> {
+        // A malicious leader may have invented members with higher ids, which no log entry refutes.
+        announced.retain(|node, _| *node <= identity.node_id);
         let directory = storage.directory(announced);
         let addresses = Addresses::default();
         let (known, book) = (directory.clone(), addresses.clone());
@@ -146,6 +150,7 @@ impl Consensus {
             levels,
             clock_offsets: watch::Sender::default(),
             members_asked: Arc::default(),
+            removal: tokio::sync::Mutex::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;
@@ -349,7 +354,7 @@ impl Consensus {
             return invalid(format!("{bad:?} is not an address such as 10.0.0.2:7000"));
         }
         self.inner.addresses.suggest(addresses);
-        Ok(roll_call::ask(self).await)
+        Ok(roll_call::ask(self).await.answered)
     }
 
     /// How far the other members' clocks are ahead, measured every 10 s.
@@ -381,6 +386,10 @@ impl Consensus {
 
     pub(crate) fn members_asked(&self) -> &Arc<tokio::sync::Mutex<Option<Instant>>> {
         &self.inner.members_asked
+    }
+
+    pub(crate) fn removal(&self) -> &tokio::sync::Mutex<()> {
+        &self.inner.removal
     }
 
     pub(crate) fn identity(&self) -> &Identity {

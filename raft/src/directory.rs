@@ -93,7 +93,7 @@ pub(crate) struct Directory {
     cluster: watch::Receiver<Arc<Cluster>>,
     applied: watch::Receiver<Option<u64>>,
     hearsay: Arc<Mutex<PeerReports>>,
-    /// True once the other members were asked for the first time.
+    /// True once the other members were asked for the first time. Notifies of each roll call.
     was_asked: watch::Sender<bool>,
     /// Where the members were last seen. These addresses identify nobody.
     pub(crate) ips: MemberIps,
@@ -102,7 +102,7 @@ pub(crate) struct Directory {
 /// Reports of other members about changes that the applied state does not contain yet.
 #[derive(Default)]
 struct PeerReports {
-    new: PublicKeys,
+    new: BTreeMap<NodeId, Announced>,
     removed: BTreeSet<NodeId>,
     /// True if most of the members that answered say that this node itself was removed.
     is_removed_itself: bool,
@@ -110,7 +110,28 @@ struct PeerReports {
     confirmed_at: Option<Instant>,
 }
 
+/// A member that the applied state does not contain yet.
+struct Announced {
+    public_key: String,
+    /// The members that have announced it. A malicious member can invent others, so an announcement
+    /// ends when all its witnesses were removed.
+    witnesses: Vec<NodeId>,
+}
+
+/// True if `node` has completely left the cluster, or was never admitted. `applied` is the index of
+/// the last entry in `cluster`. A node's id is the index of the log entry that admitted it.
+fn is_gone(cluster: &Cluster, applied: Option<u64>, node: NodeId) -> bool {
+    let is_listed = cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
+    cluster.founding.is_some() && !is_listed && Some(node.0) <= applied
+}
+
 impl PeerReports {
+    /// Returns the public key of an announced member, as long as one of its witnesses is left.
+    fn announced_key(&self, node: NodeId, cluster: &Cluster, applied: Option<u64>) -> Option<String> {
+        let Announced { public_key, witnesses } = self.new.get(&node)?;
+        witnesses.iter().any(|witness| !is_gone(cluster, applied, *witness)).then(|| public_key.clone())
+    }
+
     /// True if a majority has just confirmed the applied state, so that it outweighs what others
     /// say about removals.
     fn is_state_current(&self) -> bool {
@@ -126,7 +147,10 @@ impl Directory {
         applied: watch::Receiver<Option<u64>>,
         announced: PublicKeys,
     ) -> Self {
-        let hearsay = PeerReports { new: announced, ..PeerReports::default() };
+        let new = announced
+            .into_iter()
+            .map(|(node, public_key)| (node, Announced { public_key, witnesses: vec![node] }));
+        let hearsay = PeerReports { new: new.collect(), ..PeerReports::default() };
         Self {
             cluster,
             applied,
@@ -147,13 +171,12 @@ impl Directory {
             (node.public_key.clone(), Standing::Member)
         } else if let Some(key) = cluster.leaving.get(node_id) {
             (key.clone(), Standing::RaftOnly)
-        } else if cluster.founding.is_some() && Some(node_id.0) <= applied {
-            // A node's id is the index of the log entry that admitted it.
+        } else if is_gone(&cluster, applied, *node_id) {
             let reason =
                 format!("node {node_id} is not a member of the cluster: it was removed or never joined");
             return Standing::Removed(reason);
-        } else if let Some(key) = hearsay.new.get(node_id) {
-            (key.clone(), Standing::RaftOnly)
+        } else if let Some(key) = hearsay.announced_key(*node_id, &cluster, applied) {
+            (key, Standing::RaftOnly)
         } else {
             return Standing::Unknown;
         };
@@ -165,11 +188,15 @@ impl Directory {
         ))
     }
 
-    /// Returns once the holder of the certificate was removed, or `None` if this node stops first.
+    /// Returns once the holder of the certificate may no longer call this node, or `None` if this
+    /// node stops first.
     pub(crate) async fn wait_for_removal(&self, certificate: &PeerCertificate) -> Option<()> {
-        let mut cluster = self.cluster.clone();
-        while !matches!(self.standing(certificate), Standing::Removed(_)) {
-            cluster.changed().await.ok()?;
+        let (mut cluster, mut roll_calls) = (self.cluster.clone(), self.was_asked.subscribe());
+        while matches!(self.standing(certificate), Standing::Member | Standing::RaftOnly) {
+            tokio::select! {
+                changed = cluster.changed() => changed.ok()?,
+                changed = roll_calls.changed() => changed.ok()?,
+            }
         }
         Some(())
     }
@@ -177,11 +204,12 @@ impl Directory {
     /// The public key of a node that this one may call.
     pub(crate) fn public_key(&self, node: NodeId) -> Option<String> {
         let cluster = self.cluster.borrow();
+        let applied = *self.applied.borrow();
         let known = cluster.nodes.get(&node).map(|node| &node.public_key);
         known
             .or_else(|| cluster.leaving.get(&node))
             .cloned()
-            .or_else(|| self.hearsay().new.get(&node).cloned())
+            .or_else(|| self.hearsay().announced_key(node, &cluster, applied))
     }
 
     /// The members that others have announced, and that the applied state does not contain yet.
@@ -205,16 +233,17 @@ impl Directory {
         let removed = removed.collect();
         // Most members must name a new member, because a single one could invent it. Members that
         // don't know it yet are asked again later.
-        let announced_by_most = |node: NodeId, key: &String| {
-            let yes = answers.iter().filter(|answer| answer.members.get(&node) == Some(key)).count();
-            2 * yes > answers.len()
+        let announced_by_most = |(node, key): (&NodeId, &String)| {
+            let yes = answers.iter().filter(|answer| answer.members.get(node) == Some(key));
+            let witnesses: Vec<NodeId> = yes.map(|answer| answer.from).collect();
+            (2 * witnesses.len() > answers.len())
+                .then(|| (*node, Announced { public_key: key.clone(), witnesses }))
         };
         let others = answers.iter().flat_map(|answer| &answer.members);
-        let new =
-            others.filter(|(node, key)| !cluster.nodes.contains_key(node) && announced_by_most(**node, key));
-        let new: PublicKeys = new.map(|(node, key)| (*node, key.clone())).collect();
+        let others = others.filter(|(node, _)| !cluster.nodes.contains_key(node));
+        let new: BTreeMap<_, _> = others.filter_map(announced_by_most).collect();
         let new_max = if cluster.founding.is_some() { NEW_MAX } else { FIRST_MAX };
-        let new: PublicKeys = new.into_iter().take(new_max).collect();
+        let new = new.into_iter().take(new_max).collect();
         let mut hearsay = self.hearsay();
         hearsay.removed = removed;
         // Without an answer, nothing new is known.
@@ -238,9 +267,12 @@ impl Directory {
     }
 
     /// Records that a majority has just confirmed that the applied state is the newest. For a
-    /// while, a single member can't make this node believe that others were removed.
+    /// while, a single member can't make this node believe that others were removed. Announced
+    /// members are forgotten, because this state contains the real ones.
     pub(crate) fn confirm_state(&self) {
-        self.hearsay().confirmed_at = Some(Instant::now());
+        let mut hearsay = self.hearsay();
+        hearsay.confirmed_at = Some(Instant::now());
+        hearsay.new.clear();
     }
 
     /// True if the other members say that this node itself was removed from the cluster.
@@ -256,6 +288,7 @@ impl Directory {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use model::cluster::{Founding, Node, Secret};
 
     use super::*;
@@ -348,6 +381,29 @@ mod tests {
         assert_eq!(directory.standing(&certificate(1 << 40, "invented")), Standing::Unknown);
         directory.update(&[liar], 0);
         assert_eq!(directory.hearsay().new.len(), NEW_MAX);
+    }
+
+    #[test]
+    fn an_invented_member_ends_with_the_removal_of_its_inventor_or_a_confirmed_state() {
+        let mut directory = directory(PublicKeys::new());
+        let (sender, cluster) = watch::channel(directory.cluster.borrow().clone());
+        directory.cluster = cluster;
+        let invented = certificate(1 << 40, "invented");
+        for inventor in [3, 1] {
+            directory.update(&[answer(inventor, 20, &[(1, "one"), (1 << 40, "invented")])], 0);
+            directory.update(&[], 0);
+            assert_eq!(directory.standing(&invented), Standing::RaftOnly);
+            let mut removal = Box::pin(directory.wait_for_removal(&invented));
+            assert_eq!((&mut removal).now_or_never(), None);
+            if inventor == 3 {
+                sender.send_modify(|cluster| Arc::make_mut(cluster).leaving.clear());
+            } else {
+                directory.confirm_state();
+                directory.update(&[], 0);
+            }
+            assert_eq!(directory.standing(&invented), Standing::Unknown);
+            assert_eq!(removal.now_or_never(), Some(Some(())), "its connections are closed");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,7 +15,7 @@ use crate::{
     consensus::{USAGE_ITEMS_MAX, usage_request},
     convert_error,
     forward::{self, Forwarded},
-    membership,
+    membership, removal,
     service::{Service, check},
     types::read_usage_report,
 };
@@ -67,7 +67,7 @@ impl Forward for Service {
             ..crate::Request::new(&message.author, Command::Cluster(change))
         };
         let timeout = timeout(message.timeout_ms);
-        Ok(reply(membership::change_cluster(&self.consensus, request, timeout).await))
+        Ok(reply(removal::change_cluster(&self.consensus, caller, request, timeout).await))
     }
 
     async fn report_usage(

@@ -37,6 +37,7 @@ mod places;
 mod plausible;
 mod proposer;
 mod record;
+mod removal;
 mod restore;
 mod roll_call;
 mod serve;

@@ -8,20 +8,20 @@ use std::{
 
 use model::{
     Code, NodeId,
-    cluster::{ClusterChange, ClusterOutcome, MemberSecrets, Secret},
+    cluster::{ClusterChange, MemberSecrets, Secret},
 };
 use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver, metrics::RaftMetrics};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Command, Consensus, Error, PeerNode, Request, Response, forward::Forwarded, types::Types};
+use crate::{Command, Consensus, Error, PeerNode, Request, forward::Forwarded, types::Types};
 
 /// How often the membership is compared with the list of nodes, if nothing has changed.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of one step. A failed step is tried again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the remaining members have to answer before a removal is refused.
-const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
+/// A member counts as silent if it has not answered the leader for so long.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// A learner that is at most this many entries behind counts as up to date.
 const LAG_MAX: u64 = 100;
 
@@ -87,7 +87,7 @@ fn next_step(consensus: &Consensus, healthy_since: &mut HashMap<u64, Instant>) -
     };
     let membership = metrics.membership_config.membership();
     let leaving: Vec<NodeId> = cluster.leaving.keys().copied().collect();
-    decide(metrics.id, &wanted, &leaving, membership, can_vote)
+    decide(metrics.id, &wanted, &leaving, membership, can_vote, |id| is_answering(&metrics, id))
 }
 
 fn decide(
@@ -96,6 +96,7 @@ fn decide(
     leaving: &[NodeId],
     membership: &crate::types::Membership,
     can_vote: impl Fn(u64) -> bool,
+    is_answering: impl Fn(u64) -> bool,
 ) -> Option<Step> {
     let released = leaving.iter().copied().filter(|id| membership.get_node(&id.0).is_none());
     let released: Vec<NodeId> = released.collect();
@@ -114,16 +115,26 @@ fn decide(
         return Some(Step::Promote(*id));
     }
     let removed = membership.nodes().map(|(id, _)| *id).filter(|id| !wanted.contains_key(id));
-    // Other nodes come first, because a leader that was removed from the list can still remove
-    // them.
+    // Silent nodes come first, because the quorum may need the others until then. The leader comes
+    // last, because it can still remove the others.
     let mut removed: Vec<u64> = removed.collect();
-    removed.sort_unstable_by_key(|id| *id == me);
+    removed.sort_by_key(|id| (*id == me, is_answering(*id)));
+    let has_quorum_without = |id: u64| {
+        let others = || voters.iter().filter(|voter| **voter != id);
+        2 * others().filter(|voter| is_answering(**voter)).count() > others().count()
+    };
     match removed.first() {
         Some(id) if *id == me && voters.len() > 1 => Some(Step::TransferLeadership),
         Some(id) if *id == me => None,
-        Some(id) => Some(Step::Remove(*id)),
+        Some(id) => has_quorum_without(*id).then_some(Step::Remove(*id)),
         None => None,
     }
+}
+
+/// On the leader: true for the leader itself, and for members that have answered it lately.
+fn is_answering(metrics: &Metrics, id: u64) -> bool {
+    let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref());
+    id == metrics.id || heard.is_some_and(|at| at.elapsed() < SILENT_AFTER)
 }
 
 /// Updates the time since which each learner has been up to date without interruption.
@@ -133,9 +144,8 @@ fn note_health(metrics: &Metrics, healthy_since: &mut HashMap<u64, Instant>) {
     healthy_since.retain(|id, _| learners.contains(id));
     for id in learners {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|id| id.index));
-        let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|at| at.elapsed()));
         let current = matched.is_some_and(|index| index + LAG_MAX >= last);
-        if current && heard.is_some_and(|ago| ago < Duration::from_secs(2)) {
+        if current && is_answering(metrics, id) {
             healthy_since.entry(id).or_insert_with(Instant::now);
         } else {
             healthy_since.remove(&id);
@@ -184,111 +194,6 @@ fn secret() -> Secret<String> {
     let mut bytes = [0; 32];
     aws_lc_rs::rand::fill(&mut bytes).expect("AWS-LC aborts the process if it has no randomness");
     Secret(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
-}
-
-/// On the leader: makes a change to the replicated state of the cluster. When this returns, a
-/// removed node has left the Raft group, which may need it until then, and the secrets that it
-/// knows are replaced.
-pub(crate) async fn change_cluster(
-    consensus: &Consensus,
-    request: Request,
-    timeout: Duration,
-) -> Result<Response, Forwarded> {
-    let until = Instant::now() + timeout;
-    let removed = match &request.command {
-        Command::Cluster(ClusterChange::Remove { node_id }) => Some(*node_id),
-        _ => None,
-    };
-    let joining = match &request.command {
-        Command::Cluster(ClusterChange::Admit { feature_level, .. }) => Some(*feature_level),
-        _ => None,
-    };
-    if let Some(node) = removed {
-        wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
-    }
-    let left = until.saturating_duration_since(Instant::now());
-    let response = consensus.proposer().request(request, left).await?;
-    if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) = (joining, &response) {
-        consensus.levels().set(*node, level);
-    }
-    match (removed, &response) {
-        (Some(node), Response::Cluster(ClusterOutcome::Done)) => {
-            let out = tokio::time::timeout_at(until, wait_until_released(consensus, node)).await;
-            // The next leader continues the removal and knows its outcome.
-            out.unwrap_or(Err(Forwarded::Lost)).map(|()| response)
-        }
-        _ => Ok(response),
-    }
-}
-
-/// Waits until most voters other than `node` have answered a new heartbeat. Otherwise the removal of
-/// `node` would leave the cluster without a quorum.
-async fn wait_for_majority_without(
-    consensus: &Consensus,
-    node: NodeId,
-    timeout: Duration,
-) -> Result<(), Forwarded> {
-    let (start, mut watched) = (Instant::now(), consensus.raft().metrics());
-    loop {
-        let (cluster, metrics) = (consensus.cluster().borrow().clone(), watched.borrow_watched().clone());
-        if metrics.current_leader != Some(metrics.id) {
-            return Err(Forwarded::NotReady);
-        }
-        let is_voter = |id: &NodeId| metrics.membership_config.voter_ids().any(|voter| voter == id.0);
-        let mut others: Vec<NodeId> = cluster.nodes.keys().copied().filter(|id| *id != node).collect();
-        // If the only voter leaves, the learners take its place.
-        if others.iter().any(is_voter) {
-            others.retain(is_voter);
-        }
-        let has_answered = |id: &NodeId| {
-            let at = metrics.heartbeat.as_ref().and_then(|all| all.get(&id.0)?.as_ref());
-            id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed())
-        };
-        let silent: Vec<String> =
-            others.iter().filter(|id| !has_answered(id)).map(NodeId::to_string).collect();
-        let loses_voter = cluster.nodes.contains_key(&node) && is_voter(&node);
-        if !loses_voter || silent.is_empty() || 2 * silent.len() < others.len() {
-            return Ok(());
-        }
-        if start.elapsed() >= timeout && !consensus.status().quorum {
-            return Err(Forwarded::NotReady);
-        }
-        if start.elapsed() >= timeout {
-            let reason = format!(
-                "without node {node}, the cluster would have no quorum. First start or remove the nodes that don't \
-                 answer: {}",
-                silent.join(", ")
-            );
-            return Err(Error::Refused { code: Code::Conflict, reason }.into());
-        }
-        if let Ok(changed) =
-            tokio::time::timeout_at(start + timeout, WatchReceiver::changed(&mut watched)).await
-        {
-            changed.map_err(|_| Forwarded::NotReady)?;
-        }
-    }
-}
-
-/// Waits until a removed node has left the Raft group and the secrets that it knows are replaced.
-async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), Forwarded> {
-    let mut watched = consensus.raft().metrics();
-    let mut cluster = consensus.cluster();
-    loop {
-        {
-            let metrics = watched.borrow_watched();
-            let is_out = metrics.committed_membership_config.membership().get_node(&node.0).is_none();
-            if is_out && !cluster.borrow_and_update().leaving.contains_key(&node) {
-                return Ok(());
-            }
-            if metrics.current_leader != Some(metrics.id) {
-                return Err(Forwarded::Lost);
-            }
-        }
-        tokio::select! {
-            changed = WatchReceiver::changed(&mut watched) => changed.map_err(|_| Forwarded::Lost)?,
-            changed = cluster.changed() => changed.map_err(|_| Forwarded::Lost)?,
-        }
-    }
 }
 
 /// On the leader: transfers the leadership to the voter `to`. With `None`, to the voter with the
@@ -364,7 +269,7 @@ mod tests {
     #[test]
     fn steps_lead_from_the_membership_to_the_list_of_nodes() {
         let step = |want: &[u64], voters: &[u64], learners: &[u64], can_vote: bool| {
-            decide(1, &wanted(want), &[], &membership(voters, learners), |_| can_vote)
+            decide(1, &wanted(want), &[], &membership(voters, learners), |_| can_vote, |_| true)
         };
         assert_eq!(step(&[1], &[1], &[], true), None);
         assert_eq!(step(&[1, 5], &[1], &[], true), Some(Step::Learn(5, node("a"))));
@@ -377,9 +282,20 @@ mod tests {
     }
 
     #[test]
+    fn no_step_takes_the_quorum() {
+        let step = |want: &[u64], voters: &[u64]| {
+            decide(1, &wanted(want), &[], &membership(voters, &[]), |_| true, |id| id != 9)
+        };
+        assert_eq!(step(&[1], &[1, 5, 9]), Some(Step::Remove(9)));
+        assert_eq!(step(&[1, 9], &[1, 5, 9]), None);
+        assert_eq!(step(&[1, 6, 9], &[1, 5, 6, 9]), Some(Step::Remove(5)));
+    }
+
+    #[test]
     fn secrets_are_replaced_once_the_group_has_released_a_removed_node() {
-        let step =
-            |voters: &[u64]| decide(1, &wanted(&[1]), &[NodeId(5)], &membership(voters, &[]), |_| true);
+        let step = |voters: &[u64]| {
+            decide(1, &wanted(&[1]), &[NodeId(5)], &membership(voters, &[]), |_| true, |_| true)
+        };
         assert_eq!(step(&[1, 5]), Some(Step::Remove(5)));
         assert_eq!(step(&[1]), Some(Step::Release(vec![NodeId(5)])));
     }
@@ -387,6 +303,9 @@ mod tests {
     #[test]
     fn a_new_address_of_a_member_is_stored() {
         let wanted = BTreeMap::from([(1, node("b"))]);
-        assert_eq!(decide(1, &wanted, &[], &membership(&[1], &[]), |_| true), Some(Step::Move(1, node("b"))));
+        assert_eq!(
+            decide(1, &wanted, &[], &membership(&[1], &[]), |_| true, |_| true),
+            Some(Step::Move(1, node("b")))
+        );
     }
 }

@@ -34,6 +34,14 @@ pub(crate) struct Answer {
     pub(crate) members: PublicKeys,
 }
 
+/// The result of a roll call.
+pub(crate) struct RollCall {
+    /// The members that have answered.
+    pub(crate) answered: Vec<NodeId>,
+    /// The number of members that have refused the call because this node was removed.
+    pub(crate) refusals: usize,
+}
+
 /// Asks the other members now and regularly, until `stop`.
 pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
     let repeating = async {
@@ -60,8 +68,8 @@ pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
 }
 
 /// Asks all other members that this node knows for the list of members, and sends them this node's
-/// address. Updates the directory if most of them agree. Returns the members that answered.
-pub(crate) async fn ask(consensus: &Consensus) -> Vec<NodeId> {
+/// address. Updates the directory if most of them agree.
+pub(crate) async fn ask(consensus: &Consensus) -> RollCall {
     let me = consensus.identity();
     let cluster = consensus.cluster().borrow().clone();
     let listed = cluster.nodes.iter().filter(|(id, _)| **id != me.node_id);
@@ -117,5 +125,5 @@ pub(crate) async fn ask(consensus: &Consensus) -> Vec<NodeId> {
     consensus.levels().retain(is_known);
     consensus.set_clock_offsets(clocks);
     consensus.directory().update(&answers, refusals);
-    answers.into_iter().map(|answer| answer.from).collect()
+    RollCall { answered: answers.into_iter().map(|answer| answer.from).collect(), refusals }
 }

@@ -188,7 +188,8 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
         server
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
-            .max_header_list_size(16 << 10);
+            .max_header_list_size(16 << 10)
+            .max_concurrent_streams(200);
         Duration::MAX
     } else {
         // HTTP/2 starts with windows of 64 KiB: this is the least that a connection can have.

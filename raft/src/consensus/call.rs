@@ -18,6 +18,7 @@ use crate::{
     forward::{self, Forwarded},
     membership,
     outcomes::key_reused,
+    removal,
 };
 
 impl Consensus {
@@ -82,7 +83,7 @@ impl Consensus {
                 let request = request.clone();
                 async move {
                     match leader {
-                        None => membership::change_cluster(self, request, left).await,
+                        None => removal::change_cluster(self, self.identity().node_id, request, left).await,
                         Some(leader) => {
                             self.check_leader(leader, request.command.feature())?;
                             forward::cluster_change(

@@ -4,17 +4,18 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use cluster_proto::MESSAGE_BYTES_MAX;
-use futures::{FutureExt, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use model::NodeId;
-use tokio::time::timeout;
+use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
+use tonic::{Code, Status, service::Routes};
 use tower::ServiceExt;
 
 use super::{group::Group, runtime::seed};
 use crate::{
     Consensus, Settings,
-    authorize::recognise,
+    authorize::{Authorized, recognise},
     directory::{PeerCertificate, PeerConnection},
 };
 
@@ -26,6 +27,27 @@ async fn form_pair() -> (Group, Consensus, NodeId) {
     let leader = group.running().remove(0).1.consensus;
     let second = group.join(&leader).await.expect("a second node joins");
     (group, leader, second)
+}
+
+/// Announces a message of this length, and contains two invalid bytes of it.
+fn invalid_message(length: usize) -> Bytes {
+    let length = u32::try_from(length).unwrap().to_be_bytes();
+    [&[0][..], &length, &[0xff; 2]].concat().into()
+}
+
+/// Starts a call of this member. Its result is the code of the answer.
+fn call(
+    services: &Authorized,
+    node_id: NodeId,
+    parts: impl Stream<Item = Bytes> + Send + 'static,
+) -> JoinHandle<Code> {
+    let public_key = services.consensus().directory().public_key(node_id).unwrap();
+    let certificate = Some(PeerCertificate { node_id, public_key });
+    let connection = PeerConnection { address: ([127, 0, 0, 1], 1).into(), certificate };
+    let body = StreamBody::new(parts.map(|part| Ok::<_, Infallible>(Frame::data(part))));
+    let request = http::Request::post("/phalanx.raft.Raft/Append").extension(connection).body(body);
+    let answer = services.clone().oneshot(request.unwrap());
+    tokio::spawn(answer.map(|answer| Status::from_header_map(answer.unwrap().headers()).unwrap().code()))
 }
 
 /// Only a finished roll call starts the pause before the next one.
@@ -42,17 +64,9 @@ async fn a_roll_call_finishes_although_the_stranger_cancels_its_call() {
 #[tokio::test(start_paused = true)]
 async fn a_member_that_announces_large_messages_only_delays_its_own_calls() {
     let (group, leader, second) = form_pair().await;
-    let services = leader.services(tonic::service::Routes::default(), Arc::new(|_, _| {}));
-    // Announces a message of this length, and sends two invalid bytes of it.
-    let call = |node_id: NodeId, length: usize| {
-        let length = u32::try_from(length).unwrap().to_be_bytes();
-        let start = Frame::data(Bytes::from([&[0][..], &length, &[0xff; 2]].concat()));
-        let body = StreamBody::new(stream::iter([Ok::<_, Infallible>(start)]).chain(stream::pending()));
-        let public_key = leader.directory().public_key(node_id).unwrap();
-        let certificate = Some(PeerCertificate { node_id, public_key });
-        let connection = PeerConnection { address: ([127, 0, 0, 1], 1).into(), certificate };
-        let request = http::Request::post("/phalanx.raft.Raft/Append").extension(connection).body(body);
-        tokio::spawn(services.clone().oneshot(request.unwrap()))
+    let services = leader.services(Routes::default(), Arc::new(|_, _| {}));
+    let call = |node_id, length| {
+        call(&services, node_id, stream::iter([invalid_message(length)]).chain(stream::pending()))
     };
     let is_answered = async |node_id| timeout(Duration::from_secs(60), call(node_id, 2)).await.is_ok();
     assert!(is_answered(second).await);
@@ -61,5 +75,25 @@ async fn a_member_that_announces_large_messages_only_delays_its_own_calls() {
     }
     assert!(!is_answered(second).await);
     assert!(is_answered(leader.identity().node_id).await);
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_began_before_the_removal_of_its_caller_is_refused() {
+    let (group, leader, second) = form_pair().await;
+    let services = leader.services(Routes::default(), Arc::new(|_, _| {}));
+    let empty_message = Bytes::from_static(&[0; 5]);
+    // The caller holds back the message, or only the end of the body.
+    let calls = [(Bytes::new(), Some(empty_message.clone())), (empty_message, None)].map(|(start, rest)| {
+        let (finish, finished) = oneshot::channel::<()>();
+        let rest = finished.map(|_| stream::iter(rest)).flatten_stream();
+        (finish, call(&services, second, stream::iter([start]).chain(rest)))
+    });
+    leader.remove(second, "test", None, None, Duration::from_secs(60)).await.unwrap();
+    for (finish, call) in calls {
+        assert!(!call.is_finished());
+        drop(finish);
+        assert_eq!(call.await.unwrap(), Code::PermissionDenied);
+    }
     group.net.close();
 }

@@ -171,8 +171,7 @@ impl Group {
 
     /// Removes a node from the cluster.
     pub(crate) async fn remove(&self, through: &Consensus, id: NodeId) {
-        let change = ClusterChange::Remove { node_id: id };
-        let removed = through.cluster_change(change, "sim", None, CHANGE_TIMEOUT).await;
+        let removed = through.remove(id, "sim", None, None, CHANGE_TIMEOUT).await;
         self.note(format!("node {id} is to go: {removed:?}"));
         if matches!(removed, Ok(ClusterOutcome::Done))
             && let Some(member) = self.members.borrow_mut().get_mut(&id)

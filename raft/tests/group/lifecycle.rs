@@ -1,4 +1,4 @@
-//! A group forms, changes its members and its leader, and survives failures.
+//! A group forms, changes its leader, and survives failures.
 
 use super::*;
 
@@ -94,84 +94,6 @@ async fn without_a_majority_nothing_is_proposed_and_the_config_stays() {
     };
     let storage = tokio::time::timeout(LONG, opening).await.expect("the store is let go");
     assert!(storage.config().borrow().upstreams.contains_key("orders"));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_leader_transfers_the_leadership() {
-    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
-    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
-    form(&first).await;
-    let second = join(&ca, &first, dirs[1].path()).await;
-    let third = join(&ca, &first, dirs[2].path()).await;
-    assert_eq!(first.consensus.transfer(Some(NodeId(1)), LONG).await.unwrap(), NodeId(1));
-    let removed = second
-        .consensus
-        .cluster_change(ClusterChange::Remove { node_id: NodeId(1) }, "test", None, LONG)
-        .await;
-    assert_eq!(removed.unwrap(), ClusterOutcome::Done);
-    for node in [&second, &third] {
-        node.until("two voters are left", |status| status.voters.len() == 2 && status.leader.is_some()).await;
-        assert!(!node.consensus.status().voters.contains(&NodeId(1)));
-    }
-    applied(third.consensus.change(edit("after"), LONG).await);
-    for node in [first, second, third] {
-        node.stop().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_that_would_lose_the_quorum_is_refused() {
-    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
-    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
-    form(&first).await;
-    let second = join(&ca, &first, dirs[1].path()).await;
-    let third = join(&ca, &first, dirs[2].path()).await;
-    let (running, stopped) = (NodeId(second.id), NodeId(third.id));
-    third.stop().await;
-    let remove =
-        |node_id| first.consensus.cluster_change(ClusterChange::Remove { node_id }, "test", None, LONG);
-    let refused = remove(running).await.unwrap_err();
-    assert!(refused.to_string().ends_with(&format!("don't answer: {stopped}")), "{refused}");
-    for node_id in [stopped, running] {
-        assert_eq!(remove(node_id).await.unwrap(), ClusterOutcome::Done);
-    }
-    first.stop().await;
-    second.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_stays_if_the_last_two_are_removed_at_once() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
-    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
-    form(&first).await;
-    let second = join(&ca, &first, dirs[1].path()).await;
-    let remove = |id| {
-        first.consensus.cluster_change(ClusterChange::Remove { node_id: NodeId(id) }, "test", None, LONG)
-    };
-    let outcomes = <[_; 2]>::from(tokio::join!(remove(second.id), remove(first.id)));
-    let is_refused =
-        |outcome: &Result<_, _>| matches!(outcome, Err(Error::Refused { code: Code::Conflict, .. }));
-    assert!(outcomes.iter().any(is_refused), "{outcomes:?}");
-    assert_eq!(first.consensus.cluster().borrow().nodes.len(), 1);
-    first.stop().await;
-    second.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
-    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
-    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
-    form(&first).await;
-    let second = join(&ca, &first, dirs[1].path()).await;
-    let change = ClusterChange::Remove { node_id: NodeId(second.id) };
-    let removed = first.consensus.cluster_change(change, "test", None, LONG).await;
-    assert_eq!(removed.unwrap(), ClusterOutcome::Done);
-    // With two voters, both are needed for a majority. So the removed node must leave the voters
-    // before it may stop.
-    assert_eq!(first.consensus.status().voters, [NodeId(1)]);
-    second.stop().await;
-    applied(first.consensus.change(edit("after"), LONG).await);
-    first.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

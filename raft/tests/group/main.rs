@@ -5,6 +5,7 @@
 mod lifecycle;
 mod limits;
 mod peer_port;
+mod removal;
 
 use std::{
     collections::{BTreeSet, HashMap},

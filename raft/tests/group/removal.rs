@@ -1,0 +1,116 @@
+//! Members are removed without the loss of the quorum.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_leader_transfers_the_leadership() {
+    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let third = join(&ca, &first, dirs[2].path()).await;
+    assert_eq!(first.consensus.transfer(Some(NodeId(1)), LONG).await.unwrap(), NodeId(1));
+    let removed = second
+        .consensus
+        .cluster_change(ClusterChange::Remove { node_id: NodeId(1) }, "test", None, LONG)
+        .await;
+    assert_eq!(removed.unwrap(), ClusterOutcome::Done);
+    for node in [&second, &third] {
+        node.until("two voters are left", |status| status.voters.len() == 2 && status.leader.is_some()).await;
+        assert!(!node.consensus.status().voters.contains(&NodeId(1)));
+    }
+    applied(third.consensus.change(edit("after"), LONG).await);
+    for node in [first, second, third] {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_would_lose_the_quorum_is_refused() {
+    let (ca, dirs) = (Ca::new(), [(); 3].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let third = join(&ca, &first, dirs[2].path()).await;
+    let (running, stopped) = (NodeId(second.id), NodeId(third.id));
+    third.stop().await;
+    let remove =
+        |node_id| first.consensus.cluster_change(ClusterChange::Remove { node_id }, "test", None, LONG);
+    let refused = remove(running).await.unwrap_err();
+    assert!(refused.to_string().ends_with(&format!("don't answer: {stopped}")), "{refused}");
+    for node_id in [stopped, running] {
+        assert_eq!(remove(node_id).await.unwrap(), ClusterOutcome::Done);
+    }
+    first.stop().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_stays_if_the_last_two_are_removed_at_once() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let remove = |id| {
+        first.consensus.cluster_change(ClusterChange::Remove { node_id: NodeId(id) }, "test", None, LONG)
+    };
+    let outcomes = <[_; 2]>::from(tokio::join!(remove(second.id), remove(first.id)));
+    let is_refused =
+        |outcome: &Result<_, _>| matches!(outcome, Err(Error::Refused { code: Code::Conflict, .. }));
+    assert!(outcomes.iter().any(is_refused), "{outcomes:?}");
+    assert_eq!(first.consensus.cluster().borrow().nodes.len(), 1);
+    first.stop().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_may_stop_as_soon_as_its_removal_is_acknowledged() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let change = ClusterChange::Remove { node_id: NodeId(second.id) };
+    let removed = first.consensus.cluster_change(change, "test", None, LONG).await;
+    assert_eq!(removed.unwrap(), ClusterOutcome::Done);
+    // With two voters, both are needed for a majority. So the removed node must leave the voters
+    // before it may stop.
+    assert_eq!(first.consensus.status().voters, [NodeId(1)]);
+    second.stop().await;
+    applied(first.consensus.change(edit("after"), LONG).await);
+    first.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_may_stop_as_soon_as_it_has_removed_itself() {
+    let (ca, dirs) = (Ca::new(), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    for _ in 0..2 {
+        let removed = first.consensus.remove(NodeId(1), "test", None, None, LONG).await;
+        assert_eq!(removed.unwrap(), ClusterOutcome::Done);
+        assert!(second.consensus.cluster().borrow().leaving.is_empty());
+    }
+    first.stop().await;
+    applied(second.consensus.change(edit("after"), LONG).await);
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_removals_at_once_do_not_take_the_quorum_together() {
+    let (ca, dirs) = (Ca::new(), [(); 4].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let second = join(&ca, &first, dirs[1].path()).await;
+    let third = join(&ca, &first, dirs[2].path()).await;
+    join(&ca, &first, dirs[3].path()).await.stop().await;
+    let remove = |id| first.consensus.remove(NodeId(id), "test", None, None, LONG);
+    let outcomes = <[_; 2]>::from(tokio::join!(remove(second.id), remove(third.id)));
+    let is_refused =
+        |outcome: &&Result<_, _>| matches!(outcome, Err(Error::Refused { code: Code::Conflict, .. }));
+    assert_eq!(outcomes.iter().filter(is_refused).count(), 1, "{outcomes:?}");
+    applied(first.consensus.change(edit("after"), LONG).await);
+    for node in [first, second, third] {
+        node.stop().await;
+    }
+}
