@@ -1,6 +1,7 @@
 //! The admin API: REST with JSON. It is served over TLS with bearer tokens, and on a local socket
 //! that only administrators of the machine can open.
 
+mod access;
 mod audit;
 mod backup;
 mod cache;
@@ -51,12 +52,12 @@ use hyper::body::{Body as _, Incoming};
 use model::{
     Violation,
     api::ROLE_HEADER,
-    cluster::Role,
     document,
     event::{Action, Tool},
 };
 
 pub(crate) use self::{
+    access::Caller,
     listen::{serve_socket, serve_tls},
     outage::Outage,
     public_certificate::with_public_certificate,
@@ -64,15 +65,12 @@ pub(crate) use self::{
 };
 use crate::{
     admin::{
-        openapi::{OPERATIONS, Operation},
+        access::{check_access, is_read_only},
+        openapi::OPERATIONS,
         places::Place,
         reply::Refusal,
     },
-    identity,
-    logins::ADMIN_PORT,
     node::Node,
-    refusals::RefusalReason,
-    tokens::{admin_label, verify_admin},
 };
 
 /// The time limit for a request, including the time that it waits for other nodes.
@@ -99,19 +97,12 @@ pub(crate) enum Origin {
     },
 }
 
-/// The sender of a request.
-#[derive(Debug, Clone)]
-pub(crate) struct Caller {
-    /// The label of the token, for the audit log.
-    pub(crate) label: String,
-    /// The role of the caller, which decides what the caller may do.
-    pub(crate) role: Role,
-}
-
-impl Caller {
-    /// True if the caller may see credentials that operators have written into the config.
-    pub(crate) fn may_see_credentials(&self) -> bool {
-        self.role >= Role::Operator
+impl Origin {
+    /// Notes whether the last request of the connection had a valid token.
+    fn set_has_token(&self, has_token: bool) {
+        if let Self::Network { place, .. } = self {
+            place.set_has_token(has_token);
+        }
     }
 }
 
@@ -186,11 +177,6 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -
     response
 }
 
-/// True if the sender wants only the rights of a viewer.
-fn is_read_only<B>(request: &Request<B>) -> bool {
-    request.headers().get(ROLE_HEADER).is_some_and(|role| role == "viewer")
-}
-
 async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, request_id: &str) -> Answer {
     let path = request.uri().path().to_owned();
     let mut allowed = Vec::new();
@@ -205,6 +191,7 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
         None
     });
     let Some((operation, arguments)) = found else {
+        origin.set_has_token(false);
         return Err(match allowed.is_empty() {
             true => Refusal::not_found(format!(
                 "there is no operation at {path}. GET /openapi.json lists all of them"
@@ -253,38 +240,6 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
         *response.body_mut() = reply::whole(Bytes::new());
     }
     Ok(response)
-}
-
-/// Returns the caller if it may do the operation now. Otherwise records the attempt for the audit log.
-async fn check_access(
-    node: &Node,
-    request: &Request<()>,
-    operation: &Operation,
-    origin: &Origin,
-    action: &Action,
-) -> Result<Caller, Refusal> {
-    let caller =
-        authorise(node, request, operation, origin).await.map_err(|Unauthorised { refusal, why }| {
-            if let Some((reason, owner)) = why {
-                node.refusals.add(reason, owner.as_deref(), action.clone());
-            }
-            refusal
-        })?;
-    check_membership(node, operation, origin).await?;
-    Ok(caller)
-}
-
-/// Fails if this node was removed, because its data and its list of tokens are out of date. It still
-/// reports its own state, and answers all requests on the local socket.
-async fn check_membership(node: &Node, operation: &Operation, origin: &Origin) -> Result<(), Refusal> {
-    let is_about_itself = ["/v1/cluster", "/metrics"].contains(&operation.path);
-    if matches!(origin, Origin::Socket) || operation.role.is_none() || is_about_itself {
-        return Ok(());
-    }
-    match &*node.member.read().await {
-        Some(member) if member.consensus.was_removed_itself() => Err(Refusal::removed()),
-        _ => Ok(()),
-    }
 }
 
 /// Describes a request for the history.
@@ -336,102 +291,6 @@ async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes, Refusa
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
     let detail = format!("the body has more than {bytes_max} bytes, or the connection broke");
     Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
-}
-
-/// The answer to a caller who may not do this.
-struct Unauthorised {
-    refusal: Refusal,
-    /// The reason for the audit log, with the owner of the token if it is known.
-    why: Option<(RefusalReason, Option<String>)>,
-}
-
-impl From<Refusal> for Unauthorised {
-    fn from(refusal: Refusal) -> Self {
-        Self { refusal, why: None }
-    }
-}
-
-async fn authorise(
-    node: &Node,
-    request: &Request<()>,
-    operation: &Operation,
-    origin: &Origin,
-) -> Result<Caller, Unauthorised> {
-    let mut caller = match origin {
-        Origin::Socket => Caller { label: "socket".to_owned(), role: Role::Admin },
-        Origin::Network { .. } if operation.local => {
-            let detail = "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
-            return Err(Refusal::denied(detail).into());
-        }
-        Origin::Network { address, place } => {
-            let nobody = Caller { label: String::new(), role: Role::Viewer };
-            if operation.role.is_none() && operation.path != session::PATH {
-                return Ok(nobody);
-            }
-            let Some(caller) = identify(node, request, *address, operation.role.is_some()).await? else {
-                return Ok(nobody);
-            };
-            place.keep();
-            caller
-        }
-    };
-    let is_read_only = is_read_only(request);
-    if is_read_only {
-        caller.role = Role::Viewer;
-    }
-    if let Some(needed) = operation.role.filter(|needed| caller.role < *needed) {
-        let role = format!("{:?}", caller.role).to_lowercase();
-        let needed = format!("{needed:?}").to_lowercase();
-        let who = if is_read_only { "the request is limited to" } else { "the token has" };
-        let refusal = Refusal::denied(format!("this needs the role {needed}, but {who} the role {role}"));
-        return Err(Unauthorised { refusal, why: Some((RefusalReason::RoleTooLow, Some(caller.label))) });
-    }
-    Ok(caller)
-}
-
-/// Finds the caller by an admin token or the cookie of a session. Unless the caller `is_needed`, a request
-/// without a token and without a valid session is no error.
-async fn identify(
-    node: &Node,
-    request: &Request<()>,
-    address: IpAddr,
-    is_needed: bool,
-) -> Result<Option<Caller>, Unauthorised> {
-    let refuse = |reason: RefusalReason, owner: Option<&str>, detail: &str| {
-        node.logins.refuse(ADMIN_PORT, address, owner, detail);
-        Unauthorised {
-            refusal: Refusal::unauthenticated(detail),
-            why: Some((reason, owner.map(str::to_owned))),
-        }
-    };
-    let token = credentials::bearer(request.headers());
-    let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
-    if token.is_none() && cookie.is_none() && is_needed {
-        node.logins.refuse(ADMIN_PORT, address, None, "the request has no admin token");
-        let refusal = Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…");
-        return Err(Unauthorised { refusal, why: Some((RefusalReason::TokenMissing, None)) });
-    }
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let (cluster, now_ms) = (member.consensus.cluster().borrow().clone(), identity::now_ms());
-    if let Some(token) = token {
-        let (label, role) = verify_admin(&cluster, token, now_ms).ok_or_else(|| {
-            let detail = "the admin token is unknown, expired or mistyped";
-            refuse(RefusalReason::TokenInvalid, admin_label(&cluster, token), detail)
-        })?;
-        return Ok(Some(Caller { label, role }));
-    }
-    let is_own = credentials::is_same_origin(request);
-    let key = credentials::key(request.headers());
-    match cookie.and_then(|cookie| credentials::verify(&cluster, cookie, key, now_ms)) {
-        Some((label, role)) if is_own => Ok(Some(Caller { label, role })),
-        _ if !is_needed => Ok(None),
-        Some((label, _)) => {
-            let detail = "the cookie of a session is only valid in requests of the console itself";
-            Err(refuse(RefusalReason::TokenInvalid, Some(&label), detail))
-        }
-        None => Err(refuse(RefusalReason::TokenInvalid, None, "the session has ended: log in again")),
-    }
 }
 
 fn read_query(query: &str) -> Vec<(String, String)> {

@@ -154,8 +154,8 @@ pub(crate) async fn run(settings: Settings) -> anyhow::Result<()> {
     let has_state = storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
     anyhow::ensure!(
         identity.is_some() || !has_state,
-        "{} has data of a cluster, but no identity of a node. If a restore has failed, empty the folder and restore \
-         again",
+        "{} has data of a cluster, but no identity of a node. If a restore has failed, move the folder away and \
+         restore again",
         settings.data.display()
     );
     let registry = prometheus::Registry::new();

@@ -36,10 +36,11 @@ pub(super) async fn backup(node: Arc<Node>, call: Call) -> Answer {
         let member = node.member.read().await;
         let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
         if call.query("stale") != Some("true") {
-            may_write(member)?;
+            may_write(member, &call)?;
             member.consensus.read_barrier(WriteOptions::read(&call)?.timeout()).await?;
         }
         let backup = member.consensus.backup().await?;
+        call.caller.check_again(member)?;
         audit::record(member, &call).await;
         backup
     };

@@ -27,22 +27,23 @@ const REASON_BYTES_MAX: usize = 300;
 /// Makes a change to the cluster. The next request to this node sees it.
 pub(super) async fn propose(member: &Member, call: &Call, change: ClusterChange) -> Result<(), Refusal> {
     let options = WriteOptions::read(call)?;
-    may_write(member)?;
+    may_write(member, call)?;
     let author = &call.caller.label;
     let what = format!("{change:?}").split(' ').next().unwrap_or_default().to_owned();
-    let removes_itself = change == ClusterChange::Remove { node_id: member.identity.node_id };
     let (action, key) = (options.action(), options.idempotency_key());
     let outcome = member.consensus.act(change, author, action, key, options.timeout()).await;
     tracing::info!(target: "audit", author, what, outcome = ?outcome, "cluster");
-    match outcome? {
-        ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => {}
-        ClusterOutcome::Refused { code, reason } => return Err(Refusal::of_code(code, reason)),
-    }
-    if !removes_itself {
-        // The change is committed, so it's done even if this node takes longer to apply it.
-        let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
-    }
+    check(outcome?)?;
+    // The change is committed, so it's done even if this node takes longer to apply it.
+    let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
     Ok(())
+}
+
+fn check(outcome: ClusterOutcome) -> Result<(), Refusal> {
+    match outcome {
+        ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
+        ClusterOutcome::Refused { code, reason } => Err(Refusal::of_code(code, reason)),
+    }
 }
 
 /// `POST /v1/cluster/init`
@@ -70,17 +71,16 @@ pub(super) async fn leave(node: Arc<Node>, call: Call) -> Answer {
 
 /// Removes a member. Repeating this has no effect.
 async fn remove_member(node: &Node, member: &Member, call: &Call, node_id: NodeId) -> Answer {
-    let is_itself = node_id == member.identity.node_id;
-    // The other members answer no call of a node that they have removed.
-    if is_itself && member.consensus.was_removed_itself() {
-        return reply::done();
-    }
+    let options = WriteOptions::read(call)?;
     crate::traffic::hand_over_before_removal(node, member, node_id).await;
-    let removed = propose(member, call, ClusterChange::Remove { node_id }).await;
-    // If this node has already removed itself, the others reject a repeated call because it is no
-    // longer a member.
-    let is_done = |why: &Refusal| is_itself && member.consensus.was_removed_itself() && !why.is_unknown();
-    removed.or_else(|why| if is_done(&why) { Ok(()) } else { Err(why) })?;
+    // A node that leaves may repeat its own removal.
+    if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
+        may_write(member, call)?;
+    }
+    let (author, action, key) = (&call.caller.label, options.action(), options.idempotency_key());
+    let outcome = member.consensus.remove(node_id, author, action, key, options.timeout()).await;
+    tracing::info!(target: "audit", author, what = "Remove", outcome = ?outcome, "cluster");
+    check(outcome?)?;
     reply::done()
 }
 
@@ -135,7 +135,7 @@ pub(super) async fn transfer(node: Arc<Node>, call: Call) -> Answer {
     let options = WriteOptions::read(&call)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    may_write(member)?;
+    may_write(member, &call)?;
     let leader = member.consensus.transfer(request.to, options.timeout()).await?;
     tracing::info!(target: "audit", author = call.caller.label, %leader, "the leadership was transferred");
     audit::record(member, &call).await;

@@ -8,9 +8,10 @@ use std::{convert::Infallible, io, os::fd::AsRawFd, sync::Arc, time::Duration};
 use http::{Request, Response};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, UnixListener, UnixStream},
+    net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::timeout,
@@ -30,6 +31,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a connection's buffers for requests and for encrypted responses. The head of a
 /// request must fit into its buffer.
 const BUFFER_BYTES_MAX: usize = 16 << 10;
+/// The kernel takes no more data for a connection while so much is not sent yet.
+const UNSENT_BYTES_MAX: u32 = 16 << 10;
 /// The pause after a connection could not be accepted, for example because there are no file
 /// descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -112,6 +115,9 @@ pub(crate) async fn serve_tls(
                 // The last descriptors are for storage and for other nodes.
                 Ok((stream, _)) if stream.as_raw_fd() >= api.descriptors().peer_end => {}
                 Ok((stream, from)) => {
+                    if let Err(error) = limit_unsent(&stream) {
+                        tracing::debug!(%from, %error, "the options of an admin connection can't be set");
+                    }
                     let (api, acceptor, stop) = (api.clone(), acceptor.clone(), stop.clone());
                     let is_full = stream.as_raw_fd() >= api.descriptors().admin_end;
                     let place = Arc::new(places.enter(from.ip(), is_full));
@@ -138,6 +144,14 @@ pub(crate) async fn serve_tls(
         }
     }
     finish(connections).await;
+}
+
+/// Limits the data that the kernel keeps for a client that does not read, and for how long.
+/// Otherwise each connection could hold megabytes, also after it was closed.
+fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    socket.set_tcp_user_timeout(Some(IDLE_TIMEOUT))
 }
 
 /// Waits for the connections to end. They have seen the stop signal too, and have a time limit.
@@ -191,6 +205,18 @@ mod tests {
             tokio::time::sleep(IDLE_TIMEOUT * 2).await;
             Response::new(reply::whole(Bytes::new()))
         }
+    }
+
+    #[tokio::test]
+    async fn the_kernel_keeps_little_for_a_client_that_does_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+        limit_unsent(&server).unwrap();
+        server.writable().await.unwrap();
+        let sent: usize = std::iter::from_fn(|| server.try_write(&[0; BUFFER_BYTES_MAX]).ok()).sum();
+        // This includes the client's own buffer.
+        assert!(sent < 512 << 10, "{sent} bytes");
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,8 +15,9 @@ use tokio_util::sync::CancellationToken;
 /// places, a flood of connections from many addresses does not displace a distant administrator
 /// before the first request has arrived.
 const STRANGERS_MAX: usize = 512;
-/// The most of these connections from one address, or from one IPv6 network of 64 bits.
-const STRANGERS_BY_ADDRESS_MAX: usize = 16;
+/// The most of these connections from one address, or from one IPv6 network of 64 bits. An ingress
+/// opens 16 for each visitor that loads the console.
+const STRANGERS_BY_ADDRESS_MAX: usize = 128;
 /// Connections on which somebody has shown a valid token. Above this limit, such a connection
 /// counts as a stranger's.
 const TOKEN_HOLDERS_MAX: usize = 256;
@@ -73,15 +74,15 @@ impl Places {
 }
 
 impl Place {
-    /// Notes that the caller has shown a valid token: from now on strangers can't take this place.
-    pub(super) fn keep(&self) {
+    /// Notes whether the last request had a valid token. If so, strangers can't take this place.
+    pub(super) fn set_has_token(&self, has_token: bool) {
         let mut open = self.places.open.lock().unwrap_or_else(PoisonError::into_inner);
         // The id of an evicted connection may belong to a newer one.
         if !self.evicted.is_cancelled()
-            && open.values().filter(|one| one.has_token).count() < TOKEN_HOLDERS_MAX
+            && (!has_token || open.values().filter(|one| one.has_token).count() < TOKEN_HOLDERS_MAX)
             && let Some(one) = open.get_mut(&self.id)
         {
-            one.has_token = true;
+            one.has_token = has_token;
         }
     }
 
@@ -117,6 +118,9 @@ mod tests {
         let places = Arc::new(Places::default());
         let other = places.enter(address(1), false);
         let first = places.enter(address(2), false);
+        // A token that has ended no longer protects its connection.
+        first.set_has_token(true);
+        first.set_has_token(false);
         let more: Vec<Place> =
             (0..STRANGERS_BY_ADDRESS_MAX).map(|_| places.enter(address(2), false)).collect();
         assert!(first.evicted.is_cancelled() && !other.evicted.is_cancelled());
@@ -130,7 +134,7 @@ mod tests {
         let places = Arc::new(Places::default());
         let (here, with_token) =
             (places.enter("::1".parse().unwrap(), false), places.enter(address(0), false));
-        with_token.keep();
+        with_token.set_has_token(true);
         let balancer = places.enter(address(1), false);
         let strangers: Vec<Place> =
             (0..2 * STRANGERS_MAX).map(|n| places.enter(address(2 + n % 64), false)).collect();

@@ -25,11 +25,6 @@ impl Refusal {
         Self { status, code: code.to_owned(), detail: detail.into(), violations: Vec::new() }
     }
 
-    /// True if the request may have been done in spite of the error.
-    pub(crate) fn is_unknown(&self) -> bool {
-        self.status == StatusCode::GATEWAY_TIMEOUT
-    }
-
     pub(crate) fn invalid(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
     }

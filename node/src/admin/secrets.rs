@@ -31,7 +31,7 @@ pub(super) async fn rotate(node: Arc<Node>, call: Call) -> Answer {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
-    write::may_write(member)?;
+    write::may_write(member, &call)?;
     // The CA comes last. If something fails before that, the caller still trusts the nodes and can
     // repeat the request.
     rotation::replace_all(&member.consensus, &call.caller.label).await?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use http::{HeaderValue, Response, StatusCode, header};
-use model::api::Session;
+use model::api::{ROLE_HEADER, Session};
 
 use crate::{
     admin::{
@@ -33,6 +33,9 @@ pub(super) async fn get(_: Arc<Node>, call: Call) -> Answer {
 /// `POST /v1/session`
 pub(super) async fn begin(node: Arc<Node>, call: Call) -> Answer {
     console::check_enabled(&node)?;
+    if call.headers.contains_key(ROLE_HEADER) {
+        return Err(Refusal::denied("a session has all rights of its token: log in without X-Phalanx-Role"));
+    }
     // A cookie must not renew itself.
     let missing =
         || Refusal::unauthenticated("a session begins with an admin token: Authorization: Bearer gwa1.…");

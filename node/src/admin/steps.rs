@@ -104,7 +104,7 @@ mod tests {
         let mut ops: Vec<Op> = (0..STEPS_MAX).map(|number| put(&format!("new-{number}"), "{}")).collect();
         ops.push(put("old", r#"{"disabled":true}"#));
         ops.push(Op::Delete { kind: Kind::Consumer, name: Name::new("gone").unwrap() });
-        let caller = Caller { label: "test".into(), role: Role::Operator };
+        let caller = Caller::new("test", Role::Operator);
         let (counts, steps) = describe(&caller, &config, &ops);
         assert_eq!(counts, Counts { create: STEPS_MAX, update: 1, delete: 1 });
         assert_eq!((steps.len(), counts.total()), (STEPS_MAX, STEPS_MAX + 2));

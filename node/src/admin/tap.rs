@@ -22,7 +22,7 @@ use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
-    admin::{Answer, Call, audit, reply::Refusal},
+    admin::{Answer, Call, Caller, audit, reply::Refusal},
     node::Node,
     questions::{self, Answers, Question},
     refusals::RefusalReason,
@@ -61,7 +61,7 @@ pub(super) async fn tap(node: Arc<Node>, mut call: Call) -> Answer {
             audit::record(member, &call).await;
         }
     }
-    let tap = Tap { node, id, filter, missing: BTreeMap::new() };
+    let tap = Tap { node, caller: call.caller, id, filter, missing: BTreeMap::new() };
     let first = tap.ask(false).await.ok_or_else(Refusal::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(tap.stream(first, duration, parts));
@@ -122,6 +122,7 @@ fn describe(filter: &TapFilter, duration: Duration) -> String {
 /// A tap on all nodes.
 struct Tap {
     node: Arc<Node>,
+    caller: Caller,
     id: String,
     filter: TapFilter,
     /// The nodes whose requests are missing, with the reason that the client has got.
@@ -165,9 +166,10 @@ impl Tap {
     }
 
     /// Keeps the tap alive on all nodes, and takes its requests if `takes`. Returns `None` if this node has
-    /// left its cluster.
+    /// left its cluster, or if the caller's token has ended.
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
         let member = self.node.member.read().await;
+        self.caller.check_again(member.as_ref()?).ok()?;
         let question = Question::Tap { id: self.id.clone(), filter: self.filter.clone(), takes };
         Some(questions::ask(&self.node, member.as_ref()?, &question).await)
     }

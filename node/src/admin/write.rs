@@ -151,12 +151,13 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
     }
 }
 
-/// Fails if this node was removed. The others refuse all its calls, so a write would seem to lack a
-/// quorum.
-pub(crate) fn may_write(member: &Member) -> Result<(), Refusal> {
+/// Fails if the caller's token has ended, or if this node was removed. The others refuse all calls
+/// of a removed node, so a write would seem to lack a quorum.
+pub(crate) fn may_write(member: &Member, call: &Call) -> Result<(), Refusal> {
     match member.consensus.was_removed_itself() {
         true => Err(Refusal::removed()),
-        false => Ok(()),
+        // The request may have waited for memory.
+        false => call.caller.check_again(member),
     }
 }
 
@@ -177,7 +178,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Call, edit: Edit) -> Result<Wr
     let options = WriteOptions::read(call)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    may_write(member)?;
+    may_write(member, call)?;
     options.check(member)?;
     if options.confirm_within.is_some() {
         history::check_reversible(&edit.ops)?;

@@ -54,9 +54,10 @@ pub(crate) struct JoinService<G> {
     cluster: watch::Receiver<Arc<Cluster>>,
     /// The queue for callers with a valid join token.
     invited: Queue,
-    /// The queue for callers whose token is unknown, expired or used up. Only the leader may know a
-    /// new token yet, and a node may repeat the request that has used up its token. All these callers
-    /// share one rate limit, so that many addresses can't keep the leader busy.
+    /// The queue for callers whose token is expired or used up. A node may repeat the request that
+    /// has used up its token.
+    late: Queue,
+    /// The queue for callers whose token is unknown. Only the leader may know a new token yet.
     strangers: Queue,
     logins: Arc<RefusedLogins>,
     /// The secret of the installation, for nodes that want to know whether to trust this one.
@@ -96,7 +97,16 @@ impl<G: Group> JoinService<G> {
         logins: Arc<RefusedLogins>,
         secret: Option<JoinSecret>,
     ) -> Self {
-        Self { group, identity, cluster, invited: Queue::new(), strangers: Queue::new(), logins, secret }
+        Self {
+            group,
+            identity,
+            cluster,
+            invited: Queue::new(),
+            late: Queue::new(),
+            strangers: Queue::new(),
+            logins,
+            secret,
+        }
     }
 
     /// The gRPC server for the peer port.
@@ -253,7 +263,9 @@ impl<G: Group> JoinService<G> {
         let slot = match invited {
             Err(unknown) if leads => return Err(unknown),
             Ok(true) => self.invited.enter(address).await?,
-            Ok(false) | Err(_) => self.strangers.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+            // All addresses share one rate limit, so that they can't keep the leader busy.
+            Ok(false) => self.late.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+            Err(_) => self.strangers.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
         };
         if leads { self.admit(request).await } else { self.forward(request, forwarded, slot).await }
     }

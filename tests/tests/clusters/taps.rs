@@ -76,3 +76,14 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
     let ended = until("a place is free", || Some(gwctl.run("tap --for 1ms")).filter(|ran| ran.code == 0));
     assert!(ended.err.ends_with("0 requests in 1ms.\n"), "{}", ended.err);
 }
+
+#[test]
+fn a_tap_ends_with_its_token() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, gwctl) = formed(dir.path());
+    let made = cluster.admin(0).must("POST", "/v1/tokens", &json!({"role": "operator", "label": "thief"}));
+    let (mut tap, _lines) =
+        start(&gwctl, &format!("--for 10m --token {}", made["token"].as_str().unwrap()), "true");
+    cluster.admin(0).must("DELETE", &format!("/v1/tokens/{}", made["id"].as_str().unwrap()), &Value::Null);
+    assert!(!until("the tap has ended", || tap.try_wait().unwrap()).success());
+}

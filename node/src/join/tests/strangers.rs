@@ -151,7 +151,11 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
         addresses += 1;
         assert!(addresses < 1_000, "each address has a limit of its own");
     }
-    assert!(!is_limited(request_of_invited(&fixture, "127.0.0.1:1".to_owned()), addresses).await);
+    for uses_left in [1, 0] {
+        let (id, token) = (fixture.token.id.clone(), fixture.token.stored(u64::MAX, uses_left));
+        fixture.group.propose(ClusterChange::PutJoinToken { id, token }, "").await.unwrap();
+        assert!(!is_limited(request_of_invited(&fixture, "127.0.0.1:1".to_owned()), addresses).await);
+    }
 }
 
 /// After many cancelled calls, the leader would close the connection that Raft uses too.

@@ -1,0 +1,205 @@
+//! Identifies the caller of the admin API, and checks its role.
+
+use std::net::IpAddr;
+
+use http::Request;
+use model::{
+    api::ROLE_HEADER,
+    cluster::{Cluster, Role, Secret},
+    event::Action,
+};
+
+use super::{Origin, credentials, openapi::Operation, reply::Refusal, session};
+use crate::{
+    identity,
+    logins::ADMIN_PORT,
+    member::Member,
+    node::Node,
+    refusals::RefusalReason,
+    tokens::{admin_label, verify_admin},
+};
+
+/// The proof of a caller's identity.
+#[derive(Debug, Clone)]
+enum Credential {
+    Token(Secret<String>),
+    Session { cookie: Secret<String>, key: Secret<String> },
+}
+
+impl Credential {
+    /// Returns the caller if the credential is valid now.
+    fn verify(&self, cluster: &Cluster) -> Option<Caller> {
+        let (label, role) = match self {
+            Self::Token(token) => verify_admin(cluster, &token.0, identity::now_ms()),
+            Self::Session { cookie, key } => {
+                credentials::verify(cluster, &cookie.0, &key.0, identity::now_ms())
+            }
+        }?;
+        Some(Caller { label, role, credential: Some(self.clone()) })
+    }
+}
+
+/// The sender of a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    /// The label of the token, for the audit log.
+    pub(crate) label: String,
+    /// The role of the caller, which decides what the caller may do.
+    pub(crate) role: Role,
+    /// `None` on the local socket, and for operations that need no token.
+    credential: Option<Credential>,
+}
+
+impl Caller {
+    /// Returns a caller that needs no credential.
+    pub(super) fn new(label: &str, role: Role) -> Self {
+        Self { label: label.to_owned(), role, credential: None }
+    }
+
+    /// Fails if the caller's token or session has ended since the request began, or if this node was
+    /// removed. Requests that wait or stream must repeat this check.
+    pub(super) fn check_again(&self, member: &Member) -> Result<(), Refusal> {
+        let Some(credential) = &self.credential else { return Ok(()) };
+        if member.consensus.was_removed_itself() {
+            return Err(Refusal::removed());
+        }
+        let caller = credential.verify(&member.consensus.cluster().borrow());
+        caller.map(drop).ok_or_else(|| Refusal::unauthenticated("the admin token or the session has ended"))
+    }
+
+    /// True if the caller may see credentials that operators have written into the config.
+    pub(crate) fn may_see_credentials(&self) -> bool {
+        self.role >= Role::Operator
+    }
+}
+
+/// True if the sender wants only the rights of a viewer.
+pub(super) fn is_read_only<B>(request: &Request<B>) -> bool {
+    request.headers().get(ROLE_HEADER).is_some_and(|role| role == "viewer")
+}
+
+/// Returns the caller if the operation is allowed. Records refused tokens and roles for the audit
+/// log.
+pub(super) async fn check_access(
+    node: &Node,
+    request: &Request<()>,
+    operation: &Operation,
+    origin: &Origin,
+    action: &Action,
+) -> Result<Caller, Refusal> {
+    let caller =
+        authorise(node, request, operation, origin).await.map_err(|Unauthorised { refusal, why }| {
+            if let Some((reason, owner)) = why {
+                node.refusals.add(reason, owner.as_deref(), action.clone());
+            }
+            refusal
+        })?;
+    check_membership(node, operation, origin).await?;
+    Ok(caller)
+}
+
+/// Fails if this node was removed, because its data and its list of tokens are out of date. It still
+/// reports its own state, and answers all requests on the local socket.
+async fn check_membership(node: &Node, operation: &Operation, origin: &Origin) -> Result<(), Refusal> {
+    let is_about_itself = ["/v1/cluster", "/metrics"].contains(&operation.path);
+    if matches!(origin, Origin::Socket) || operation.role.is_none() || is_about_itself {
+        return Ok(());
+    }
+    match &*node.member.read().await {
+        Some(member) if member.consensus.was_removed_itself() => Err(Refusal::removed()),
+        _ => Ok(()),
+    }
+}
+
+/// The answer to a caller who may not do this.
+struct Unauthorised {
+    refusal: Refusal,
+    /// The reason for the audit log, with the owner of the token if it is known.
+    why: Option<(RefusalReason, Option<String>)>,
+}
+
+impl From<Refusal> for Unauthorised {
+    fn from(refusal: Refusal) -> Self {
+        Self { refusal, why: None }
+    }
+}
+
+async fn authorise(
+    node: &Node,
+    request: &Request<()>,
+    operation: &Operation,
+    origin: &Origin,
+) -> Result<Caller, Unauthorised> {
+    let mut caller = match origin {
+        Origin::Socket => Caller::new("socket", Role::Admin),
+        Origin::Network { address, .. } => {
+            let identified = match operation {
+                Operation { local: true, .. } => {
+                    let detail =
+                        "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
+                    Err(Refusal::denied(detail).into())
+                }
+                Operation { role: None, path, .. } if *path != session::PATH => Ok(None),
+                _ => identify(node, request, *address, operation.role.is_some()).await,
+            };
+            origin.set_has_token(matches!(identified, Ok(Some(_))));
+            identified?.unwrap_or_else(|| Caller::new("", Role::Viewer))
+        }
+    };
+    let is_read_only = is_read_only(request);
+    if is_read_only {
+        caller.role = Role::Viewer;
+    }
+    if let Some(needed) = operation.role.filter(|needed| caller.role < *needed) {
+        let role = format!("{:?}", caller.role).to_lowercase();
+        let needed = format!("{needed:?}").to_lowercase();
+        let who = if is_read_only { "the request is limited to" } else { "the token has" };
+        let refusal = Refusal::denied(format!("this needs the role {needed}, but {who} the role {role}"));
+        return Err(Unauthorised { refusal, why: Some((RefusalReason::RoleTooLow, Some(caller.label))) });
+    }
+    Ok(caller)
+}
+
+/// Finds the caller by an admin token or the cookie of a session. Unless the caller `is_needed`, a request
+/// without a token and without a valid session is no error.
+async fn identify(
+    node: &Node,
+    request: &Request<()>,
+    address: IpAddr,
+    is_needed: bool,
+) -> Result<Option<Caller>, Unauthorised> {
+    let refuse = |reason: RefusalReason, owner: Option<&str>, detail: &str| {
+        node.logins.refuse(ADMIN_PORT, address, owner, detail);
+        Unauthorised {
+            refusal: Refusal::unauthenticated(detail),
+            why: Some((reason, owner.map(str::to_owned))),
+        }
+    };
+    let token = credentials::bearer(request.headers());
+    let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
+    if token.is_none() && cookie.is_none() && is_needed {
+        node.logins.refuse(ADMIN_PORT, address, None, "the request has no admin token");
+        let refusal = Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…");
+        return Err(Unauthorised { refusal, why: Some((RefusalReason::TokenMissing, None)) });
+    }
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let (cluster, secret) =
+        (member.consensus.cluster().borrow().clone(), |text: &str| Secret(text.to_owned()));
+    if let Some(token) = token {
+        return Credential::Token(secret(token)).verify(&cluster).map(Some).ok_or_else(|| {
+            let detail = "the admin token is unknown, expired or mistyped";
+            refuse(RefusalReason::TokenInvalid, admin_label(&cluster, token), detail)
+        });
+    }
+    let key = secret(credentials::key(request.headers()));
+    match cookie.and_then(|cookie| Credential::Session { cookie: secret(cookie), key }.verify(&cluster)) {
+        Some(caller) if credentials::is_same_origin(request) => Ok(Some(caller)),
+        _ if !is_needed => Ok(None),
+        Some(caller) => {
+            let detail = "the cookie of a session is only valid in requests of the console itself";
+            Err(refuse(RefusalReason::TokenInvalid, Some(&caller.label), detail))
+        }
+        None => Err(refuse(RefusalReason::TokenInvalid, None, "the session has ended: log in again")),
+    }
+}
