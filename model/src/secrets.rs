@@ -8,6 +8,8 @@ use serde_json::Value;
 
 use crate::{Config, Kind, Name, cluster::Cluster, credential};
 
+/// The kind of the secrets with which certificates are ordered.
+pub const ACME_ACCOUNTS: &str = "keys of ACME accounts";
 const CERTIFICATES: &str = "private keys of certificates";
 const SECRETS: &str = "secrets of policies and upstreams";
 const CREDENTIALS: &str = "credentials in the config";
@@ -75,7 +77,12 @@ pub fn list(config: &Config, cluster: &Cluster, names_max: usize) -> Vec<StoredS
     for kind in Kind::ALL {
         match kind {
             Kind::Key => add("API keys, as digests", &mut objects(kind)),
-            Kind::Certificate => add(CERTIFICATES, &mut objects(kind)),
+            Kind::Certificate => {
+                add(CERTIFICATES, &mut objects(kind));
+                let ordered =
+                    config.certificates.iter().filter(|(_, entry)| entry.spec.acme_account.is_some());
+                add(ACME_ACCOUNTS, &mut ordered.map(|(name, _)| name.to_string()));
+            }
             Kind::Secret => add(SECRETS, &mut objects(kind)),
             Kind::RotatingKey => add(
                 "keys of token issuers and logins",
@@ -150,7 +157,7 @@ mod tests {
         put(Kind::Route, "orders", json!({"request": {"headers": headers}}));
         put(Kind::Route, "inbound", json!({"match": [{"headers": {"x-api-key": {"exact": "hush"}}}]}));
         put(Kind::Route, "open", json!({}));
-        put(Kind::Certificate, "shop", json!({"chain": "c", "key": "hush"}));
+        put(Kind::Certificate, "shop", json!({"chain": "c", "key": "hush", "acme_account": "hush"}));
         put(Kind::Certificate, "newer", json!({"written": "by a newer version"}));
         let key = json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
         put(Kind::RotatingKey, "r1", key);
@@ -181,6 +188,7 @@ mod tests {
                 "pepper of API keys: 1",
                 "gossip keys: 1",
                 "private keys of certificates: 2 (shop, newer)",
+                "keys of ACME accounts: 1 (shop)",
                 "keys of token issuers and logins: 1 (tokens)",
                 "credentials in the config: 2 (route inbound, route orders)",
                 "join tokens, as digests: 3 (a, b\\u{1b}, and 1 more)",

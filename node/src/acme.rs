@@ -19,6 +19,7 @@ use model::{Acme, Certificate, Kind, Name, Op, document};
 use raft::{Edit, Expect, Role};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 
+pub(crate) use self::account::deactivate_accounts;
 use self::{account::Accounts, order::Issued};
 use crate::{identity::now_ms, member::Member, node::Node};
 

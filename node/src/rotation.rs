@@ -76,6 +76,8 @@ async fn replace_due(consensus: &Consensus, config: &Config) {
 /// # Errors
 /// If the change can't be committed.
 pub(crate) async fn replace_all(consensus: &Consensus, author: &str) -> Result<(), raft::Error> {
+    // A node that lags would miss the newest keys.
+    consensus.read_barrier(TIMEOUT).await?;
     let config = consensus.config().borrow().clone();
     let ops = tokio::task::spawn_blocking(move || replace(&config, |_| true, true)).await.unwrap_or_default();
     if !ops.is_empty() {

@@ -158,6 +158,9 @@ pub struct RotateSecretsResult {
     /// thief has added.
     #[serde(default)]
     pub members: BTreeMap<NodeId, String>,
+    /// True if a node has left the cluster during the replacement. It may know the new secrets.
+    #[serde(default)]
+    pub has_node_left: bool,
     /// The secrets that an operator must replace.
     pub remaining: Vec<StoredSecrets>,
 }

@@ -1,13 +1,16 @@
 //! Accounts at authorities. Certificates with the same authority and contact share one, because Let's
 //! Encrypt allows only ten new accounts from an address in three hours.
 
-use std::{fs::File, io::Write, os::fd::AsRawFd};
+use std::{collections::BTreeMap, fs::File, io::Write, os::fd::AsRawFd, time::Duration};
 
 use anyhow::Context;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use instant_acme::{Account, AccountBuilder, ExternalAccountKey, NewAccount};
-use model::{Acme, Config, cluster::Secret};
+use instant_acme::{Account, AccountBuilder, Error, ExternalAccountKey, NewAccount};
+use model::{Acme, Config, Name, cluster::Secret};
 use serde_json::Value;
+
+/// How long an authority may take to deactivate an account.
+const DEACTIVATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The credentials of an account in JSON, as a certificate stores them.
 pub(super) type Credentials = Secret<String>;
@@ -62,6 +65,53 @@ impl Accounts {
         self.0.push((acme.clone(), credentials.clone()));
         Ok((account, credentials))
     }
+}
+
+/// Deactivates the stored accounts at their authorities, because a thief may have their keys (RFC
+/// 8555, section 7.3.6). The next order creates a new account. Returns the certificates whose
+/// accounts are still active.
+///
+/// Accounts of customers are left alone, because their external key may be valid only once.
+pub(crate) async fn deactivate_accounts(config: &Config) -> Vec<Name> {
+    let mut accounts = BTreeMap::<&str, (Option<&Acme>, Vec<Name>)>::new();
+    for (name, entry) in &config.certificates {
+        if let Some(credentials) = &entry.spec.acme_account {
+            let acme = entry.spec.acme.as_ref().filter(|acme| acme.external_account.is_none());
+            accounts.entry(&credentials.0).or_insert((acme, Vec::new())).1.push(name.clone());
+        }
+    }
+    let mut deactivations = Vec::new();
+    for (credentials, (acme, certificates)) in accounts {
+        deactivations.push(async move {
+            let Some(acme) = acme else { return certificates };
+            let Err(error) = deactivate(acme, credentials).await else { return Vec::new() };
+            tracing::warn!(
+                authority = acme.directory,
+                error = format!("{error:#}"),
+                "an account was not deactivated"
+            );
+            certificates
+        });
+    }
+    futures::future::join_all(deactivations).await.concat()
+}
+
+async fn deactivate(acme: &Acme, credentials: &str) -> anyhow::Result<()> {
+    let deactivating = async {
+        let account = builder(acme)?.from_credentials(serde_json::from_str(credentials)?).await?;
+        match account.deactivate().await {
+            Err(error) if !is_account_gone(&error) => Err(error.into()),
+            _ => Ok(()),
+        }
+    };
+    tokio::time::timeout(DEACTIVATION_TIMEOUT, deactivating).await.context("wait for the authority")?
+}
+
+/// True if the account is unknown or deactivated (RFC 8555, sections 6.7 and 7.3.6).
+pub(super) fn is_account_gone(error: &Error) -> bool {
+    let Error::Api(problem) = error else { return false };
+    let kind = problem.r#type.as_deref().and_then(|kind| kind.rsplit(':').next());
+    matches!(kind, Some("accountDoesNotExist" | "unauthorized"))
 }
 
 /// True if the account is at this authority.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use gateway::ChallengeAnswer;
 use instant_acme::{
-    AuthorizationStatus, ChallengeType, Error, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+    AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use model::{Acme, cluster::Secret};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
 
-use super::account::{Accounts, Credentials};
+use super::account::{Accounts, Credentials, is_account_gone};
 use crate::{
     member::Member,
     node::Node,
@@ -78,13 +78,6 @@ async fn place(
     let (account, credentials) = accounts.create(&config, acme).await.context("open a new account")?;
     let placed = account.new_order(&NewOrder::new(&hosts)).await;
     Ok((placed.context("place the order")?, credentials))
-}
-
-/// True if the account is unknown or deactivated (RFC 8555, sections 6.7 and 7.3.6).
-fn is_account_gone(error: &Error) -> bool {
-    let Error::Api(problem) = error else { return false };
-    let kind = problem.r#type.as_deref().and_then(|kind| kind.rsplit(':').next());
-    matches!(kind, Some("accountDoesNotExist" | "unauthorized"))
 }
 
 /// Lets all nodes answer the challenges, and asks the authority to check them.

@@ -6,11 +6,16 @@ use http::StatusCode;
 use model::{
     NodeId,
     api::{CaCertificate, RotateSecretsResult},
-    cluster::{ClusterChange, MemberSecrets},
+    cluster::{Cluster, ClusterChange, MemberSecrets},
+    secrets::{ACME_ACCOUNTS, StoredSecrets},
 };
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, timeout},
+};
 
 use crate::{
+    acme,
     admin::{Answer, Call, cluster, reply, reply::Refusal, write, write::WriteOptions},
     identity,
     member::Member,
@@ -20,6 +25,8 @@ use crate::{
 
 /// The longest wait until every reachable member has a certificate of the new CA.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait until this node has applied the new secrets.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the node checks whether all of them have one.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Names of each kind of secret that the answer lists.
@@ -42,28 +49,52 @@ pub(super) async fn rotate(node: Arc<Node>, call: Call) -> Answer {
         pepper: tokens::secret(),
         secrets: MemberSecrets { gossip: tokens::secret(), tickets: tokens::secret() },
     };
+    let before = member.consensus.cluster().borrow().clone();
     cluster::propose(member, &call, change).await?;
-    // This node may not have applied the change yet, or another request may have replaced the CA again.
-    let newest_ca = || {
-        let applied = read_ca(member).ok().filter(|ca| *ca != old_ca);
-        applied.unwrap_or_else(|| authority.certificate_pem.clone())
+    // The leader's word is not enough, because the leader may be a stolen node.
+    let mut applied = member.consensus.cluster();
+    let is_replaced = |cluster: &Arc<Cluster>| {
+        cluster.founding.as_ref().is_some_and(|founding| founding.ca_certificate != old_ca)
     };
+    if !timeout(APPLY_TIMEOUT, applied.wait_for(is_replaced)).await.is_ok_and(|waited| waited.is_ok()) {
+        return Err(raft::Error::TimedOut(APPLY_TIMEOUT).into());
+    }
+    // Another request may replace the CA again.
+    let newest_ca = || read_ca(member).unwrap_or_else(|_| authority.certificate_pem.clone());
     let renewed = async {
         while waiting(member, &newest_ca()).iter().any(|(_, is_reachable)| *is_reachable) {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
     };
     // The members that are left renew their certificates later: they are named in the answer.
-    let _ = tokio::time::timeout_at(deadline, renewed).await;
     let config = member.consensus.config().borrow().clone();
+    let (_, with_account) =
+        tokio::join!(tokio::time::timeout_at(deadline, renewed), acme::deactivate_accounts(&config));
     let cluster = member.consensus.cluster().borrow().clone();
-    let members = cluster.nodes.iter().map(|(id, node)| (*id, node.address.clone())).collect();
+    let members =
+        before.nodes.iter().chain(&cluster.nodes).map(|(id, node)| (*id, node.address.clone())).collect();
+    let has_node_left = has_node_left(&before, &cluster);
     let listing = spawn_blocking(move || model::secrets::list_manual(&config, &cluster, NAMES_MAX));
     // The task only fails if the node stops.
-    let remaining = listing.await.unwrap_or_default();
+    let mut remaining = listing.await.unwrap_or_default();
+    if !with_account.is_empty() {
+        let names = with_account.iter().take(NAMES_MAX).map(ToString::to_string).collect();
+        remaining.push(StoredSecrets { kind: ACME_ACCOUNTS.to_owned(), count: with_account.len(), names });
+    }
     let ca_certificate = newest_ca();
     let waiting = waiting(member, &ca_certificate).into_iter().map(|(id, _)| id).collect();
-    reply::json(StatusCode::OK, &RotateSecretsResult { ca_certificate, waiting, members, remaining })
+    reply::json(
+        StatusCode::OK,
+        &RotateSecretsResult { ca_certificate, waiting, members, has_node_left, remaining },
+    )
+}
+
+/// True if a node has left the cluster between two states with one replacement of the secrets in
+/// between. It may have joined in between, too, and taken the new secrets.
+fn has_node_left(before: &Cluster, after: &Cluster) -> bool {
+    // The replacement and each complete removal increase the id of the gossip key.
+    let key_id = |cluster: &Cluster| cluster.gossip_keys.first().map_or(0, |key| key.id);
+    !after.leaving.is_empty() || key_id(after) != key_id(before).wrapping_add(1)
 }
 
 /// `GET /v1/cluster/ca`
@@ -93,4 +124,21 @@ fn waiting(member: &Member, ca_certificate: &str) -> Vec<(NodeId, bool)> {
     });
     let own = (member.identity.ca_pem() != ca_certificate).then_some((member.identity.node_id, true));
     own.into_iter().chain(others).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_leaves_during_the_replacement_is_noticed() {
+        let before = Cluster { gossip_keys: vec![tokens::gossip_key(u8::MAX)], ..Cluster::default() };
+        let mut after = Cluster { gossip_keys: vec![tokens::gossip_key(0)], ..Cluster::default() };
+        assert!(!has_node_left(&before, &after));
+        after.leaving.insert(NodeId(7), String::new());
+        assert!(has_node_left(&before, &after));
+        let secrets = MemberSecrets { gossip: tokens::secret(), tickets: tokens::secret() };
+        after.apply(&ClusterChange::Release { node_ids: vec![NodeId(7)], secrets }, 8, 0);
+        assert!(has_node_left(&before, &after));
+    }
 }

@@ -20,7 +20,7 @@ struct Authority {
     child: Child,
     directory: String,
     ca: String,
-    _dir: TempDir,
+    dir: TempDir,
     _dns: Dns,
 }
 
@@ -51,18 +51,12 @@ impl Authority {
             .args(["-config", &file("config.json"), "-dnsserver", &dns.address.to_string()])
             .env("PEBBLE_VA_NOSLEEP", "1")
             .env("PEBBLE_WFE_NONCEREJECT", "0")
-            .stdout(Stdio::null())
+            .stdout(std::fs::File::create(file("log")).unwrap())
             .stderr(Stdio::null())
             .spawn()
             .expect("pebble is installed (Debian: apt install pebble)");
         until("the authority listens", || std::net::TcpStream::connect(address).ok());
-        Self {
-            child,
-            directory: format!("https://localhost:{}/dir", address.port()),
-            ca,
-            _dir: dir,
-            _dns: dns,
-        }
+        Self { child, directory: format!("https://localhost:{}/dir", address.port()), ca, dir, _dns: dns }
     }
 
     /// Lets the cluster order the certificate `shop` from this authority.
@@ -169,8 +163,33 @@ fn an_authority_for_customers_issues_a_certificate_only_with_their_key() {
     }
     order("right", &key.replace('-', "+").replace('_', "/"));
     next_certificate(&cluster, 0, &Value::Null);
+    assert!(rotate_secrets(&cluster).contains("ACME accounts"), "the account of a customer stays");
     let refused = cluster.admin(0).ask("DELETE", "/v1/secrets/right", &Value::Null).unwrap();
     assert!(refused.status >= 400 && String::from_utf8(refused.body).unwrap().contains("shop"));
+}
+
+/// Replaces the secrets of the cluster, and returns the list of the remaining ones.
+fn rotate_secrets(cluster: &Cluster) -> String {
+    cluster.admin(0).must("POST", "/v1/cluster/rotate-secrets", &Value::Null)["remaining"].to_string()
+}
+
+#[test]
+fn the_account_ends_when_the_secrets_are_replaced() {
+    let cluster = Cluster::form(1);
+    let authority = Authority::start(cluster.proxies(&[0])[0].port(), free_port().port(), 86_400);
+    authority.order(&cluster, &["a.example"]);
+    let first = next_certificate(&cluster, 0, &Value::Null);
+    for _ in 0..2 {
+        assert!(!rotate_secrets(&cluster).contains("ACME accounts"));
+    }
+    cluster.admin(0).must("DELETE", "/v1/certificates/shop", &Value::Null);
+    authority.order(&cluster, &["a.example"]);
+    next_certificate(&cluster, 0, &first);
+    let log = std::fs::read_to_string(authority.dir.path().join("log")).unwrap();
+    assert!(log.contains("now 2 accounts"), "{log}");
+
+    drop(authority);
+    assert!(rotate_secrets(&cluster).contains("ACME accounts"), "the authority can't be reached");
 }
 
 #[test]
