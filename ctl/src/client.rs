@@ -37,7 +37,7 @@ pub(crate) struct Client {
 
 enum Transport {
     Socket(PathBuf),
-    Network { addresses: Addresses, token: String, tls: TlsConnector },
+    Network { addresses: Addresses, token: String, ca: String, tls: TlsConnector },
 }
 
 /// A request to the admin API.
@@ -138,9 +138,18 @@ impl Client {
         let transport = Transport::Network {
             addresses: Addresses::new(context.addresses.clone()),
             token: context.token.clone(),
+            ca: context.ca.clone(),
             tls: TlsConnector::from(Arc::new(config)),
         };
         Ok(Self { transport, timeout })
+    }
+
+    /// The CA certificate with which this client verifies nodes. `None` for the local socket.
+    pub(crate) fn ca(&self) -> Option<&str> {
+        match &self.transport {
+            Transport::Socket(_) => None,
+            Transport::Network { ca, .. } => Some(ca),
+        }
     }
 
     /// Sends the request and parses the response.
@@ -167,12 +176,18 @@ impl Client {
         Ok(Download { response, timeout: self.timeout })
     }
 
-    /// Sends the request like [`Client::send`], and returns the response, whatever its status is.
+    /// Sends the request like [`Client::send`], and returns the response of a member, whatever its
+    /// status is.
     pub(crate) async fn forward(&self, call: Call) -> Result<Response<Bytes>, Failure> {
         let read = async |response: Response<Incoming>| {
             let (head, body) = response.into_parts();
             let body = read_body(Response::new(body)).await?;
-            Ok(Ok(Response::from_parts(head, body)))
+            let failure =
+                head.status.is_server_error().then(|| Failure::from_response(head.status.as_u16(), &body));
+            match failure.filter(|failure| failure.code == "removed") {
+                Some(removed) => Ok(Err(removed)),
+                None => Ok(Ok(Response::from_parts(head, body))),
+            }
         };
         self.request(call, read).await
     }
@@ -287,8 +302,7 @@ impl Client {
         self.record(Some(address), Addresses::avoid);
     }
 
-    /// Removes the address of the node that responded last, because the node was removed from the
-    /// cluster. Returns false if this is the only address.
+    /// Removes the address of the node that responded last, so that another node is asked. Returns false if this is the only address.
     pub(crate) fn skip_current(&self) -> bool {
         match &self.transport {
             Transport::Socket(_) => false,

@@ -12,8 +12,8 @@ use http::Method;
 use model::{
     NodeId,
     api::{
-        CaCertificate, FreezeRequest, JoinTokenRequest, NewJoinToken, ReconnectRequest, ReconnectResult,
-        TokenInfo, TransferRequest,
+        CaCertificate, ClusterStatus, FreezeRequest, JoinTokenRequest, NewJoinToken, ReconnectRequest,
+        ReconnectResult, TokenInfo, TransferRequest,
     },
 };
 
@@ -147,7 +147,7 @@ impl Command {
             Self::Backup(backup) => backup.run(global).await,
             Self::Leave(local) => {
                 local.client(global).send(Call::new(Method::POST, "/v1/cluster/leave")).await?;
-                output::write("The node is leaving the cluster.\n")
+                output::write("The node has left the cluster. You can stop it now.\n")
             }
             Self::Reconnect { addresses, local } => {
                 let request = ReconnectRequest { addresses };
@@ -190,17 +190,29 @@ impl Command {
 
 /// Removes a member from the cluster, and its address from this user's contexts.
 async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
-    // Removing a node that is not a member succeeds, so the API would not report a mistyped id.
     let mut status = status::fetch_and_learn(global).await?;
-    let Some(at) = status.members.iter().position(|member| member.id == id) else {
-        return Err(Failure::not_found(format!("no member has the id {id}"))
-            .hint("`gwctl cluster status` shows the ids"));
-    };
-    let client = global.client()?;
-    // A stolen node could pretend that it has left.
-    client.avoid(&status.members.remove(at).admin);
-    client.send(Call::new(Method::DELETE, format!("/v1/cluster/members/{id}"))).await?;
+    let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
+    let (client, removal) =
+        (global.client()?, Call::new(Method::DELETE, format!("/v1/cluster/members/{id}")));
+    if let Some(member) = &member {
+        client.avoid(&member.admin);
+    }
+    // For a former member, this waits for the end of an earlier removal.
+    client.send(removal.clone()).await?;
     members::learn(&client, &status).await;
+    // The node that has answered may be the stolen one, so a second node must agree.
+    let other = if client.skip_current() { status::fetch(&client).await.ok() } else { None };
+    let is_listed = |status: &ClusterStatus| {
+        !status.removed && status.node_id != Some(id) && status.members.iter().any(|member| member.id == id)
+    };
+    if other.as_ref().is_some_and(is_listed) {
+        client.send(removal).await?;
+    } else if member.is_none() {
+        return Err(Failure::not_found(format!(
+            "no member has the id {id}: it was removed earlier, or never existed"
+        ))
+        .hint("`gwctl cluster status` shows the ids"));
+    }
     output::write(&format!(
         "Node {id} is no longer a member. Its id is never used again.\n\
          If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"

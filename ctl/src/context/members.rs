@@ -22,7 +22,7 @@ async fn try_learn(client: &Client, status: &ClusterStatus) -> Result<(), Failur
     if status.removed {
         return Ok(());
     }
-    let ca = ca(client).await?;
+    let ca = trusted_ca(client).await?;
     let path = path()?;
     let mut contexts = Contexts::load(&path)?;
     let before = contexts.clone();
@@ -30,6 +30,16 @@ async fn try_learn(client: &Client, status: &ClusterStatus) -> Result<(), Failur
         context.addresses = client.addresses_after(&context.addresses, status);
     }
     if contexts == before { Ok(()) } else { contexts.save(&path) }
+}
+
+/// Returns the CA that identifies the contexts of the client's cluster. Over the network, this must
+/// not be the node's answer: a stolen node could name the CA of another cluster, and so change the
+/// contexts of that cluster.
+pub(crate) async fn trusted_ca(client: &Client) -> Result<String, Failure> {
+    match client.ca() {
+        Some(ca) => Ok(ca.to_owned()),
+        None => ca(client).await,
+    }
 }
 
 /// Fetches the CA certificate of the cluster in PEM format.

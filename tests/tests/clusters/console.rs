@@ -132,6 +132,16 @@ fn gwctl_serves_only_its_own_page_and_with_read_only_the_rights_of_a_viewer() {
 }
 
 #[test]
+fn the_console_skips_a_removed_node() {
+    let cluster = Cluster::form(2);
+    let console = Console::open(&cluster, &[]);
+    let read = || console.ask("GET", "/v1/routes", "same-origin", &Value::Null);
+    assert_eq!(read(), 200);
+    cluster.admin(0).must("POST", "/v1/cluster/leave", &Value::Null);
+    assert_eq!(read(), 200);
+}
+
+#[test]
 fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
     let settings = [("PHALANX_ADMIN_CERTIFICATE".to_owned(), "public".to_owned())];
     let mut cluster = Cluster::form_of(gwnode(), settings.into(), 2);
@@ -161,6 +171,8 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
     // The target of a route for the same host gets the cookie, too.
     assert_eq!(send(0, read, &[("cookie", cookie), ("sec-fetch-site", own)]).status, 401);
     assert_eq!(status(0, ("POST", "/v1/session"), own), 401, "a cookie renews itself");
+    let limited = [("authorization", bearer.as_str()), ("x-phalanx-role", "viewer")];
+    assert_eq!(send(0, ("POST", "/v1/session"), &limited).status, 403, "a session can't be limited");
 
     // Browsers get the newest public certificate for its host. gwctl offers no protocols, and does not.
     for _ in 0..2 {

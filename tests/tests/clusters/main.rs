@@ -40,6 +40,7 @@ mod scenarios;
 mod secrets;
 mod security;
 mod sinks;
+mod stolen_node;
 mod taps;
 mod tcp_routes;
 mod tls;

@@ -19,7 +19,7 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let path = path()?;
     let mut contexts = Contexts::load(&path)?;
     let client = global.client()?;
-    let old_ca = members::ca(&client).await?;
+    let old_ca = members::trusted_ca(&client).await?;
     let replaced: RotateSecretsResult =
         client.json(Call::new(Method::POST, "/v1/cluster/rotate-secrets")).await?;
     let mut updated = Vec::new();
@@ -57,6 +57,12 @@ fn text(replaced: &RotateSecretsResult, contexts: &[String]) -> String {
     for (id, address) in &replaced.members {
         let _ = writeln!(text, "  node {id} at {}", sanitize(address));
     }
+    if replaced.has_node_left {
+        text.push_str(
+            "\nWARNING: A node has left the cluster meanwhile, and may know the new secrets. Check \
+             `gwctl audit`, and repeat this command.\n",
+        );
+    }
     if !replaced.remaining.is_empty() {
         text.push_str(
             "\nIf someone may have a copy of a node's disk or of a backup, replace these yourself:\n",
@@ -82,12 +88,20 @@ mod tests {
         let replaced: RotateSecretsResult = serde_json::from_value(serde_json::json!({
             "ca_certificate": "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n",
             "waiting": [7],
+            "has_node_left": true,
             "members": {"7": "a:1"},
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
         .unwrap();
         let text = text(&replaced, &["default".to_owned()]);
-        for part in ["Node 7 still", "node 7 at a:1", "Context default", "certificates: 1 (shop)", "\nAA\n"] {
+        for part in [
+            "WARNING",
+            "Node 7 still",
+            "node 7 at a:1",
+            "Context default",
+            "certificates: 1 (shop)",
+            "\nAA\n",
+        ] {
             assert!(text.contains(part), "{part} is missing in:\n{text}");
         }
     }
