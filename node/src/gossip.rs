@@ -13,6 +13,7 @@ mod directory;
 mod forge;
 mod open;
 mod reader;
+mod removed;
 mod seal;
 mod transport;
 mod window;
@@ -49,6 +50,7 @@ use self::{
 pub(crate) use self::{
     confirm::Ask,
     open::Confirmation,
+    removed::RemovedSenderLog,
     seal::{Boot, LocalBoot, Session},
 };
 use crate::{counters::Counters, findings::Findings, identity};
@@ -135,6 +137,7 @@ impl Gossip {
         cluster_id: &str,
         boot: LocalBoot,
         ask: Ask,
+        removed_senders: RemovedSenderLog,
         socket: UdpSocket,
         cluster: watch::Receiver<Arc<Cluster>>,
         facts: Facts,
@@ -153,6 +156,7 @@ impl Gossip {
             cluster_id,
             (node_id, &boot),
             ask,
+            removed_senders,
             directory.members.clone(),
             metrics.clone(),
             heard.clone(),

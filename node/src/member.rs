@@ -23,7 +23,7 @@ use crate::{
     descriptors::Descriptors,
     expiry,
     findings::Findings,
-    gossip::{self, Ask, Facts, Gossip, LocalBoot},
+    gossip::{self, Ask, Facts, Gossip, LocalBoot, RemovedSenderLog},
     identity::{NodeIdentity, Place},
     lease,
     listing::Listing,
@@ -211,11 +211,13 @@ impl Member {
             Ok(())
         });
         let asking = ask(&consensus, &identity, &boot);
+        let members = consensus.clone();
         let starting = Gossip::start(
             identity.node_id,
             &identity.cluster_id,
             boot,
             asking,
+            RemovedSenderLog::new(move |node| members.was_removed(node)),
             port.udp,
             cluster,
             context.facts,

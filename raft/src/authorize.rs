@@ -44,8 +44,8 @@ pub(crate) fn says_removed(refusal: &Status) -> bool {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerId(pub NodeId);
 
-/// A callback for each call that is rejected because of its caller. It gets the caller's address
-/// and the reason.
+/// A callback for each call that is rejected because of its caller, and for each connection of a
+/// removed node or a false member. It gets the caller's address and the reason.
 pub type OnRefusal = Arc<dyn Fn(IpAddr, &str) + Send + Sync>;
 
 /// The services of the peer port. Each call is authorized before it reaches them. Cheap to clone.
@@ -65,6 +65,11 @@ impl Authorized {
 
     pub(crate) fn consensus(&self) -> &Consensus {
         &self.consensus
+    }
+
+    /// Reports a caller that is refused before it has made a call.
+    pub(crate) fn report_refusal(&self, address: IpAddr, reason: &str) {
+        (self.on_refusal)(address, reason);
     }
 }
 

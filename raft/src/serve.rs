@@ -167,7 +167,12 @@ async fn accept(
         let member = match &certificate {
             Some(certificate) => match recognise(consensus, certificate).await {
                 Standing::Member | Standing::RaftOnly => Some(certificate.node_id),
-                Standing::Unknown | Standing::Removed(_) | Standing::Stranger(_) => None,
+                Standing::Removed(reason) | Standing::Stranger(reason) => {
+                    services.report_refusal(address.ip(), &reason);
+                    None
+                }
+                // This may be a new member.
+                Standing::Unknown => None,
             },
             None => None,
         };

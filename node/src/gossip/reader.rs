@@ -20,6 +20,7 @@ use super::{
     confirm::{Ask, Confirmations},
     content::Content,
     open::Opener,
+    removed::RemovedSenderLog,
     seal::{Drop, Head, Kind, LocalBoot},
     transport::{self, Contact, DATAGRAM_BYTES_MAX, Heard, Members, Messages, Outlet, transient},
 };
@@ -38,6 +39,7 @@ pub(super) struct Reader {
     version: u64,
     opener: Opener,
     confirmations: Confirmations,
+    removed_senders: RemovedSenderLog,
     content: Content,
     outlet: Outlet,
     findings_outlet: Outlet,
@@ -58,6 +60,7 @@ impl Reader {
         cluster_id: &str,
         (node, boot): (NodeId, &LocalBoot),
         ask: Ask,
+        removed_senders: RemovedSenderLog,
         members: Arc<ArcSwap<Members>>,
         metrics: transport::Metrics,
         heard: Heard,
@@ -72,6 +75,7 @@ impl Reader {
             version: 0,
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
+            removed_senders,
             content: Content::new(cluster_id, (node, boot.boot.started_ms)),
             metrics,
             heard,
@@ -147,6 +151,10 @@ impl Reader {
             Err(Drop::Boot) => {
                 self.confirmations.request(Head::read(datagram, &members.keyring)?.node);
                 return Err(Drop::Boot);
+            }
+            Err(Drop::Stranger) => {
+                self.removed_senders.report(Head::read(datagram, &members.keyring)?.node, from, now);
+                return Err(Drop::Stranger);
             }
             opened => opened?,
         };

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::{
-    gossip::{self, Facts, Gossip, Health},
+    gossip::{self, Facts, Gossip, Health, RemovedSenderLog},
     logins::RefusedLogins,
     member, peer_service, questions, renew,
 };
@@ -69,8 +69,9 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
     let rates = crate::counters::Counters::for_tests(&registry);
     let exchanges = (rates, crate::findings::Findings::without_targets(&registry));
     let ask = member::ask(&consensus, &identity, &boot);
-    let gossip =
-        Gossip::start(id, &name, boot, ask, socket, cluster, facts, exchanges, &registry).await.unwrap();
+    let removed = RemovedSenderLog::new(|_| false);
+    let starting = Gossip::start(id, &name, boot, ask, removed, socket, cluster, facts, exchanges, &registry);
+    let gossip = starting.await.unwrap();
     Member { identity, consensus, gossip, installed, _data: data }
 }
 

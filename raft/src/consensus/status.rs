@@ -121,7 +121,7 @@ impl Consensus {
     /// True if `node` is a former member. The id of a node is the index of the log entry that
     /// admitted it. So a node with an id above the last applied entry may be a member that this
     /// node does not know yet.
-    pub(crate) fn was_removed(&self, node: NodeId) -> bool {
+    pub fn was_removed(&self, node: NodeId) -> bool {
         let cluster = self.inner.state_machine.cluster();
         let cluster = cluster.borrow();
         let applied = *self.inner.state_machine.applied().borrow();

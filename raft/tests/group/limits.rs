@@ -158,3 +158,20 @@ async fn new_connections_of_strangers_displace_old_ones_but_not_those_of_members
     }
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handshake_with_a_false_certificate_is_reported_without_a_call() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let forged = KeyPair::generate().unwrap();
+    for (who, tls, refused) in [
+        ("a member", ca.tls(1, &node.key), 0),
+        ("a forged member", ca.tls(1, &forged), 1),
+        ("an old id", ca.tls(2, &forged), 2),
+    ] {
+        handshake(connect_from([127, 0, 0, 1], &node).await, &tls, &node).await.unwrap();
+        assert_eq!(node.refused.load(Ordering::SeqCst), refused, "{who}");
+    }
+    node.stop().await;
+}

@@ -1,0 +1,55 @@
+//! Logs gossip of removed nodes, so that operators notice a node that still runs.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use model::NodeId;
+
+/// The least time between two lines. It applies to all senders together, because anyone can forge
+/// the node id and the address of a datagram.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// Logs dropped datagrams whose sender claims to be a removed node.
+pub(crate) struct RemovedSenderLog {
+    was_removed: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
+    logged_at: Option<Instant>,
+}
+
+impl RemovedSenderLog {
+    /// `was_removed` must return `false` for a new member that this node does not know yet.
+    pub(crate) fn new(was_removed: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
+        Self { was_removed: Box::new(was_removed), logged_at: None }
+    }
+
+    /// Reports a datagram in the name of a node that is not a member.
+    pub(super) fn report(&mut self, node: NodeId, from: SocketAddr, now: Instant) {
+        if self.may_log(node, now) {
+            let address = from.ip();
+            tracing::warn!(%node, %address, "gossip of a removed node was dropped: stop that node");
+        }
+    }
+
+    fn may_log(&mut self, node: NodeId, now: Instant) -> bool {
+        let may_log = self.logged_at.is_none_or(|at| now >= at + INTERVAL) && (self.was_removed)(node);
+        if may_log {
+            self.logged_at = Some(now);
+        }
+        may_log
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removed_nodes_share_one_line_per_interval_and_new_members_get_none() {
+        let (mut log, now) = (RemovedSenderLog::new(|node| node < NodeId(10)), Instant::now());
+        assert!(!log.may_log(NodeId(10), now));
+        assert!(log.may_log(NodeId(2), now));
+        assert!(!log.may_log(NodeId(3), now + INTERVAL / 2));
+        assert!(log.may_log(NodeId(3), now + INTERVAL));
+    }
+}
