@@ -76,7 +76,7 @@ fn check_admin_token(token: &tokens::Admin, text: &str) {
     let mut cluster = Cluster::default();
     let stored = token.stored(Role::Operator, "label".into(), Some(1_000));
     cluster.admin_tokens.insert(token.id.clone(), stored);
-    assert_eq!(tokens::verify_admin(&cluster, text, 999), Some(("label".into(), Role::Operator)));
+    assert_eq!(tokens::verify_admin(&cluster, text, 999).map(|(_, token)| token.role), Some(Role::Operator));
     assert_eq!(tokens::verify_admin(&cluster, text, 1_000), None);
     let other = tokens::Admin::generate().stored(Role::Admin, "other".into(), None);
     cluster.admin_tokens.insert(token.id.clone(), other);

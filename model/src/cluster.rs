@@ -317,7 +317,8 @@ impl ClusterChange {
             }
             Self::Admit { node, .. } => one("node", node.name.clone()),
             Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => one("join_token", id.clone()),
-            Self::PutAdminToken { token, .. } => one("admin_token", token.label.clone()),
+            // Several tokens can have the same label.
+            Self::PutAdminToken { id, token } => one("admin_token", format!("{id} ({})", token.label)),
             Self::DeleteAdminToken { id } => one("admin_token", id.clone()),
             Self::Release { .. }
             | Self::ReplaceSecrets { .. }

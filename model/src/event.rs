@@ -33,6 +33,10 @@ pub struct Action {
     /// The role of the sender. Missing if the cluster acts itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
+    /// The id of the sender's admin token. Empty for the local socket. The leader refuses the
+    /// request if this token no longer exists.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub token_id: String,
     /// The IP address of the sender. Empty for the local socket.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
@@ -47,8 +51,15 @@ pub struct Action {
 impl Action {
     /// Returns an action of the cluster itself, with its reason.
     pub fn of_cluster(request: &str, message: String) -> Self {
-        let (role, address, request_id) = (None, String::new(), String::new());
-        Self { request: request.to_owned(), tool: Tool::Cluster, role, address, request_id, message }
+        Self {
+            request: request.to_owned(),
+            tool: Tool::Cluster,
+            role: None,
+            token_id: String::new(),
+            address: String::new(),
+            request_id: String::new(),
+            message,
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{Config, Kind, Name, cluster::Cluster, credential};
 
-/// The kind of the secrets with which certificates are ordered.
+/// The name under which lists of secrets show the keys of ACME accounts.
 pub const ACME_ACCOUNTS: &str = "keys of ACME accounts";
 const CERTIFICATES: &str = "private keys of certificates";
 const SECRETS: &str = "secrets of policies and upstreams";

@@ -208,6 +208,7 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
     let request = Request::from_parts(head, ());
     let caller = check_access(node, &request, operation, origin, &action).await?;
     action.role = Some(caller.role);
+    action.token_id.clone_from(&caller.token_id);
     // Operations without a token need neither query nor body, so strangers get neither parsed nor stored.
     let is_open = operation.role.is_none();
     let query = request.uri().query().filter(|_| !is_open).unwrap_or_default();
@@ -260,6 +261,7 @@ fn describe_action<B>(request: &Request<B>, origin: &Origin, request_id: &str) -
         request: line.chars().take(ACTION_CHARS_MAX).collect(),
         tool,
         role: None,
+        token_id: String::new(),
         address,
         request_id: request_id.to_owned(),
         message: String::new(),

@@ -217,7 +217,7 @@ impl Member {
             &identity.cluster_id,
             boot,
             asking,
-            RemovedSenderLog::new(move |node| members.was_removed(node)),
+            RemovedSenderLog::new(move |node| members.is_gone(node)),
             port.udp,
             cluster,
             context.facts,

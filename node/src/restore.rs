@@ -70,13 +70,14 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
     // This comes last, because it makes the folder the data folder of a member.
     identity.store()?;
+    let socket = data.join("admin.sock").display().to_string();
     let _ = writeln!(
         io::stdout(),
         "{} is now the data folder of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
          1. Stop all members of the old cluster that still run: they would keep serving the old config.\n\
          2. Start this node: gwnode run --data {} ...\n\
-         3. Let the other nodes join with empty data folders: gwctl cluster token create --uses 16\n\
-         4. Replace the old secrets, which are valid again: gwctl cluster rotate-secrets\n\n\
+         3. Replace the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
+         4. Let the other nodes join with empty data folders: gwctl --socket {socket} cluster token create --uses 16\n\n\
          All changes since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
          revoke them once more.",
         data.display(),

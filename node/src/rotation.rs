@@ -70,14 +70,12 @@ async fn replace_due(consensus: &Consensus, config: &Config) {
     }
 }
 
-/// Replaces all keys at once, because somebody may have stolen them. Tokens that the cluster has issued and
-/// login sessions end.
+/// Replaces all keys in the applied config immediately, because they may have been stolen. Tokens
+/// that the cluster has issued and login sessions end.
 ///
 /// # Errors
 /// If the change can't be committed.
 pub(crate) async fn replace_all(consensus: &Consensus, author: &str) -> Result<(), raft::Error> {
-    // A node that lags would miss the newest keys.
-    consensus.read_barrier(TIMEOUT).await?;
     let config = consensus.config().borrow().clone();
     let ops = tokio::task::spawn_blocking(move || replace(&config, |_| true, true)).await.unwrap_or_default();
     if !ops.is_empty() {

@@ -148,14 +148,18 @@ impl JoinSecret {
     }
 }
 
-/// Returns the label and the role of the admin token with this text, or `None` if it is invalid at
+/// Returns the id and the stored form of the admin token `text`, or `None` if it is invalid at
 /// `now_ms` (milliseconds since the Unix epoch). A wrong secret takes as long as the right one.
-pub(crate) fn verify_admin(cluster: &Cluster, text: &str, now_ms: u64) -> Option<(String, Role)> {
+pub(crate) fn verify_admin<'c>(
+    cluster: &'c Cluster,
+    text: &str,
+    now_ms: u64,
+) -> Option<(&'c str, &'c AdminToken)> {
     let token = Admin::parse(text).ok()?;
-    let known = cluster.admin_tokens.get(&token.id)?;
+    let (id, known) = cluster.admin_tokens.get_key_value(&token.id)?;
     let shown = sha256_hex(token.secret.as_bytes());
     let good = same(&shown, &known.digest) && known.expires_at_ms.is_none_or(|end| now_ms < end);
-    good.then(|| (known.label.clone(), known.role))
+    good.then_some((id, known))
 }
 
 /// The label of the admin token with this text's id, for the log: the secret may be wrong, and the
@@ -271,7 +275,10 @@ mod tests {
         let mut cluster = Cluster::default();
         let stored = token.stored(Role::Operator, "ci".to_owned(), Some(1_000));
         cluster.admin_tokens.insert(token.id.clone(), stored);
-        assert_eq!(verify_admin(&cluster, &token.text(), 999), Some(("ci".to_owned(), Role::Operator)));
+        assert_eq!(
+            verify_admin(&cluster, &token.text(), 999),
+            Some((&*token.id, &cluster.admin_tokens[&token.id]))
+        );
         assert_eq!(verify_admin(&cluster, &token.text(), 1_000), None);
         let forged = Admin { secret: hex(&[1; SECRET_BYTES]), ..token.clone() };
         assert_eq!(verify_admin(&cluster, &forged.text(), 0), None);

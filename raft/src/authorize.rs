@@ -1,5 +1,5 @@
 //! Decides for every call on the peer port whether the caller may make it, before any of the
-//! request's body is read. The caller of a member's call is checked again for each part of the body.
+//! request's body is read. Calls of members are authorized again for each frame of the body.
 
 use std::{
     convert::Infallible,
@@ -109,13 +109,13 @@ where
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);
                     let check =
-                        move || match caller.decide(consensus.directory().standing(&caller.certificate)) {
+                        move || match caller.may_call(consensus.directory().standing(&caller.certificate)) {
                             Ok(true) => Ok(()),
-                            Ok(false) => Err(raft_only(peer.0)),
+                            Ok(false) => Err(raft_only_refusal(peer.0)),
                             Err(status) => Err(refuse(status)),
                         };
                     let request = request.map(|body| {
-                        tonic::body::Body::new(Checked {
+                        tonic::body::Body::new(CheckedBody {
                             inner: Budgeted::new(body, budget, reserved.clone()),
                             check,
                         })
@@ -125,7 +125,7 @@ where
                     answer
                 }
                 Ok(Access::Join) => routes.oneshot(request).await,
-                Ok(Access::RaftOnly(id)) => Ok(raft_only(id).into_http()),
+                Ok(Access::RaftOnly(id)) => Ok(raft_only_refusal(id).into_http()),
                 Err(status) => Ok(refuse(status).into_http()),
             }
         })
@@ -134,7 +134,7 @@ where
 
 /// The answer to a node that may only call Raft. This happens in a normal join or removal, so it is
 /// not logged as a refusal.
-fn raft_only(id: NodeId) -> Status {
+fn raft_only_refusal(id: NodeId) -> Status {
     Status::permission_denied(format!(
         "node {id} is about to join or leave the cluster and may only make calls of the Raft group"
     ))
@@ -159,7 +159,7 @@ struct Caller {
 impl Caller {
     /// Returns `false` if the caller may only call Raft, but calls another service. Fails for
     /// strangers and removed nodes.
-    fn decide(&self, standing: Standing) -> Result<bool, Status> {
+    fn may_call(&self, standing: Standing) -> Result<bool, Status> {
         match standing {
             Standing::Member => Ok(true),
             Standing::RaftOnly => Ok(self.calls_raft),
@@ -196,7 +196,7 @@ async fn authorize(
     }
     let caller =
         Caller { certificate: certificate.clone(), calls_raft: service == raft_server::SERVICE_NAME };
-    match caller.decide(recognise(consensus, certificate).await)? {
+    match caller.may_call(recognise(consensus, certificate).await)? {
         true => Ok(Access::Member(caller)),
         false => Ok(Access::RaftOnly(certificate.node_id)),
     }
@@ -204,12 +204,12 @@ async fn authorize(
 
 /// A request's body that fails as soon as `check` fails. Otherwise a member could begin a call, and
 /// finish it after its own removal.
-struct Checked<B, F> {
+struct CheckedBody<B, F> {
     inner: B,
     check: F,
 }
 
-impl<B, F> Body for Checked<B, F>
+impl<B, F> Body for CheckedBody<B, F>
 where
     B: Body<Error: Into<BoxError>> + Unpin,
     F: Fn() -> Result<(), Status> + Unpin,
@@ -222,7 +222,7 @@ where
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, BoxError>>> {
         let frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
-        // The end counts too, because tonic waits for it before it starts a call.
+        // Also check at the end of the body: tonic starts the call only then.
         (self.check)()?;
         Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
     }

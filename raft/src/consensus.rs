@@ -72,8 +72,6 @@ struct Inner {
     clock_offsets: watch::Sender<ClockOffsets>,
     /// When the other members were last asked who the members are.
     members_asked: Arc<tokio::sync::Mutex<Option<Instant>>>,
-    /// Held on the leader from the check of a removal until its commit.
-    removal: tokio::sync::Mutex<()>,
 }
 
 /// This node's membership in the Raft group. Cheap to clone.
@@ -93,7 +91,7 @@ impl Consensus {
         admission: Arc<dyn Admission>,
         settings: Settings,
     ) -> Result<Self, Error> {
-        // A malicious leader may have invented members with higher ids, which no log entry refutes.
+        // A malicious leader could invent members with higher ids, and the log can't disprove them.
         announced.retain(|node, _| *node <= identity.node_id);
         let directory = storage.directory(announced);
         let addresses = Addresses::default();
@@ -150,7 +148,6 @@ impl Consensus {
             levels,
             clock_offsets: watch::Sender::default(),
             members_asked: Arc::default(),
-            removal: tokio::sync::Mutex::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;
@@ -386,10 +383,6 @@ impl Consensus {
 
     pub(crate) fn members_asked(&self) -> &Arc<tokio::sync::Mutex<Option<Instant>>> {
         &self.inner.members_asked
-    }
-
-    pub(crate) fn removal(&self) -> &tokio::sync::Mutex<()> {
-        &self.inner.removal
     }
 
     pub(crate) fn identity(&self) -> &Identity {

@@ -93,7 +93,7 @@ pub(crate) struct Directory {
     cluster: watch::Receiver<Arc<Cluster>>,
     applied: watch::Receiver<Option<u64>>,
     hearsay: Arc<Mutex<PeerReports>>,
-    /// True once the other members were asked for the first time. Notifies of each roll call.
+    /// True after the first roll call. Subscribers are woken after each roll call.
     was_asked: watch::Sender<bool>,
     /// Where the members were last seen. These addresses identify nobody.
     pub(crate) ips: MemberIps,
@@ -103,7 +103,10 @@ pub(crate) struct Directory {
 #[derive(Default)]
 struct PeerReports {
     new: BTreeMap<NodeId, Announced>,
+    /// The members that were removed, including those in `gone`.
     removed: BTreeSet<NodeId>,
+    /// The members whose removal is complete.
+    gone: BTreeSet<NodeId>,
     /// True if most of the members that answered say that this node itself was removed.
     is_removed_itself: bool,
     /// When a majority last confirmed that the state applied here is the newest.
@@ -114,8 +117,8 @@ struct PeerReports {
 struct Announced {
     public_key: String,
     /// The members that have announced it. A malicious member can invent others, so an announcement
-    /// ends when all its witnesses were removed.
-    witnesses: Vec<NodeId>,
+    /// ends when all its announcers were removed.
+    announcers: Vec<NodeId>,
 }
 
 /// True if `node` has completely left the cluster, or was never admitted. `applied` is the index of
@@ -125,11 +128,30 @@ fn is_gone(cluster: &Cluster, applied: Option<u64>, node: NodeId) -> bool {
     cluster.founding.is_some() && !is_listed && Some(node.0) <= applied
 }
 
+/// True if most answers don't list `node`. Its own answer does not count, nor do members that have
+/// not applied its admission.
+fn is_missing_for_most(answers: &[Answer], node: NodeId, is_listed: fn(&Answer, NodeId) -> bool) -> bool {
+    let votes = answers.iter().filter(|answer| answer.from != node && answer.applied >= node.0);
+    let (listed, missing): (Vec<_>, Vec<_>) = votes.partition(|answer| is_listed(answer, node));
+    missing.len() > listed.len()
+}
+
+/// Returns the announcement of a new node if most answers name it, because a single member could
+/// invent it. Members that may lag behind its admission don't count. Otherwise two nodes that
+/// return together would keep each other from accepting a new leader.
+fn announced_by_most(answers: &[&Answer], node: NodeId, public_key: &String) -> Option<Announced> {
+    let (yes, no): (Vec<&Answer>, Vec<&Answer>) =
+        answers.iter().partition(|answer| answer.public_key(node) == Some(public_key));
+    let objections = no.iter().filter(|answer| !answer.may_lag || answer.applied >= node.0).count();
+    let announcers = yes.iter().map(|answer| answer.from).collect();
+    (yes.len() > objections).then(|| Announced { public_key: public_key.clone(), announcers })
+}
+
 impl PeerReports {
-    /// Returns the public key of an announced member, as long as one of its witnesses is left.
+    /// Returns the public key of an announced member, unless all its announcers were removed.
     fn announced_key(&self, node: NodeId, cluster: &Cluster, applied: Option<u64>) -> Option<String> {
-        let Announced { public_key, witnesses } = self.new.get(&node)?;
-        witnesses.iter().any(|witness| !is_gone(cluster, applied, *witness)).then(|| public_key.clone())
+        let Announced { public_key, announcers } = self.new.get(&node)?;
+        announcers.iter().any(|announcer| !is_gone(cluster, applied, *announcer)).then(|| public_key.clone())
     }
 
     /// True if a majority has just confirmed the applied state, so that it outweighs what others
@@ -149,7 +171,7 @@ impl Directory {
     ) -> Self {
         let new = announced
             .into_iter()
-            .map(|(node, public_key)| (node, Announced { public_key, witnesses: vec![node] }));
+            .map(|(node, public_key)| (node, Announced { public_key, announcers: vec![node] }));
         let hearsay = PeerReports { new: new.collect(), ..PeerReports::default() };
         Self {
             cluster,
@@ -165,10 +187,14 @@ impl Directory {
         let cluster = self.cluster.borrow();
         let applied = *self.applied.borrow();
         let hearsay = self.hearsay();
-        let (known, standing) = if hearsay.removed.contains(node_id) && !hearsay.is_state_current() {
+        let is_reported = |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !hearsay.is_state_current();
+        let (known, standing) = if is_reported(&hearsay.gone) {
             return Standing::Removed(format!("the other members say that node {node_id} was removed"));
         } else if let Some(node) = cluster.nodes.get(node_id) {
-            (node.public_key.clone(), Standing::Member)
+            (
+                node.public_key.clone(),
+                if is_reported(&hearsay.removed) { Standing::RaftOnly } else { Standing::Member },
+            )
         } else if let Some(key) = cluster.leaving.get(node_id) {
             (key.clone(), Standing::RaftOnly)
         } else if is_gone(&cluster, applied, *node_id) {
@@ -222,30 +248,28 @@ impl Directory {
     /// itself was removed.
     pub(crate) fn update(&self, answers: &[Answer], refusals: usize) {
         let cluster = self.cluster.borrow();
-        // Answers of a node about itself don't count, and a member knows nothing about nodes that
-        // were admitted later.
-        let removed_for_most = |node: NodeId| {
-            let votes = answers.iter().filter(|answer| answer.from != node && answer.applied >= node.0);
-            let (yes, no): (Vec<_>, Vec<_>) = votes.partition(|answer| answer.members.contains_key(&node));
-            no.len() > yes.len()
+        let missing_from = |is_listed: fn(&Answer, NodeId) -> bool| -> BTreeSet<NodeId> {
+            cluster
+                .nodes
+                .keys()
+                .copied()
+                .filter(|node| is_missing_for_most(answers, *node, is_listed))
+                .collect()
         };
-        let removed = cluster.nodes.keys().copied().filter(|node| removed_for_most(*node));
-        let removed = removed.collect();
-        // Most members must name a new member, because a single one could invent it. Members that
-        // don't know it yet are asked again later.
-        let announced_by_most = |(node, key): (&NodeId, &String)| {
-            let yes = answers.iter().filter(|answer| answer.members.get(node) == Some(key));
-            let witnesses: Vec<NodeId> = yes.map(|answer| answer.from).collect();
-            (2 * witnesses.len() > answers.len())
-                .then(|| (*node, Announced { public_key: key.clone(), witnesses }))
-        };
-        let others = answers.iter().flat_map(|answer| &answer.members);
-        let others = others.filter(|(node, _)| !cluster.nodes.contains_key(node));
-        let new: BTreeMap<_, _> = others.filter_map(announced_by_most).collect();
+        let removed = missing_from(|answer, node| answer.members.contains_key(&node));
+        let gone = missing_from(|answer, node| answer.public_key(node).is_some());
+        // A removed node could invent its successor.
+        let trusted: Vec<&Answer> = answers.iter().filter(|answer| !gone.contains(&answer.from)).collect();
+        let named = trusted.iter().flat_map(|answer| answer.members.iter().chain(&answer.leaving));
+        let unknown = named
+            .filter(|(node, _)| !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node));
+        let new: BTreeMap<_, _> = unknown
+            .filter_map(|(node, key)| Some((*node, announced_by_most(&trusted, *node, key)?)))
+            .collect();
         let new_max = if cluster.founding.is_some() { NEW_MAX } else { FIRST_MAX };
         let new = new.into_iter().take(new_max).collect();
         let mut hearsay = self.hearsay();
-        hearsay.removed = removed;
+        (hearsay.removed, hearsay.gone) = (removed, gone);
         // Without an answer, nothing new is known.
         if answers.len() + refusals > 0 {
             hearsay.is_removed_itself = refusals > answers.len();
@@ -273,6 +297,11 @@ impl Directory {
         let mut hearsay = self.hearsay();
         hearsay.confirmed_at = Some(Instant::now());
         hearsay.new.clear();
+    }
+
+    /// True if a majority has confirmed the applied state lately.
+    pub(crate) fn is_state_current(&self) -> bool {
+        self.hearsay().is_state_current()
     }
 
     /// True if the other members say that this node itself was removed from the cluster.
@@ -343,7 +372,13 @@ mod tests {
 
     fn answer(from: u64, applied: u64, members: &[(u64, &str)]) -> Answer {
         let members = members.iter().map(|(node, key)| (NodeId(*node), (*key).to_owned()));
-        Answer { from: NodeId(from), applied, members: members.collect() }
+        Answer {
+            from: NodeId(from),
+            applied,
+            may_lag: false,
+            members: members.collect(),
+            leaving: PublicKeys::new(),
+        }
     }
 
     #[test]
@@ -372,6 +407,35 @@ mod tests {
         assert!(matches!(directory.standing(&certificate(2, "two")), Standing::Removed(_)));
     }
 
+    /// A refusal would tell the leaving node that it may stop.
+    #[test]
+    fn nodes_that_others_list_as_leaving_may_still_call_raft() {
+        let directory = directory(PublicKeys::new());
+        let leaving = PublicKeys::from([(NodeId(1), "one".into()), (NodeId(11), "eleven".into())]);
+        directory.update(&[Answer { leaving, ..answer(3, 20, &[]) }], 0);
+        assert_eq!(directory.standing(&certificate(1, "one")), Standing::RaftOnly);
+        assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::RaftOnly);
+        directory.update(&[answer(4, 20, &[])], 0);
+        assert!(matches!(directory.standing(&certificate(1, "one")), Standing::Removed(_)));
+    }
+
+    #[test]
+    fn a_member_that_lags_can_t_outvote_the_announcement_of_a_later_node() {
+        let directory = directory(PublicKeys::new());
+        let announcer = answer(1, 20, &[(1, "one"), (15, "new")]);
+        let lagging = |applied, members| Answer { may_lag: true, ..answer(4, applied, members) };
+        for (other, standing) in [
+            (lagging(14, &[(1, "one")]), Standing::RaftOnly),
+            (lagging(15, &[(1, "one")]), Standing::Unknown),
+            (answer(4, 14, &[(1, "one")]), Standing::Unknown),
+            // The announcer was removed.
+            (lagging(14, &[]), Standing::Unknown),
+        ] {
+            directory.update(&[announcer.clone(), other.clone()], 0);
+            assert_eq!(directory.standing(&certificate(15, "new")), standing, "{other:?}");
+        }
+    }
+
     #[test]
     fn a_single_member_can_t_invent_others() {
         let directory = directory(PublicKeys::new());
@@ -384,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invented_member_ends_with_the_removal_of_its_inventor_or_a_confirmed_state() {
+    fn an_announced_member_is_forgotten_when_its_announcer_is_removed_or_the_state_is_confirmed() {
         let mut directory = directory(PublicKeys::new());
         let (sender, cluster) = watch::channel(directory.cluster.borrow().clone());
         directory.cluster = cluster;

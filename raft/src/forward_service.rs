@@ -15,7 +15,8 @@ use crate::{
     consensus::{USAGE_ITEMS_MAX, usage_request},
     convert_error,
     forward::{self, Forwarded},
-    membership, removal,
+    membership,
+    proposer::Conditions,
     service::{Service, check},
     types::read_usage_report,
 };
@@ -44,10 +45,10 @@ impl Forward for Service {
     ) -> Result<Response<proto::ForwardReply>, Status> {
         let peer = request.extensions().get::<PeerId>().copied();
         let mut message = request.into_inner();
-        check(&self.consensus, peer.as_ref(), message.header.take())?;
+        let caller = check(&self.consensus, peer.as_ref(), message.header.take())?;
         let timeout = timeout(message.timeout_ms);
         let edit = forward::read_change(message).map_err(convert_error)?;
-        Ok(reply(self.consensus.proposer().change(edit, timeout).await))
+        Ok(reply(self.consensus.proposer().change(edit, Conditions::forwarded_by(caller), timeout).await))
     }
 
     async fn cluster_change(
@@ -61,13 +62,17 @@ impl Forward for Service {
         if matches!(change, ClusterChange::Update { node_id, .. } if node_id != caller) {
             return Err(Status::permission_denied("a member may only change its own entry"));
         }
+        // Otherwise a stolen node could choose the secrets that replace its own.
+        if matches!(change, ClusterChange::Release { .. }) {
+            return Err(Status::permission_denied("only the leader may complete a removal"));
+        }
         let request = crate::Request {
             idempotency_key: Some(message.idempotency_key).filter(|key| !key.is_empty()),
             action: convert::action(&message.action).map_err(convert_error)?,
             ..crate::Request::new(&message.author, Command::Cluster(change))
         };
         let timeout = timeout(message.timeout_ms);
-        Ok(reply(removal::change_cluster(&self.consensus, caller, request, timeout).await))
+        Ok(reply(self.consensus.commit_cluster_change(Some(caller), request, timeout).await))
     }
 
     async fn report_usage(
@@ -76,13 +81,13 @@ impl Forward for Service {
     ) -> Result<Response<proto::ForwardReply>, Status> {
         let peer = request.extensions().get::<PeerId>().copied();
         let message = request.into_inner();
-        check(&self.consensus, peer.as_ref(), message.header)?;
+        let caller = check(&self.consensus, peer.as_ref(), message.header)?;
         let report = read_usage_report(message.report.unwrap_or_default());
         if report.len() > USAGE_ITEMS_MAX {
             return Err(Status::invalid_argument("a report of usage may have at most 1,000 items"));
         }
-        let request = usage_request(report);
-        Ok(reply(self.consensus.proposer().request(request, timeout(message.timeout_ms)).await))
+        let (request, conditions) = (usage_request(report), Conditions::forwarded_by(caller));
+        Ok(reply(self.consensus.proposer().request(request, conditions, timeout(message.timeout_ms)).await))
     }
 
     async fn read_index(

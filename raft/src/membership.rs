@@ -14,13 +14,15 @@ use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver, metric
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Command, Consensus, Error, PeerNode, Request, forward::Forwarded, types::Types};
+use crate::{
+    Command, Consensus, Error, PeerNode, Request, forward::Forwarded, proposer::Conditions, types::Types,
+};
 
 /// How often the membership is compared with the list of nodes, if nothing has changed.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout of one step. A failed step is tried again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A member counts as silent if it has not answered the leader for so long.
+/// The time without a response after which the leader counts a member as silent.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// A learner that is at most this many entries behind counts as up to date.
 const LAG_MAX: u64 = 100;
@@ -115,8 +117,8 @@ fn decide(
         return Some(Step::Promote(*id));
     }
     let removed = membership.nodes().map(|(id, _)| *id).filter(|id| !wanted.contains_key(id));
-    // Silent nodes come first, because the quorum may need the others until then. The leader comes
-    // last, because it can still remove the others.
+    // Remove silent nodes first, because the quorum may need the nodes that answer. Remove the
+    // leader last, because it performs the removals.
     let mut removed: Vec<u64> = removed.collect();
     removed.sort_by_key(|id| (*id == me, is_answering(*id)));
     let has_quorum_without = |id: u64| {
@@ -176,7 +178,7 @@ async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
             let secrets = MemberSecrets { gossip: secret(), tickets: secret() };
             let release = ClusterChange::Release { node_ids, secrets };
             let request = Request::new("membership", Command::Cluster(release));
-            let released = consensus.proposer().request(request, STEP_TIMEOUT).await;
+            let released = consensus.proposer().request(request, Conditions::default(), STEP_TIMEOUT).await;
             return released.map(drop).map_err(|error| format!("{error:?}"));
         }
         Step::TransferLeadership => {
@@ -282,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn no_step_takes_the_quorum() {
+    fn no_step_loses_the_quorum() {
         let step = |want: &[u64], voters: &[u64]| {
             decide(1, &wanted(want), &[], &membership(voters, &[]), |_| true, |id| id != 9)
         };

@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::StreamExt;
-use model::{Outcome, Revision};
+use model::{NodeId, Outcome, Revision};
 use openraft::{
     Instant as _, Raft, async_runtime::WatchReceiver, errors::ClientWriteError, raft::ReadPolicy,
 };
@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use self::check::{Checked, check};
 use crate::{
     Admission, Edit, Error, Request, Response, blocking, forward::Forwarded, levels::Levels,
-    state_machine::StateMachine, types::Types,
+    removal::Attendance, state_machine::StateMachine, types::Types,
 };
 
 /// The most jobs in the queue.
@@ -38,8 +38,36 @@ enum Proposal {
     Request(Box<Request>),
 }
 
+impl Proposal {
+    /// The id of the admin token with which the proposal was requested, if any.
+    fn token_id(&self) -> Option<&str> {
+        let action = match self {
+            Self::Edit(edit) => &edit.action,
+            Self::Request(request) => &request.action,
+        };
+        action.as_ref().map(|action| action.token_id.as_str()).filter(|id| !id.is_empty())
+    }
+}
+
+/// Facts that must still hold when a job gets its place in the log.
+#[derive(Default)]
+pub(crate) struct Conditions {
+    /// The node that has forwarded the job must be a member. `None` for the leader's own jobs.
+    pub(crate) caller: Option<NodeId>,
+    /// For a removal: the remaining voters in this attendance must be a quorum.
+    pub(crate) attendance: Option<Attendance>,
+}
+
+impl Conditions {
+    /// The conditions of a job that `caller` has forwarded.
+    pub(crate) fn forwarded_by(caller: NodeId) -> Self {
+        Self { caller: Some(caller), attendance: None }
+    }
+}
+
 struct Job {
     proposal: Proposal,
+    conditions: Conditions,
     until: Instant,
     /// Set by the worker when it starts this job, or by the caller when it gives up, whichever
     /// happens first. So the caller knows whether its edit may have been proposed.
@@ -81,20 +109,35 @@ impl Proposer {
     }
 
     /// Checks, proposes and commits an edit, if this node is the leader.
-    pub(crate) async fn change(&self, edit: Edit, timeout: Duration) -> Result<Response, Forwarded> {
-        self.submit(Proposal::Edit(Box::new(edit)), timeout).await
+    pub(crate) async fn change(
+        &self,
+        edit: Edit,
+        conditions: Conditions,
+        timeout: Duration,
+    ) -> Result<Response, Forwarded> {
+        self.submit(Proposal::Edit(Box::new(edit)), conditions, timeout).await
     }
 
     /// Proposes and commits a request unchanged, if this node is the leader.
-    pub(crate) async fn request(&self, request: Request, timeout: Duration) -> Result<Response, Forwarded> {
-        self.submit(Proposal::Request(Box::new(request)), timeout).await
+    pub(crate) async fn request(
+        &self,
+        request: Request,
+        conditions: Conditions,
+        timeout: Duration,
+    ) -> Result<Response, Forwarded> {
+        self.submit(Proposal::Request(Box::new(request)), conditions, timeout).await
     }
 
-    async fn submit(&self, proposal: Proposal, timeout: Duration) -> Result<Response, Forwarded> {
+    async fn submit(
+        &self,
+        proposal: Proposal,
+        conditions: Conditions,
+        timeout: Duration,
+    ) -> Result<Response, Forwarded> {
         let until = Instant::now() + timeout;
         let (answer, answer_receiver) = oneshot::channel();
         let claimed = Arc::new(AtomicBool::new(false));
-        let job = Job { proposal, until, claimed: claimed.clone(), answer };
+        let job = Job { proposal, conditions, until, claimed: claimed.clone(), answer };
         let sent = tokio::time::timeout_at(until, self.jobs.send(job)).await;
         match sent {
             Err(_) => return Err(Forwarded::NotReady),

@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use cluster_proto::raft::{MembersReply, MembersRequest, raft_client::RaftClient};
+use cluster_proto::{
+    common::KnownMember,
+    raft::{MembersReply, MembersRequest, raft_client::RaftClient},
+};
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use tokio::time::{sleep, timeout};
@@ -31,7 +34,22 @@ pub(crate) struct Answer {
     /// The last log entry that the member has applied. The member knows all nodes that were
     /// admitted up to this entry.
     pub(crate) applied: u64,
+    /// True if no majority has confirmed the member's state lately.
+    pub(crate) may_lag: bool,
     pub(crate) members: PublicKeys,
+    /// Removed nodes that the Raft group may still need.
+    pub(crate) leaving: PublicKeys,
+}
+
+impl Answer {
+    /// The public key of a node that is a member or leaving.
+    pub(crate) fn public_key(&self, node: NodeId) -> Option<&String> {
+        self.members.get(&node).or_else(|| self.leaving.get(&node))
+    }
+}
+
+fn public_keys(nodes: Vec<KnownMember>) -> PublicKeys {
+    nodes.into_iter().map(|node| (NodeId(node.node_id), node.public_key)).collect()
 }
 
 /// The result of a roll call.
@@ -100,7 +118,8 @@ pub(crate) async fn ask(consensus: &Consensus) -> RollCall {
     for (from, reply, own_ms) in calls.collect::<Vec<_>>().await {
         match reply {
             Some(Ok(reply)) => {
-                let MembersReply { members, applied, now_ms, feature_level } = reply.into_inner();
+                let MembersReply { members, leaving, applied, may_lag, now_ms, feature_level } =
+                    reply.into_inner();
                 consensus.levels().set(from, feature_level);
                 if now_ms != 0 {
                     clocks.insert(
@@ -113,8 +132,8 @@ pub(crate) async fn ask(consensus: &Consensus) -> RollCall {
                 for member in members.iter().filter(|member| is_third(member.node_id)) {
                     consensus.addresses().set_passed_on(NodeId(member.node_id), &member.address);
                 }
-                let members = members.into_iter().map(|member| (NodeId(member.node_id), member.public_key));
-                answers.push(Answer { from, applied, members: members.collect() });
+                let (members, leaving) = (public_keys(members), public_keys(leaving));
+                answers.push(Answer { from, applied, may_lag, members, leaving });
             }
             Some(Err(refusal)) if says_removed(&refusal) => refusals += 1,
             Some(Err(_)) | None => {}

@@ -2,7 +2,7 @@
 
 use cluster_proto::{
     PROTOCOL_MAX, PROTOCOL_MIN,
-    common::Header,
+    common::{Header, KnownMember},
     raft::{self as proto, append_reply::Outcome, raft_server::Raft as RaftService},
 };
 use model::NodeId;
@@ -225,8 +225,15 @@ impl RaftService for Service {
         self.consensus.levels().set(caller, feature_level);
         // This is read before the members, so the members are at least as new.
         let applied = self.consensus.status().applied_index.unwrap_or_default();
+        // A node that is removed between these two reads is in both lists, not in neither.
+        let members = self.consensus.known_members();
+        let leaving = self.consensus.cluster().borrow().leaving.clone().into_iter();
+        let leaving =
+            leaving.map(|(id, public_key)| KnownMember { node_id: id.0, public_key, address: String::new() });
         Ok(Response::new(proto::MembersReply {
-            members: self.consensus.known_members(),
+            members,
+            leaving: leaving.collect(),
+            may_lag: !self.consensus.directory().is_state_current(),
             applied,
             now_ms: now_ms(),
             feature_level: self.consensus.levels().own(),

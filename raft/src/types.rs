@@ -4,7 +4,7 @@ use std::fmt;
 
 use cluster_proto::{command, convert};
 use model::{
-    Change, Feature, Op, Outcome, Revision,
+    Change, Feature, NodeId, Op, Outcome, Revision,
     cluster::{ClusterChange, ClusterOutcome},
     event::Action,
     feature::FeatureLevel,
@@ -151,6 +151,14 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns the node that this command removes, if it is a removal.
+    pub(crate) fn removed_node(&self) -> Option<NodeId> {
+        match self {
+            Self::Cluster(ClusterChange::Remove { node_id }) => Some(*node_id),
+            _ => None,
+        }
+    }
+
     /// The feature that this command needs; `None` if every build understands it.
     pub fn feature(&self) -> Option<Feature> {
         match self {

@@ -9,7 +9,9 @@ use model::{Kind, Op, event::Action};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Consensus, Edit, Error, Role, Unconfirmed, consensus::now_ms, forward::Forwarded};
+use crate::{
+    Consensus, Edit, Error, Role, Unconfirmed, consensus::now_ms, forward::Forwarded, proposer::Conditions,
+};
 
 /// The author of a revert.
 const AUTHOR: &str = "cluster";
@@ -116,7 +118,7 @@ async fn revert(consensus: &Consensus, change: &Unconfirmed) -> Duration {
         },
         Err(error) => return report(change, &error),
     };
-    match consensus.proposer().change(edit, TIMEOUT).await {
+    match consensus.proposer().change(edit, Conditions::default(), TIMEOUT).await {
         Ok(_) => {
             tracing::warn!(%revision, message, "reverted a change");
             RETRY_PAUSE

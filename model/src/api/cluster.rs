@@ -154,13 +154,13 @@ pub struct RotateSecretsResult {
     /// The members that still use a certificate of the old CA. They renew it when they become
     /// reachable.
     pub waiting: Vec<NodeId>,
-    /// The peer address of each member. All members get the new secrets, so check for nodes that a
-    /// thief has added.
+    /// The peer address of each member, including nodes that were removed during the replacement.
+    /// All members get the new secrets, so check for nodes that a thief has added.
     #[serde(default)]
     pub members: BTreeMap<NodeId, String>,
-    /// True if a node has left the cluster during the replacement. It may know the new secrets.
+    /// True if a node was removed during the replacement. It may know the new secrets.
     #[serde(default)]
-    pub has_node_left: bool,
+    pub was_node_removed: bool,
     /// The secrets that an operator must replace.
     pub remaining: Vec<StoredSecrets>,
 }
@@ -227,6 +227,9 @@ pub struct ClusterStatus {
     /// Missing if the config can be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<ConfigFreeze>,
+    /// Nodes whose removal is not complete. The quorum may still need them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaving: Vec<NodeId>,
     /// All members, including this node.
     pub members: Vec<MemberStatus>,
 }

@@ -1,16 +1,14 @@
 //! Accounts at authorities. Certificates with the same authority and contact share one, because Let's
 //! Encrypt allows only ten new accounts from an address in three hours.
 
-use std::{collections::BTreeMap, fs::File, io::Write, os::fd::AsRawFd, time::Duration};
+use std::{collections::BTreeMap, fs::File, io::Write, os::fd::AsRawFd};
 
 use anyhow::Context;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use instant_acme::{Account, AccountBuilder, Error, ExternalAccountKey, NewAccount};
 use model::{Acme, Config, Name, cluster::Secret};
 use serde_json::Value;
-
-/// How long an authority may take to deactivate an account.
-const DEACTIVATION_TIMEOUT: Duration = Duration::from_secs(5);
+use tokio::time::Instant;
 
 /// The credentials of an account in JSON, as a certificate stores them.
 pub(super) type Credentials = Secret<String>;
@@ -69,10 +67,11 @@ impl Accounts {
 
 /// Deactivates the stored accounts at their authorities, because a thief may have their keys (RFC
 /// 8555, section 7.3.6). The next order creates a new account. Returns the certificates whose
-/// accounts are still active.
+/// accounts are still active at `deadline`.
 ///
-/// Accounts of customers are left alone, because their external key may be valid only once.
-pub(crate) async fn deactivate_accounts(config: &Config) -> Vec<Name> {
+/// Accounts with an external account binding stay active, because the binding key may be valid only
+/// once.
+pub(crate) async fn deactivate_accounts(config: &Config, deadline: Instant) -> Vec<Name> {
     let mut accounts = BTreeMap::<&str, (Option<&Acme>, Vec<Name>)>::new();
     for (name, entry) in &config.certificates {
         if let Some(credentials) = &entry.spec.acme_account {
@@ -84,11 +83,12 @@ pub(crate) async fn deactivate_accounts(config: &Config) -> Vec<Name> {
     for (credentials, (acme, certificates)) in accounts {
         deactivations.push(async move {
             let Some(acme) = acme else { return certificates };
-            let Err(error) = deactivate(acme, credentials).await else { return Vec::new() };
+            let Err(error) = deactivate(acme, credentials, deadline).await else { return Vec::new() };
             tracing::warn!(
                 authority = acme.directory,
+                ?certificates,
                 error = format!("{error:#}"),
-                "an account was not deactivated"
+                "an ACME account could not be deactivated: deactivate it at its authority"
             );
             certificates
         });
@@ -96,7 +96,7 @@ pub(crate) async fn deactivate_accounts(config: &Config) -> Vec<Name> {
     futures::future::join_all(deactivations).await.concat()
 }
 
-async fn deactivate(acme: &Acme, credentials: &str) -> anyhow::Result<()> {
+async fn deactivate(acme: &Acme, credentials: &str, deadline: Instant) -> anyhow::Result<()> {
     let deactivating = async {
         let account = builder(acme)?.from_credentials(serde_json::from_str(credentials)?).await?;
         match account.deactivate().await {
@@ -104,7 +104,7 @@ async fn deactivate(acme: &Acme, credentials: &str) -> anyhow::Result<()> {
             _ => Ok(()),
         }
     };
-    tokio::time::timeout(DEACTIVATION_TIMEOUT, deactivating).await.context("wait for the authority")?
+    tokio::time::timeout_at(deadline, deactivating).await.context("wait for the authority")?
 }
 
 /// True if the account is unknown or deactivated (RFC 8555, sections 6.7 and 7.3.6).

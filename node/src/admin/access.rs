@@ -29,13 +29,14 @@ enum Credential {
 impl Credential {
     /// Returns the caller if the credential is valid now.
     fn verify(&self, cluster: &Cluster) -> Option<Caller> {
-        let (label, role) = match self {
+        let (id, token) = match self {
             Self::Token(token) => verify_admin(cluster, &token.0, identity::now_ms()),
             Self::Session { cookie, key } => {
                 credentials::verify(cluster, &cookie.0, &key.0, identity::now_ms())
             }
         }?;
-        Some(Caller { label, role, credential: Some(self.clone()) })
+        let (label, token_id) = (token.label.clone(), id.to_owned());
+        Some(Caller { label, role: token.role, token_id, credential: Some(self.clone()) })
     }
 }
 
@@ -46,6 +47,8 @@ pub(crate) struct Caller {
     pub(crate) label: String,
     /// The role of the caller, which decides what the caller may do.
     pub(crate) role: Role,
+    /// Empty if the caller has no credential.
+    pub(super) token_id: String,
     /// `None` on the local socket, and for operations that need no token.
     credential: Option<Credential>,
 }
@@ -53,12 +56,12 @@ pub(crate) struct Caller {
 impl Caller {
     /// Returns a caller that needs no credential.
     pub(super) fn new(label: &str, role: Role) -> Self {
-        Self { label: label.to_owned(), role, credential: None }
+        Self { label: label.to_owned(), role, token_id: String::new(), credential: None }
     }
 
-    /// Fails if the caller's token or session has ended since the request began, or if this node was
-    /// removed. Requests that wait or stream must repeat this check.
-    pub(super) fn check_again(&self, member: &Member) -> Result<(), Refusal> {
+    /// Fails if the caller's token or session has ended since the request began, or if this node
+    /// was removed. Requests that wait or stream must repeat this check.
+    pub(super) fn check_credential(&self, member: &Member) -> Result<(), Refusal> {
         let Some(credential) = &self.credential else { return Ok(()) };
         if member.consensus.was_removed_itself() {
             return Err(Refusal::removed());
@@ -87,19 +90,20 @@ pub(super) async fn check_access(
     origin: &Origin,
     action: &Action,
 ) -> Result<Caller, Refusal> {
-    let caller =
-        authorise(node, request, operation, origin).await.map_err(|Unauthorised { refusal, why }| {
-            if let Some((reason, owner)) = why {
+    let caller = authorize(node, request, operation, origin).await.map_err(
+        |AccessError { refusal, audit_reason }| {
+            if let Some((reason, owner)) = audit_reason {
                 node.refusals.add(reason, owner.as_deref(), action.clone());
             }
             refusal
-        })?;
+        },
+    )?;
     check_membership(node, operation, origin).await?;
     Ok(caller)
 }
 
-/// Fails if this node was removed, because its data and its list of tokens are out of date. It still
-/// reports its own state, and answers all requests on the local socket.
+/// Fails if this node was removed, because its data and its list of tokens are out of date. It
+/// still reports its own state, and answers all requests on the local socket.
 async fn check_membership(node: &Node, operation: &Operation, origin: &Origin) -> Result<(), Refusal> {
     let is_about_itself = ["/v1/cluster", "/metrics"].contains(&operation.path);
     if matches!(origin, Origin::Socket) || operation.role.is_none() || is_about_itself {
@@ -111,25 +115,25 @@ async fn check_membership(node: &Node, operation: &Operation, origin: &Origin) -
     }
 }
 
-/// The answer to a caller who may not do this.
-struct Unauthorised {
+/// A refused request, with the reason for the audit log.
+struct AccessError {
     refusal: Refusal,
     /// The reason for the audit log, with the owner of the token if it is known.
-    why: Option<(RefusalReason, Option<String>)>,
+    audit_reason: Option<(RefusalReason, Option<String>)>,
 }
 
-impl From<Refusal> for Unauthorised {
+impl From<Refusal> for AccessError {
     fn from(refusal: Refusal) -> Self {
-        Self { refusal, why: None }
+        Self { refusal, audit_reason: None }
     }
 }
 
-async fn authorise(
+async fn authorize(
     node: &Node,
     request: &Request<()>,
     operation: &Operation,
     origin: &Origin,
-) -> Result<Caller, Unauthorised> {
+) -> Result<Caller, AccessError> {
     let mut caller = match origin {
         Origin::Socket => Caller::new("socket", Role::Admin),
         Origin::Network { address, .. } => {
@@ -155,32 +159,35 @@ async fn authorise(
         let needed = format!("{needed:?}").to_lowercase();
         let who = if is_read_only { "the request is limited to" } else { "the token has" };
         let refusal = Refusal::denied(format!("this needs the role {needed}, but {who} the role {role}"));
-        return Err(Unauthorised { refusal, why: Some((RefusalReason::RoleTooLow, Some(caller.label))) });
+        return Err(AccessError {
+            refusal,
+            audit_reason: Some((RefusalReason::RoleTooLow, Some(caller.label))),
+        });
     }
     Ok(caller)
 }
 
-/// Finds the caller by an admin token or the cookie of a session. Unless the caller `is_needed`, a request
-/// without a token and without a valid session is no error.
+/// Identifies the caller by its token or session cookie. Returns `None` for an anonymous request,
+/// unless `requires_token` is set.
 async fn identify(
     node: &Node,
     request: &Request<()>,
     address: IpAddr,
-    is_needed: bool,
-) -> Result<Option<Caller>, Unauthorised> {
+    requires_token: bool,
+) -> Result<Option<Caller>, AccessError> {
     let refuse = |reason: RefusalReason, owner: Option<&str>, detail: &str| {
         node.logins.refuse(ADMIN_PORT, address, owner, detail);
-        Unauthorised {
+        AccessError {
             refusal: Refusal::unauthenticated(detail),
-            why: Some((reason, owner.map(str::to_owned))),
+            audit_reason: Some((reason, owner.map(str::to_owned))),
         }
     };
     let token = credentials::bearer(request.headers());
     let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
-    if token.is_none() && cookie.is_none() && is_needed {
+    if token.is_none() && cookie.is_none() && requires_token {
         node.logins.refuse(ADMIN_PORT, address, None, "the request has no admin token");
         let refusal = Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…");
-        return Err(Unauthorised { refusal, why: Some((RefusalReason::TokenMissing, None)) });
+        return Err(AccessError { refusal, audit_reason: Some((RefusalReason::TokenMissing, None)) });
     }
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -195,7 +202,7 @@ async fn identify(
     let key = secret(credentials::key(request.headers()));
     match cookie.and_then(|cookie| Credential::Session { cookie: secret(cookie), key }.verify(&cluster)) {
         Some(caller) if credentials::is_same_origin(request) => Ok(Some(caller)),
-        _ if !is_needed => Ok(None),
+        _ if !requires_token => Ok(None),
         Some(caller) => {
             let detail = "the cookie of a session is only valid in requests of the console itself";
             Err(refuse(RefusalReason::TokenInvalid, Some(&caller.label), detail))

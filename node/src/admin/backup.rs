@@ -13,7 +13,7 @@ use crate::{
     admin::{
         Answer, Call, audit,
         reply::Refusal,
-        write::{WriteOptions, may_write},
+        write::{WriteOptions, catch_up},
     },
     node::Node,
 };
@@ -36,11 +36,10 @@ pub(super) async fn backup(node: Arc<Node>, call: Call) -> Answer {
         let member = node.member.read().await;
         let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
         if call.query("stale") != Some("true") {
-            may_write(member, &call)?;
-            member.consensus.read_barrier(WriteOptions::read(&call)?.timeout()).await?;
+            catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
         }
         let backup = member.consensus.backup().await?;
-        call.caller.check_again(member)?;
+        call.caller.check_credential(member)?;
         audit::record(member, &call).await;
         backup
     };

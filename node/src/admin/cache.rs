@@ -31,7 +31,7 @@ pub(super) async fn purge(node: Arc<Node>, call: Call) -> Answer {
     let options = WriteOptions::read(&call)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    write::may_write(member, &call)?;
+    write::check_still_allowed(member, &call)?;
     options.check(member)?;
     let config = member.consensus.config().borrow().clone();
     if let Some(route) = request.routes.iter().find(|route| !config.routes.contains_key(*route)) {

@@ -13,7 +13,7 @@ use crate::{
     admin::{
         Answer, Call, audit,
         reply::{self, Refusal},
-        write::{WriteOptions, may_write},
+        write::{WriteOptions, catch_up, check_still_allowed},
     },
     member::Member,
     node::Node,
@@ -27,19 +27,19 @@ const REASON_BYTES_MAX: usize = 300;
 /// Makes a change to the cluster. The next request to this node sees it.
 pub(super) async fn propose(member: &Member, call: &Call, change: ClusterChange) -> Result<(), Refusal> {
     let options = WriteOptions::read(call)?;
-    may_write(member, call)?;
+    check_still_allowed(member, call)?;
     let author = &call.caller.label;
     let what = format!("{change:?}").split(' ').next().unwrap_or_default().to_owned();
     let (action, key) = (options.action(), options.idempotency_key());
     let outcome = member.consensus.act(change, author, action, key, options.timeout()).await;
     tracing::info!(target: "audit", author, what, outcome = ?outcome, "cluster");
-    check(outcome?)?;
+    outcome_to_result(outcome?)?;
     // The change is committed, so it's done even if this node takes longer to apply it.
     let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
     Ok(())
 }
 
-fn check(outcome: ClusterOutcome) -> Result<(), Refusal> {
+fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), Refusal> {
     match outcome {
         ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
         ClusterOutcome::Refused { code, reason } => Err(Refusal::of_code(code, reason)),
@@ -73,14 +73,14 @@ pub(super) async fn leave(node: Arc<Node>, call: Call) -> Answer {
 async fn remove_member(node: &Node, member: &Member, call: &Call, node_id: NodeId) -> Answer {
     let options = WriteOptions::read(call)?;
     crate::traffic::hand_over_before_removal(node, member, node_id).await;
-    // A node that leaves may repeat its own removal.
+    // A removed node may repeat `leave`, so skip the check that would refuse it.
     if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
-        may_write(member, call)?;
+        check_still_allowed(member, call)?;
     }
     let (author, action, key) = (&call.caller.label, options.action(), options.idempotency_key());
     let outcome = member.consensus.remove(node_id, author, action, key, options.timeout()).await;
     tracing::info!(target: "audit", author, what = "Remove", outcome = ?outcome, "cluster");
-    check(outcome?)?;
+    outcome_to_result(outcome?)?;
     reply::done()
 }
 
@@ -111,7 +111,7 @@ pub(super) async fn unfreeze(node: Arc<Node>, call: Call) -> Answer {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     // If the config is not frozen, nothing is proposed: that would be a first use of the feature.
-    member.consensus.read_barrier(APPLY_TIMEOUT).await?;
+    catch_up(member, &call, APPLY_TIMEOUT).await?;
     let is_frozen = member.consensus.cluster().borrow().freeze.is_some();
     if is_frozen {
         propose(member, &call, ClusterChange::Unfreeze).await?;
@@ -135,7 +135,8 @@ pub(super) async fn transfer(node: Arc<Node>, call: Call) -> Answer {
     let options = WriteOptions::read(&call)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    may_write(member, &call)?;
+    // A transfer is not a log entry, so the leader does not check the token.
+    catch_up(member, &call, options.timeout()).await?;
     let leader = member.consensus.transfer(request.to, options.timeout()).await?;
     tracing::info!(target: "audit", author = call.caller.label, %leader, "the leadership was transferred");
     audit::record(member, &call).await;

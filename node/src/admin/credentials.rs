@@ -12,7 +12,7 @@ use aws_lc_rs::{
     hmac,
 };
 use http::{HeaderMap, Request, header};
-use model::cluster::{Cluster, Role};
+use model::cluster::{AdminToken, Cluster};
 
 use crate::tokens;
 
@@ -68,8 +68,13 @@ pub(super) fn issue(cluster: &Cluster, token: &str, ends_s: u64) -> Option<Issue
     Some(Issued { cookie: format!("{ends_s}.{}", tokens::hex(&sealed)), key })
 }
 
-/// Returns the label and the role of the session's token, or `None` if the session is invalid at `now_ms`.
-pub(super) fn verify(cluster: &Cluster, cookie: &str, key: &str, now_ms: u64) -> Option<(String, Role)> {
+/// Returns the session's token with its id, or `None` if the session is invalid at `now_ms`.
+pub(super) fn verify<'c>(
+    cluster: &'c Cluster,
+    cookie: &str,
+    key: &str,
+    now_ms: u64,
+) -> Option<(&'c str, &'c AdminToken)> {
     let (ends_s, digits) = cookie.split_once('.')?;
     ends_s.parse::<u64>().ok().filter(|ends_s| now_ms / 1_000 < *ends_s)?;
     let mut sealed = tokens::unhex(digits).filter(|sealed| tokens::hex(sealed) == digits)?;
@@ -88,7 +93,7 @@ fn derive_cipher(cluster: &Cluster, key: &str) -> Option<LessSafeKey> {
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;
-    use model::cluster::{Founding, Secret};
+    use model::cluster::{Founding, Role, Secret};
 
     use super::*;
     use crate::tokens::Admin;
@@ -111,7 +116,7 @@ mod tests {
     #[test]
     fn a_session_ends_at_its_time_with_its_token_and_with_the_pepper() {
         let role = |cluster: &Cluster, session: &Issued, now_ms| {
-            verify(cluster, &session.cookie, &session.key, now_ms).map(|(_, role)| role)
+            verify(cluster, &session.cookie, &session.key, now_ms).map(|(_, token)| token.role)
         };
         let (mut cluster, token) = cluster();
         let [short, long] = [5, 50].map(|ends_s| issue(&cluster, &token.text(), ends_s).unwrap());

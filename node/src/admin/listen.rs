@@ -31,7 +31,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a connection's buffers for requests and for encrypted responses. The head of a
 /// request must fit into its buffer.
 const BUFFER_BYTES_MAX: usize = 16 << 10;
-/// The kernel takes no more data for a connection while so much is not sent yet.
+/// The most unsent bytes that the kernel queues for a connection.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
 /// The pause after a connection could not be accepted, for example because there are no file
 /// descriptors left.

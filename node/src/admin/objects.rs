@@ -85,8 +85,7 @@ pub(super) async fn newest(node: &Node, call: &Call) -> Result<Arc<Config>, Refu
     let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    write::may_write(member, call)?;
-    member.consensus.read_barrier(timeout).await?;
+    write::catch_up(member, call, timeout).await?;
     let config = member.consensus.config().borrow().clone();
     Ok(config)
 }

@@ -11,14 +11,14 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 
-/// Connections on which nobody has shown a valid token, from all addresses together. With as many
-/// places, a flood of connections from many addresses does not displace a distant administrator
-/// before the first request has arrived.
+/// Connections without a valid token in their last request, from all addresses together. With this
+/// many places, a flood of connections from many addresses does not displace a distant
+/// administrator before the first request has arrived.
 const STRANGERS_MAX: usize = 512;
 /// The most of these connections from one address, or from one IPv6 network of 64 bits. An ingress
-/// opens 16 for each visitor that loads the console.
+/// opens 16 connections for each visitor that loads the console.
 const STRANGERS_BY_ADDRESS_MAX: usize = 128;
-/// Connections on which somebody has shown a valid token. Above this limit, such a connection
+/// Connections with a valid token in their last request. Above this limit, such a connection
 /// counts as a stranger's.
 const TOKEN_HOLDERS_MAX: usize = 256;
 

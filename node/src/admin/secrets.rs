@@ -25,9 +25,9 @@ use crate::{
 
 /// The longest wait until every reachable member has a certificate of the new CA.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest wait until this node has applied the new secrets.
+/// The longest wait until this node has applied a committed change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The interval at which the node checks whether all of them have one.
+/// The interval at which the node checks whether all members have a new certificate.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Names of each kind of secret that the answer lists.
 const NAMES_MAX: usize = 1_000;
@@ -38,7 +38,8 @@ pub(super) async fn rotate(node: Arc<Node>, call: Call) -> Answer {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
-    write::may_write(member, &call)?;
+    // A node that lags would miss the newest keys.
+    write::catch_up(member, &call, APPLY_TIMEOUT).await?;
     // The CA comes last. If something fails before that, the caller still trusts the nodes and can
     // repeat the request.
     rotation::replace_all(&member.consensus, &call.caller.label).await?;
@@ -66,32 +67,34 @@ pub(super) async fn rotate(node: Arc<Node>, call: Call) -> Answer {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
         }
     };
-    // The members that are left renew their certificates later: they are named in the answer.
     let config = member.consensus.config().borrow().clone();
-    let (_, with_account) =
-        tokio::join!(tokio::time::timeout_at(deadline, renewed), acme::deactivate_accounts(&config));
+    // The response names the members and the accounts that miss the deadline.
+    let (_, still_active) = tokio::join!(
+        tokio::time::timeout_at(deadline, renewed),
+        acme::deactivate_accounts(&config, deadline)
+    );
     let cluster = member.consensus.cluster().borrow().clone();
     let members =
         before.nodes.iter().chain(&cluster.nodes).map(|(id, node)| (*id, node.address.clone())).collect();
-    let has_node_left = has_node_left(&before, &cluster);
+    let was_node_removed = was_node_removed(&before, &cluster);
     let listing = spawn_blocking(move || model::secrets::list_manual(&config, &cluster, NAMES_MAX));
     // The task only fails if the node stops.
     let mut remaining = listing.await.unwrap_or_default();
-    if !with_account.is_empty() {
-        let names = with_account.iter().take(NAMES_MAX).map(ToString::to_string).collect();
-        remaining.push(StoredSecrets { kind: ACME_ACCOUNTS.to_owned(), count: with_account.len(), names });
+    if !still_active.is_empty() {
+        let names = still_active.iter().take(NAMES_MAX).map(ToString::to_string).collect();
+        remaining.push(StoredSecrets { kind: ACME_ACCOUNTS.to_owned(), count: still_active.len(), names });
     }
     let ca_certificate = newest_ca();
     let waiting = waiting(member, &ca_certificate).into_iter().map(|(id, _)| id).collect();
     reply::json(
         StatusCode::OK,
-        &RotateSecretsResult { ca_certificate, waiting, members, has_node_left, remaining },
+        &RotateSecretsResult { ca_certificate, waiting, members, was_node_removed, remaining },
     )
 }
 
-/// True if a node has left the cluster between two states with one replacement of the secrets in
-/// between. It may have joined in between, too, and taken the new secrets.
-fn has_node_left(before: &Cluster, after: &Cluster) -> bool {
+/// True if a node was removed between `before` and `after`, which must span exactly one replacement
+/// of the secrets. Such a node may know the new secrets.
+fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
     // The replacement and each complete removal increase the id of the gossip key.
     let key_id = |cluster: &Cluster| cluster.gossip_keys.first().map_or(0, |key| key.id);
     !after.leaving.is_empty() || key_id(after) != key_id(before).wrapping_add(1)
@@ -134,11 +137,11 @@ mod tests {
     fn a_node_that_leaves_during_the_replacement_is_noticed() {
         let before = Cluster { gossip_keys: vec![tokens::gossip_key(u8::MAX)], ..Cluster::default() };
         let mut after = Cluster { gossip_keys: vec![tokens::gossip_key(0)], ..Cluster::default() };
-        assert!(!has_node_left(&before, &after));
+        assert!(!was_node_removed(&before, &after));
         after.leaving.insert(NodeId(7), String::new());
-        assert!(has_node_left(&before, &after));
+        assert!(was_node_removed(&before, &after));
         let secrets = MemberSecrets { gossip: tokens::secret(), tickets: tokens::secret() };
         after.apply(&ClusterChange::Release { node_ids: vec![NodeId(7)], secrets }, 8, 0);
-        assert!(has_node_left(&before, &after));
+        assert!(was_node_removed(&before, &after));
     }
 }

@@ -169,7 +169,7 @@ impl Tap {
     /// left its cluster, or if the caller's token has ended.
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
         let member = self.node.member.read().await;
-        self.caller.check_again(member.as_ref()?).ok()?;
+        self.caller.check_credential(member.as_ref()?).ok()?;
         let question = Question::Tap { id: self.id.clone(), filter: self.filter.clone(), takes };
         Some(questions::ask(&self.node, member.as_ref()?, &question).await)
     }

@@ -151,14 +151,22 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
     }
 }
 
-/// Fails if the caller's token has ended, or if this node was removed. The others refuse all calls
-/// of a removed node, so a write would seem to lack a quorum.
-pub(crate) fn may_write(member: &Member, call: &Call) -> Result<(), Refusal> {
-    match member.consensus.was_removed_itself() {
-        true => Err(Refusal::removed()),
-        // The request may have waited for memory.
-        false => call.caller.check_again(member),
+/// Fails if the caller's token has ended, or if this node was removed.
+pub(crate) fn check_still_allowed(member: &Member, call: &Call) -> Result<(), Refusal> {
+    // This also applies to the local socket. The others refuse all calls of a removed node, so a
+    // write would seem to lack a quorum.
+    if member.consensus.was_removed_itself() {
+        return Err(Refusal::removed());
     }
+    call.caller.check_credential(member)
+}
+
+/// Waits until this node has applied everything that was committed before this call. Fails if that
+/// includes the deletion of the caller's token.
+pub(crate) async fn catch_up(member: &Member, call: &Call, timeout: Duration) -> Result<(), Refusal> {
+    check_still_allowed(member, call)?;
+    member.consensus.read_barrier(timeout).await?;
+    check_still_allowed(member, call)
 }
 
 /// Makes a change, and waits for the nodes that the client named. The result lists the nodes that have
@@ -178,7 +186,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Call, edit: Edit) -> Result<Wr
     let options = WriteOptions::read(call)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    may_write(member, call)?;
+    check_still_allowed(member, call)?;
     options.check(member)?;
     if options.confirm_within.is_some() {
         history::check_reversible(&edit.ops)?;

@@ -13,14 +13,14 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Logs dropped datagrams whose sender claims to be a removed node.
 pub(crate) struct RemovedSenderLog {
-    was_removed: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
+    is_gone: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
     logged_at: Option<Instant>,
 }
 
 impl RemovedSenderLog {
-    /// `was_removed` must return `false` for a new member that this node does not know yet.
-    pub(crate) fn new(was_removed: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        Self { was_removed: Box::new(was_removed), logged_at: None }
+    /// `is_gone` must only return `true` for a node that may be stopped.
+    pub(crate) fn new(is_gone: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
+        Self { is_gone: Box::new(is_gone), logged_at: None }
     }
 
     /// Reports a datagram in the name of a node that is not a member.
@@ -32,7 +32,7 @@ impl RemovedSenderLog {
     }
 
     fn may_log(&mut self, node: NodeId, now: Instant) -> bool {
-        let may_log = self.logged_at.is_none_or(|at| now >= at + INTERVAL) && (self.was_removed)(node);
+        let may_log = self.logged_at.is_none_or(|at| now >= at + INTERVAL) && (self.is_gone)(node);
         if may_log {
             self.logged_at = Some(now);
         }

@@ -54,10 +54,10 @@ pub(crate) struct JoinService<G> {
     cluster: watch::Receiver<Arc<Cluster>>,
     /// The queue for callers with a valid join token.
     invited: Queue,
-    /// The queue for callers whose token is expired or used up. A node may repeat the request that
-    /// has used up its token.
-    late: Queue,
-    /// The queue for callers whose token is unknown. Only the leader may know a new token yet.
+    /// The queue for callers whose token is expired or used up. A node whose response was lost
+    /// repeats its request with a used-up token.
+    spent_tokens: Queue,
+    /// The queue for callers whose token is unknown. A new token may not have reached this node.
     strangers: Queue,
     logins: Arc<RefusedLogins>,
     /// The secret of the installation, for nodes that want to know whether to trust this one.
@@ -102,7 +102,7 @@ impl<G: Group> JoinService<G> {
             identity,
             cluster,
             invited: Queue::new(),
-            late: Queue::new(),
+            spent_tokens: Queue::new(),
             strangers: Queue::new(),
             logins,
             secret,
@@ -264,7 +264,7 @@ impl<G: Group> JoinService<G> {
             Err(unknown) if leads => return Err(unknown),
             Ok(true) => self.invited.enter(address).await?,
             // All addresses share one rate limit, so that they can't keep the leader busy.
-            Ok(false) => self.late.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+            Ok(false) => self.spent_tokens.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
             Err(_) => self.strangers.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
         };
         if leads { self.admit(request).await } else { self.forward(request, forwarded, slot).await }

@@ -140,10 +140,8 @@ impl Fixture {
         let token = tokens::Join::generate(founded.identity.ca_sha256().unwrap());
         let stored = token.stored(identity::now_ms() + 3_600_000, 2);
         cluster.join_tokens.insert(token.id.clone(), stored);
-        assert_eq!(
-            tokens::verify_admin(&cluster, &founded.admin_token, 0),
-            Some(("first".to_owned(), Role::Admin))
-        );
+        let (_, first) = tokens::verify_admin(&cluster, &founded.admin_token, 0).unwrap();
+        assert_eq!((&*first.label, first.role), ("first", Role::Admin));
         let group = Shared {
             me: NodeId(1),
             leader: Arc::new(AtomicU64::new(1)),

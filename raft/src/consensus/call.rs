@@ -18,6 +18,7 @@ use crate::{
     forward::{self, Forwarded},
     membership,
     outcomes::key_reused,
+    proposer::Conditions,
     removal,
 };
 
@@ -37,7 +38,7 @@ impl Consensus {
                 let edit = edit.clone();
                 async move {
                     match leader {
-                        None => self.inner.proposer.change(edit, left).await,
+                        None => self.inner.proposer.change(edit, Conditions::default(), left).await,
                         Some(leader) => {
                             self.check_leader(leader, edit.feature())?;
                             forward::change(&self.leader_channel(leader)?, self.header(leader), edit, left)
@@ -83,7 +84,7 @@ impl Consensus {
                 let request = request.clone();
                 async move {
                     match leader {
-                        None => removal::change_cluster(self, self.identity().node_id, request, left).await,
+                        None => self.commit_cluster_change(None, request, left).await,
                         Some(leader) => {
                             self.check_leader(leader, request.command.feature())?;
                             forward::cluster_change(
@@ -104,6 +105,28 @@ impl Consensus {
         }
     }
 
+    /// On the leader: commits a change of the cluster. `caller` is the member that has forwarded it.
+    pub(crate) async fn commit_cluster_change(
+        &self,
+        caller: Option<NodeId>,
+        request: Request,
+        timeout: Duration,
+    ) -> Result<Response, Forwarded> {
+        if let Some(node) = request.command.removed_node() {
+            return removal::commit(self, caller, node, request, timeout).await;
+        }
+        let joining = match &request.command {
+            Command::Cluster(ClusterChange::Admit { feature_level, .. }) => Some(*feature_level),
+            _ => None,
+        };
+        let response =
+            self.proposer().request(request, Conditions { caller, attendance: None }, timeout).await?;
+        if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) = (joining, &response) {
+            self.levels().set(*node, level);
+        }
+        Ok(response)
+    }
+
     /// Commits a report of quota usage with at most 1,000 items. Works on any node. Reporting the
     /// same usage twice does no harm.
     ///
@@ -113,7 +136,12 @@ impl Consensus {
         let report = &report;
         self.at_leader(timeout, |leader, left| async move {
             match leader {
-                None => self.inner.proposer.request(usage_request(report.clone()), left).await,
+                None => {
+                    self.inner
+                        .proposer
+                        .request(usage_request(report.clone()), Conditions::default(), left)
+                        .await
+                }
                 Some(leader) => {
                     let channel = self.leader_channel(leader)?;
                     forward::report_usage(&channel, self.header(leader), report, left).await

@@ -118,10 +118,15 @@ impl Consensus {
         metrics.borrow_watched().membership_config.membership().get_node(&node.0).is_some()
     }
 
+    /// True if the removal of `node` is complete, so that the quorum no longer needs it.
+    pub fn is_gone(&self, node: NodeId) -> bool {
+        self.was_removed(node) && !self.cluster().borrow().leaving.contains_key(&node)
+    }
+
     /// True if `node` is a former member. The id of a node is the index of the log entry that
     /// admitted it. So a node with an id above the last applied entry may be a member that this
     /// node does not know yet.
-    pub fn was_removed(&self, node: NodeId) -> bool {
+    pub(crate) fn was_removed(&self, node: NodeId) -> bool {
         let cluster = self.inner.state_machine.cluster();
         let cluster = cluster.borrow();
         let applied = *self.inner.state_machine.applied().borrow();

@@ -30,6 +30,8 @@ struct Expected<'a> {
     cluster: &'a Cluster,
     /// The members that earlier jobs of the batch remove.
     removed: Vec<NodeId>,
+    /// The ids of the admin tokens that earlier jobs of the batch delete.
+    deleted_tokens: Vec<String>,
     waiting: Option<Waiting>,
     /// True if the history may remember actions: all members know it.
     has_history: bool,
@@ -47,8 +49,16 @@ pub(super) fn check(
     let State { config, made_by, cluster, history, .. } = state_machine.state();
     let waiting = history.unconfirmed().map(|change| state_machine.waiting_for(change));
     let has_history = may_have_history(levels, &cluster);
-    let mut expected =
-        Expected { config, made_by, cluster: &cluster, removed: Vec::new(), waiting, has_history, admission };
+    let mut expected = Expected {
+        config,
+        made_by,
+        cluster: &cluster,
+        removed: Vec::new(),
+        deleted_tokens: Vec::new(),
+        waiting,
+        has_history,
+        admission,
+    };
     let (mut admitted, mut refused) = (Vec::with_capacity(jobs.len()), Vec::new());
     let mut admits_node = false;
     for job in jobs {
@@ -58,6 +68,15 @@ pub(super) fn check(
         };
         if let Some(known) = key.as_deref().and_then(|key| state_machine.outcome(key, fingerprint)) {
             drop(job.answer.send(known.map_err(Forwarded::Failed)));
+            continue;
+        }
+        if let Err(error) = expected.check_sender(&job) {
+            refused.push((job, error));
+            continue;
+        }
+        // Another removal came first. The caller retries, and finds out which nodes answer now.
+        if !expected.keeps_quorum(&job) {
+            drop(job.answer.send(Err(Forwarded::NotReady)));
             continue;
         }
         let feature = match &job.proposal {
@@ -105,7 +124,47 @@ fn check_freeze(cluster: &Cluster) -> Result<(), Error> {
     Err(Error::Refused { code: Code::Unavailable, reason })
 }
 
+/// Returns the node that a job removes, if it is a removal.
+fn removed_by(job: &Job) -> Option<NodeId> {
+    match &job.proposal {
+        Proposal::Request(request) => request.command.removed_node(),
+        Proposal::Edit(_) => None,
+    }
+}
+
 impl Expected<'_> {
+    fn members(&self) -> Vec<NodeId> {
+        self.cluster.nodes.keys().copied().filter(|id| !self.removed.contains(id)).collect()
+    }
+
+    /// Fails if the job's admin token was deleted, or the node that has forwarded the job was
+    /// removed. That node's own checks are not enough, because it may lag or lie.
+    fn check_sender(&self, job: &Job) -> Result<(), Error> {
+        let is_deleted = |id: &str| {
+            !self.cluster.admin_tokens.contains_key(id)
+                || self.deleted_tokens.iter().any(|deleted| deleted == id)
+        };
+        if job.proposal.token_id().is_some_and(is_deleted) {
+            let reason = "the admin token was deleted".to_owned();
+            return Err(Error::Refused { code: Code::Unauthenticated, reason });
+        }
+        let is_member = |node| self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node);
+        let repeats_removal = removed_by(job).is_some_and(|node| !is_member(node));
+        match job.conditions.caller {
+            Some(caller) if !is_member(caller) && !repeats_removal => {
+                let reason = format!("node {caller} was removed in the meantime: ask another node");
+                Err(Error::Refused { code: Code::Unavailable, reason })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// False if the job removes a node that the quorum needs after all earlier removals.
+    fn keeps_quorum(&self, job: &Job) -> bool {
+        let removal = removed_by(job).zip(job.conditions.attendance.as_ref());
+        removal.is_none_or(|(node, attendance)| attendance.check_removal(&self.members(), node).is_ok())
+    }
+
     /// Returns a request that does not change the config, as it is proposed.
     fn request(&mut self, request: &Request) -> Result<Request, Error> {
         let mut request = request.clone();
@@ -124,6 +183,7 @@ impl Expected<'_> {
                 }
                 self.removed.push(*node_id);
             }
+            Command::Cluster(ClusterChange::DeleteAdminToken { id }) => self.deleted_tokens.push(id.clone()),
             _ => {}
         }
         request.action.take_if(|_| !self.has_history);

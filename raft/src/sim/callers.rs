@@ -7,17 +7,25 @@ use cluster_proto::MESSAGE_BYTES_MAX;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use model::NodeId;
+use model::{
+    NodeId,
+    cluster::{AdminToken, ClusterChange, Role},
+    event::Action,
+};
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 use tonic::{Code, Status, service::Routes};
 use tower::ServiceExt;
 
 use super::{group::Group, runtime::seed};
 use crate::{
-    Consensus, Settings,
+    Command, Consensus, Edit, Error, Request, Settings,
     authorize::{Authorized, recognise},
     directory::{PeerCertificate, PeerConnection},
+    forward::Forwarded,
+    proposer::Conditions,
 };
+
+const LONG: Duration = Duration::from_secs(60);
 
 /// Forms a group of two nodes. Returns it with its leader and the id of the other node.
 async fn form_pair() -> (Group, Consensus, NodeId) {
@@ -68,7 +76,7 @@ async fn a_member_that_announces_large_messages_only_delays_its_own_calls() {
     let call = |node_id, length| {
         call(&services, node_id, stream::iter([invalid_message(length)]).chain(stream::pending()))
     };
-    let is_answered = async |node_id| timeout(Duration::from_secs(60), call(node_id, 2)).await.is_ok();
+    let is_answered = async |node_id| timeout(LONG, call(node_id, 2)).await.is_ok();
     assert!(is_answered(second).await);
     for _ in 0..3 {
         call(second, MESSAGE_BYTES_MAX);
@@ -89,11 +97,86 @@ async fn a_call_that_began_before_the_removal_of_its_caller_is_refused() {
         let rest = finished.map(|_| stream::iter(rest)).flatten_stream();
         (finish, call(&services, second, stream::iter([start]).chain(rest)))
     });
-    leader.remove(second, "test", None, None, Duration::from_secs(60)).await.unwrap();
+    leader.remove(second, "test", None, None, LONG).await.unwrap();
     for (finish, call) in calls {
         assert!(!call.is_finished());
         drop(finish);
         assert_eq!(call.await.unwrap(), Code::PermissionDenied);
     }
+    group.net.close();
+}
+
+fn cluster_request(change: ClusterChange) -> Request {
+    Request::new("test", Command::Cluster(change))
+}
+
+fn refusal_code<T>(result: Result<T, Forwarded>) -> Option<model::Code> {
+    match result {
+        Err(Forwarded::Failed(Error::Refused { code, .. })) => Some(code),
+        _ => None,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_are_refused_behind_the_deletion_of_their_token() {
+    let (group, leader, _) = form_pair().await;
+    let token =
+        AdminToken { digest: String::new(), role: Role::Admin, label: "thief".into(), expires_at_ms: None };
+    leader
+        .cluster_change(ClusterChange::PutAdminToken { id: "t".into(), token }, "test", None, LONG)
+        .await
+        .unwrap();
+    let action = Some(Action { token_id: "t".into(), ..Action::of_cluster("", String::new()) });
+    let propose = |request| leader.proposer().request(request, Conditions::default(), LONG);
+    let change = || propose(Request { action: action.clone(), ..cluster_request(ClusterChange::Unfreeze) });
+    let edit = Edit { action: action.clone(), ..Edit::default() };
+    let deletion = propose(cluster_request(ClusterChange::DeleteAdminToken { id: "t".into() }));
+    // The first four are in one batch.
+    let (before, _, behind, edited) = tokio::join!(biased; change(), deletion, change(), leader.proposer().change(edit, Conditions::default(), LONG));
+    before.unwrap();
+    for result in [behind, edited, change().await] {
+        assert_eq!(refusal_code(result), Some(model::Code::Unauthenticated));
+    }
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_are_refused_behind_the_removal_of_the_node_that_forwards_them() {
+    let (group, leader, second) = form_pair().await;
+    let forward =
+        |change| leader.proposer().request(cluster_request(change), Conditions::forwarded_by(second), LONG);
+    let remove = || forward(ClusterChange::Remove { node_id: second });
+    let (removed, behind) = tokio::join!(biased; remove(), forward(ClusterChange::Unfreeze));
+    removed.unwrap();
+    for result in [behind, forward(ClusterChange::Unfreeze).await] {
+        assert_eq!(refusal_code(result), Some(model::Code::Unavailable));
+    }
+    remove().await.expect("a node may repeat its removal");
+    group.net.close();
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_removals_of_a_member_do_not_delay_its_own_removal() {
+    let (group, leader, honest) = form_pair().await;
+    let stolen = group.join(&leader).await.expect("a third node joins");
+    let promoted = async {
+        while leader.status().voters.len() < 3 {
+            // Some nodes crash during their first start.
+            for id in [honest, stolen] {
+                group.restart(id, true).await;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    timeout(LONG, promoted).await.expect("all nodes vote");
+    // While the stolen node is silent, each removal of the honest node waits for its heartbeat.
+    group.net.cut(&[leader.identity().node_id, honest], &[stolen]);
+    group.net.cut(&[stolen], &[leader.identity().node_id, honest]);
+    let request = || cluster_request(ClusterChange::Remove { node_id: honest });
+    let attacks = (0..30).map(|_| leader.commit_cluster_change(Some(stolen), request(), LONG));
+    let removal = leader.remove(stolen, "test", None, None, Duration::from_secs(10));
+    let (attacks, removed) = tokio::join!(biased; futures::future::join_all(attacks), removal);
+    removed.unwrap();
+    assert!(attacks.iter().all(Result::is_err), "{attacks:?}");
     group.net.close();
 }

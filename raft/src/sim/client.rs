@@ -93,6 +93,7 @@ impl Simulation {
                 request: "PUT /v1/upstreams".into(),
                 tool: Tool::Api,
                 role: None,
+                token_id: String::new(),
                 address: String::new(),
                 request_id: self.values.get().to_string(),
                 message: String::new(),

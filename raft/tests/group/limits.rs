@@ -1,4 +1,4 @@
-//! The peer port limits the connections and bytes of strangers, but not those of members.
+//! The peer port limits the connections and bytes of strangers. Members are not affected.
 
 use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
 use tokio::{

@@ -1,6 +1,7 @@
 //! The peer port refuses strangers and removed nodes.
 
 use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
+use model::cluster::MemberSecrets;
 use raft::PeerId;
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
@@ -209,9 +210,19 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
         ..Default::default()
     };
     let mut client = ForwardClient::new(dial(&ca, &first, Some(&removed)));
-    assert_eq!(client.cluster_change(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    assert_eq!(
+        client.cluster_change(request.clone()).await.unwrap_err().code(),
+        tonic::Code::PermissionDenied
+    );
     first.consensus.cluster_change(change, "test", None, LONG).await.unwrap();
     assert_eq!(first.consensus.cluster().borrow().nodes[&NodeId(1)].public_key, public_key(&first.key));
+
+    // Nor can it choose the secrets that replace its own.
+    let secrets = MemberSecrets { gossip: Secret("ab".repeat(32)), tickets: Secret("ab".repeat(32)) };
+    let release = ClusterChange::Release { node_ids: vec![second_id], secrets };
+    let request =
+        ClusterChangeRequest { change: cluster_proto::convert::cluster_change_bytes(&release), ..request };
+    assert_eq!(client.cluster_change(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
 
     // A removed node still has its key and its certificate, but all its calls are rejected.
     let change = ClusterChange::Remove { node_id: second_id };

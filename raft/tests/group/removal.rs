@@ -97,7 +97,7 @@ async fn a_leader_may_stop_as_soon_as_it_has_removed_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_removals_at_once_do_not_take_the_quorum_together() {
+async fn concurrent_removals_keep_the_quorum() {
     let (ca, dirs) = (Ca::new(), [(); 4].map(|()| tempfile::tempdir().unwrap()));
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     form(&first).await;
@@ -111,6 +111,40 @@ async fn two_removals_at_once_do_not_take_the_quorum_together() {
     assert_eq!(outcomes.iter().filter(is_refused).count(), 1, "{outcomes:?}");
     applied(first.consensus.change(edit("after"), LONG).await);
     for node in [first, second, third] {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_nodes_that_return_together_accept_a_leader_that_they_do_not_know() {
+    let (ca, dirs) = (Ca::new(), [(); 7].map(|()| tempfile::tempdir().unwrap()));
+    let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
+    form(&first).await;
+    let mut old = Vec::new();
+    for dir in &dirs[1..5] {
+        old.push(join(&ca, &first, dir.path()).await);
+    }
+    let mut absent = Vec::new();
+    for (node, dir) in old.drain(..2).zip(&dirs[1..]) {
+        absent.push((node.id, dir.path(), node.address));
+        node.stop().await;
+    }
+    // Of the members that the absent nodes know, only the first one stays.
+    let new = [join(&ca, &first, dirs[5].path()).await, join(&ca, &first, dirs[6].path()).await];
+    for node in old {
+        first.consensus.remove(NodeId(node.id), "test", None, None, LONG).await.unwrap();
+        node.stop().await;
+    }
+    first.consensus.transfer(Some(NodeId(new[0].id)), LONG).await.unwrap();
+    let revision = applied(first.consensus.change(edit("missed"), LONG).await);
+
+    let starting =
+        absent.into_iter().map(|(id, dir, address)| Running::start(&ca, id, dir, Some(address), settings()));
+    let returned = futures::future::join_all(starting).await;
+    for node in &returned {
+        node.until_revision(revision).await;
+    }
+    for node in returned.into_iter().chain(new).chain([first]) {
         node.stop().await;
     }
 }

@@ -174,7 +174,7 @@ fn rotate_secrets(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn the_account_ends_when_the_secrets_are_replaced() {
+fn rotate_secrets_deactivates_the_acme_account() {
     let cluster = Cluster::form(1);
     let authority = Authority::start(cluster.proxies(&[0])[0].port(), free_port().port(), 86_400);
     authority.order(&cluster, &["a.example"]);

@@ -106,6 +106,39 @@ fn a_request_fails_if_its_token_is_deleted_before_its_body_arrives() {
 }
 
 #[test]
+fn a_node_that_has_missed_the_deletion_of_a_token_makes_no_change_with_it() {
+    let cluster = Cluster::form_linked(3);
+    let leader = cluster.leader();
+    let (admin, lagging) = (cluster.admin(leader), cluster.others(leader)[0]);
+    let body = json!({"role": "admin", "label": "thief"});
+    let stolen = cluster.admin(lagging).must("POST", "/v1/tokens", &body);
+    let (id, token) = (stolen["id"].as_str().unwrap(), stolen["token"].as_str().unwrap());
+    let ca = cluster.formed["ca_certificate"].as_str().unwrap();
+    let send = |method: &str, path: &str, body: &str| {
+        let mut stream =
+            connect_with_tls((cluster.nodes[lagging].admin_tls, "127.0.0.1", ca), false).unwrap();
+        let length = body.len();
+        let head =
+            format!("{method} {path} HTTP/1.1\r\nauthorization: Bearer {token}\r\ncontent-length: {length}");
+        write!(stream.get_mut(), "{head}\r\n\r\n{body}").unwrap();
+        stream
+    };
+    let status = send("PUT", "/v1/consumers/before", "{}").lines().next().unwrap().unwrap();
+    assert!(status.starts_with("HTTP/1.1 20"), "{status}");
+    assert_eq!(admin.must("GET", "/v1/audit?limit=1", &Value::Null)["items"][0]["token_id"], id);
+
+    cluster.isolate(lagging);
+    admin.must("DELETE", &format!("/v1/tokens/{id}"), &Value::Null);
+    let requests = [send("POST", "/v1/tokens", &body.to_string()), send("PUT", "/v1/consumers/after", "{}")];
+    cluster.heal();
+    for stream in requests {
+        let status = stream.lines().next().unwrap().unwrap();
+        assert!(!status.starts_with("HTTP/1.1 20"), "{status}");
+    }
+    assert!(!admin.must("GET", "/v1/tokens", &Value::Null).to_string().contains("thief"));
+}
+
+#[test]
 fn clients_do_not_use_up_all_file_descriptors() {
     let (mut cluster, dir, origin) = (Cluster::form(1), tempfile::tempdir().unwrap(), Origin::start());
     cluster.route_to(&origin, 0);

@@ -57,10 +57,10 @@ fn text(replaced: &RotateSecretsResult, contexts: &[String]) -> String {
     for (id, address) in &replaced.members {
         let _ = writeln!(text, "  node {id} at {}", sanitize(address));
     }
-    if replaced.has_node_left {
+    if replaced.was_node_removed {
         text.push_str(
-            "\nWARNING: A node has left the cluster meanwhile, and may know the new secrets. Check \
-             `gwctl audit`, and repeat this command.\n",
+            "\nWARNING: A node was removed while the secrets were replaced, and may know the new ones. \
+             Check `gwctl audit`, and repeat this command.\n",
         );
     }
     if !replaced.remaining.is_empty() {
@@ -88,7 +88,7 @@ mod tests {
         let replaced: RotateSecretsResult = serde_json::from_value(serde_json::json!({
             "ca_certificate": "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n",
             "waiting": [7],
-            "has_node_left": true,
+            "was_node_removed": true,
             "members": {"7": "a:1"},
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
