@@ -32,12 +32,14 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// A client for one cluster, or for one node over its local socket.
 pub(crate) struct Client {
     transport: Transport,
+    /// Empty for the local socket.
+    addresses: Addresses,
     timeout: Duration,
 }
 
 enum Transport {
     Socket(PathBuf),
-    Network { addresses: Addresses, token: String, ca: String, tls: TlsConnector },
+    Network { token: String, ca: String, tls: TlsConnector },
 }
 
 /// A request to the admin API.
@@ -119,7 +121,7 @@ impl Download {
 impl Client {
     /// Creates a client for the node with this local socket.
     pub(crate) fn socket(path: PathBuf, timeout: Duration) -> Self {
-        Self { transport: Transport::Socket(path), timeout }
+        Self { transport: Transport::Socket(path), addresses: Addresses::default(), timeout }
     }
 
     /// Creates a client for the cluster of this context.
@@ -136,12 +138,11 @@ impl Client {
             .with_root_certificates(roots)
             .with_no_client_auth();
         let transport = Transport::Network {
-            addresses: Addresses::new(context.addresses.clone()),
             token: context.token.clone(),
             ca: context.ca.clone(),
             tls: TlsConnector::from(Arc::new(config)),
         };
-        Ok(Self { transport, timeout })
+        Ok(Self { transport, addresses: Addresses::new(context.addresses.clone()), timeout })
     }
 
     /// The CA certificate with which this client verifies nodes. `None` for the local socket.
@@ -241,7 +242,7 @@ impl Client {
         let repeatable = call.method != Method::POST || call.path.starts_with("/v1/apply");
         let order: Vec<Option<String>> = match &self.transport {
             Transport::Socket(_) => vec![None],
-            Transport::Network { addresses, .. } => addresses.order().into_iter().map(Some).collect(),
+            Transport::Network { .. } => self.addresses.order().into_iter().map(Some).collect(),
         };
         let mut reasons = Vec::new();
         let mut sent = false;
@@ -292,40 +293,36 @@ impl Client {
     }
 
     fn record(&self, address: Option<&str>, note: impl Fn(&Addresses, &str)) {
-        if let (Transport::Network { addresses, .. }, Some(address)) = (&self.transport, address) {
-            note(addresses, address);
+        if let Some(address) = address {
+            note(&self.addresses, address);
         }
     }
 
-    /// Tries this address last from now on, because its node leaves the cluster.
+    /// Tries this address last, and drops it from contexts, because its node leaves the cluster.
     pub(crate) fn avoid(&self, address: &str) {
-        self.record(Some(address), Addresses::avoid);
+        self.addresses.avoid(address);
     }
 
-    /// Removes the address of the node that responded last, so that another node is asked. Returns false if this is the only address.
+    /// Removes the address of the node that responded last, so that another node is asked. Returns
+    /// false if there is no other address.
     pub(crate) fn skip_current(&self) -> bool {
-        match &self.transport {
-            Transport::Socket(_) => false,
-            Transport::Network { addresses, .. } => addresses.skip_current(),
-        }
+        self.addresses.skip_current()
+    }
+
+    /// Stops using this address. Returns false if there is no other address.
+    pub(crate) fn skip(&self, address: &str) -> bool {
+        self.addresses.skip(address)
     }
 
     /// Returns the new addresses for a context that has the `known` addresses, given the current
     /// members of the cluster.
     pub(crate) fn addresses_after(&self, known: &[String], status: &ClusterStatus) -> Vec<String> {
-        match &self.transport {
-            Transport::Socket(_) => Addresses::default().updated(known, status),
-            Transport::Network { addresses, .. } => addresses.updated(known, status),
-        }
+        self.addresses.updated(known, status)
     }
 
     /// Returns the addresses for another user: the addresses of this client and of all members.
     pub(crate) fn all_addresses(&self, status: &ClusterStatus) -> Vec<String> {
-        let known = match &self.transport {
-            Transport::Socket(_) => Vec::new(),
-            Transport::Network { addresses, .. } => addresses.order(),
-        };
-        self.addresses_after(&known, status)
+        self.addresses_after(&self.addresses.order(), status)
     }
 
     async fn attempt(&self, address: Option<&str>, call: &Call) -> Result<Response<Incoming>, Attempt> {

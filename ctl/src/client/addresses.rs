@@ -47,12 +47,17 @@ impl Addresses {
 
     /// Removes the address that responded last. Returns false if it is the only one.
     pub(super) fn skip_current(&self) -> bool {
+        self.order().first().is_some_and(|current| self.skip(current))
+    }
+
+    /// Removes this address. Returns false, and keeps the address, if there is no other.
+    pub(super) fn skip(&self, address: &str) -> bool {
         let mut state = self.state.borrow_mut();
-        if state.order.len() < 2 {
+        if state.order.iter().all(|known| known == address) {
             return false;
         }
-        let passed = state.order.remove(0);
-        state.lost.push(passed);
+        state.order.retain(|known| known != address);
+        state.lost.push(address.to_owned());
         true
     }
 

@@ -2,6 +2,7 @@
 
 mod backup;
 mod form;
+mod removal;
 mod rotate_secrets;
 pub(crate) mod status;
 
@@ -12,8 +13,8 @@ use http::Method;
 use model::{
     NodeId,
     api::{
-        CaCertificate, ClusterStatus, FreezeRequest, JoinTokenRequest, NewJoinToken, ReconnectRequest,
-        ReconnectResult, TokenInfo, TransferRequest,
+        CaCertificate, FreezeRequest, JoinTokenRequest, NewJoinToken, ReconnectRequest, ReconnectResult,
+        TokenInfo, TransferRequest,
     },
 };
 
@@ -50,7 +51,7 @@ pub(crate) enum Command {
     Members,
     /// Write the whole state of the cluster, including secrets, to a file for `gwnode restore`.
     Backup(Backup),
-    /// Remove the node on this machine from its cluster.
+    /// Remove the node on this machine from its cluster. Returns when the node may be stopped.
     Leave(Local),
     /// Reconnect the node on this machine to the cluster after all members have new addresses.
     Reconnect {
@@ -145,10 +146,7 @@ impl Command {
             Self::Wait { patience } => status::wait(global, patience).await,
             Self::Members => status::list_members(global).await,
             Self::Backup(backup) => backup.run(global).await,
-            Self::Leave(local) => {
-                local.client(global).send(Call::new(Method::POST, "/v1/cluster/leave")).await?;
-                output::write("The node has left the cluster. You can stop it now.\n")
-            }
+            Self::Leave(local) => removal::leave(&local.client(global)).await,
             Self::Reconnect { addresses, local } => {
                 let request = ReconnectRequest { addresses };
                 let call = Call::new(Method::POST, "/v1/cluster/reconnect").json(&request)?;
@@ -163,7 +161,7 @@ impl Command {
                     reached.join(", ")
                 ))
             }
-            Self::Remove { id } => remove(global, NodeId(id)).await,
+            Self::Remove { id } => removal::remove(global, NodeId(id)).await,
             Self::Freeze { reason } => {
                 let call = Call::new(Method::PUT, FREEZE).json(&FreezeRequest { reason })?;
                 global.client()?.send(call).await?;
@@ -186,37 +184,6 @@ impl Command {
             Self::Token(command) => command.run(global).await,
         }
     }
-}
-
-/// Removes a member from the cluster, and its address from this user's contexts.
-async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
-    let mut status = status::fetch_and_learn(global).await?;
-    let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
-    let (client, removal) =
-        (global.client()?, Call::new(Method::DELETE, format!("/v1/cluster/members/{id}")));
-    if let Some(member) = &member {
-        client.avoid(&member.admin);
-    }
-    // For a former member, this waits for the end of an earlier removal.
-    client.send(removal.clone()).await?;
-    members::learn(&client, &status).await;
-    // The node that has answered may be the stolen one, so a second node must agree.
-    let other = if client.skip_current() { status::fetch(&client).await.ok() } else { None };
-    let is_listed = |status: &ClusterStatus| {
-        !status.removed && status.node_id != Some(id) && status.members.iter().any(|member| member.id == id)
-    };
-    if other.as_ref().is_some_and(is_listed) {
-        client.send(removal).await?;
-    } else if member.is_none() {
-        return Err(Failure::not_found(format!(
-            "no member has the id {id}: it was removed earlier, or never existed"
-        ))
-        .hint("`gwctl cluster status` shows the ids"));
-    }
-    output::write(&format!(
-        "Node {id} is no longer a member. Its id is never used again.\n\
-         If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"
-    ))
 }
 
 impl TokenCommand {
@@ -242,7 +209,7 @@ impl TokenCommand {
             }
             Self::Delete { id } => {
                 client.send(Call::new(Method::DELETE, format!("{path}/{}", name_in_path(&id)?))).await?;
-                Ok(())
+                output::write(&format!("The join token {id} was deleted.\n"))
             }
         }
     }

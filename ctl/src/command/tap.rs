@@ -96,7 +96,9 @@ impl Tap {
             output::write(&row(["TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
         }
         let (mut pending, mut count) = (Vec::new(), 0_u64);
-        while let Some(part) = download.next().await? {
+        let explain =
+            |failure: Failure| failure.hint("try again. A tap also ends when its admin token is deleted");
+        while let Some(part) = download.next().await.map_err(explain)? {
             pending.extend_from_slice(&part);
             let end = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
             for line in pending[..end].split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {

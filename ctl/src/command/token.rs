@@ -114,7 +114,7 @@ impl Command {
             }
             Self::Delete { id } => {
                 client.send(Call::new(Method::DELETE, format!("/v1/tokens/{}", name_in_path(&id)?))).await?;
-                Ok(())
+                output::write(&format!("The admin token {id} was deleted.\n"))
             }
         }
     }

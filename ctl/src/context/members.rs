@@ -32,9 +32,8 @@ async fn try_learn(client: &Client, status: &ClusterStatus) -> Result<(), Failur
     if contexts == before { Ok(()) } else { contexts.save(&path) }
 }
 
-/// Returns the CA that identifies the contexts of the client's cluster. Over the network, this must
-/// not be the node's answer: a stolen node could name the CA of another cluster, and so change the
-/// contexts of that cluster.
+/// Returns the CA that selects the contexts to update. Over the network, this is the CA that the
+/// client trusts, because a stolen node could report the CA of another cluster.
 pub(crate) async fn trusted_ca(client: &Client) -> Result<String, Failure> {
     match client.ca() {
         Some(ca) => Ok(ca.to_owned()),

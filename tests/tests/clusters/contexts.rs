@@ -26,17 +26,13 @@ fn a_context_learns_all_members_and_works_without_the_first_node() {
     members.swap(0, 1);
     assert_eq!(addresses(&gwctl), members, "the node that answered is tried first from now on");
 
-    // A removed node that still runs, and is in the context of another user, does not mislead
-    // gwctl.
+    // A removal over the local socket drops the node's address, too.
     let removed = cluster.nodes[1].admin.id();
     cluster.nodes[0].start();
     let socket = cluster.nodes[2].data.join("admin.sock").display().to_string();
     gwctl.must(&format!("--socket {socket} cluster remove {removed}"));
     let removed = cluster.nodes[1].admin_tls.to_string();
-    phalanx_tests::until("gwctl connects to a member", || {
-        gwctl.must("cluster status");
-        (!addresses(&gwctl).contains(&removed)).then_some(())
-    });
+    assert!(!addresses(&gwctl).contains(&removed));
 
     // Without a quorum, gwctl shows the reason given by the node, even with a short timeout.
     cluster.nodes[2].kill();
@@ -55,7 +51,7 @@ fn commands_skip_a_removed_node_that_still_runs() {
     assert_eq!(addresses(&other), [removed.as_str(), &member]);
 
     let printed = gwctl.must(&format!("cluster remove {}", cluster.nodes[0].admin.id()));
-    assert!(printed.contains("gwctl cluster rotate-secrets"), "{printed}");
+    assert!(printed.contains("No second node") && printed.contains("cluster rotate-secrets"), "{printed}");
     assert_eq!(addresses(&gwctl), [member]);
 
     phalanx_tests::until("the node knows that it was removed", || {

@@ -11,9 +11,13 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned, crypto::aws_lc_rs};
 use rustls_pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
-/// Starts an admin port that answers each request with `answer`. Returns its address and the
-/// certificate that clients must trust.
 fn start_liar(answer: &Value) -> (SocketAddr, String) {
+    start_stub("200 OK", answer)
+}
+
+/// Starts an admin port that answers each request with this status and body. Returns its address
+/// and the certificate that clients must trust.
+fn start_stub(status: &'static str, answer: &Value) -> (SocketAddr, String) {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
     let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
@@ -25,7 +29,7 @@ fn start_liar(answer: &Value) -> (SocketAddr, String) {
         for tcp in listener.incoming().flatten() {
             let mut stream = StreamOwned::new(ServerConnection::new(config.clone()).unwrap(), tcp);
             BufReader::new(&mut stream).lines().map_while(Result::ok).find(String::is_empty);
-            let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            let _ = write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len());
         }
     });
     (address, made.cert.pem())
@@ -78,4 +82,18 @@ fn a_stolen_node_cannot_confirm_its_own_removal() {
     gwctl.must(&format!("--context both cluster remove {stolen}"));
     assert_eq!(cluster.admin(0).status()["members"].as_array().unwrap().len(), 1);
     gwctl.fails(&format!("--context test cluster remove {stolen}"), 3, "was removed earlier");
+}
+
+#[test]
+fn a_removal_is_confirmed_by_any_second_node_with_a_quorum() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, gwctl) = formed(dir.path());
+    let ids = [cluster.join(), cluster.join()];
+    let (cut_off, ca) = start_stub("503 Service Unavailable", &json!({"code": "no_quorum"}));
+    let ca = ca + cluster.formed["ca_certificate"].as_str().unwrap();
+    let addresses =
+        [cluster.nodes[0].admin_tls, cut_off, cluster.nodes[1].admin_tls].map(|address| address.to_string());
+    add_context(&gwctl, "all", &addresses.join(","), &ca, &cluster.formed["admin_token"]);
+    let printed = gwctl.must(&format!("--context all cluster remove {}", ids[1]));
+    assert!(!printed.contains("No second node"), "{printed}");
 }

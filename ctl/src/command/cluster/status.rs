@@ -133,11 +133,14 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     })
 }
 
-/// Lines about changes and features that the cluster refuses.
+/// Lines about unfinished removals, and about changes and features that the cluster refuses.
 fn notes(status: &ClusterStatus) -> String {
     let mut notes = String::new();
     if let Some(freeze) = &status.freeze {
         notes += &format!("The config is frozen by {}: {}\n", sanitize(&freeze.by), sanitize(&freeze.reason));
+    }
+    for id in &status.leaving {
+        notes += &format!("The removal of node {id} is not complete. The quorum may still need this node.\n");
     }
     if !status.held_back_by.is_empty() {
         let nodes: Vec<String> = status.held_back_by.iter().map(|id| format!("node {id}")).collect();
@@ -162,16 +165,15 @@ fn problems(status: &ClusterStatus) -> String {
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
-/// Fetches the status from a member. Nodes that were removed from the cluster are skipped if
-/// possible.
+/// Fetches the status from a member. A removed node is skipped, unless there is no other address.
 pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
     let ask = || client.json::<ClusterStatus>(Call::new(Method::GET, "/v1/cluster"));
     let mut status = ask().await?;
     while status.removed && client.skip_current() {
-        match ask().await {
-            Ok(other) => status = other,
-            Err(_) => break,
-        }
+        status = ask().await.map_err(|mut failure| {
+            failure.lines.push("a node has responded, but it was removed from the cluster".to_owned());
+            failure
+        })?;
     }
     Ok(status)
 }

@@ -1,0 +1,75 @@
+//! `gwctl cluster leave` and `remove`.
+
+use http::Method;
+use model::NodeId;
+
+use super::status;
+use crate::{
+    cli::Global,
+    client::{Call, Client},
+    context::members,
+    failure::{Failure, TIMEOUT, UNAVAILABLE},
+    output,
+};
+
+/// Removes the node to which `client` is connected.
+pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
+    client.send(Call::new(Method::POST, "/v1/cluster/leave")).await.map_err(explain_timeout)?;
+    output::write("The node has left the cluster. You can stop it now.\n")
+}
+
+/// Removes a member from the cluster, and its address from this user's contexts.
+pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
+    let mut status = status::fetch_and_learn(global).await?;
+    let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
+    let (client, removal) =
+        (global.client()?, Call::new(Method::DELETE, format!("/v1/cluster/members/{id}")));
+    if let Some(member) = &member {
+        client.avoid(&member.admin);
+    }
+    // If the node is no longer listed, this waits until its earlier removal is complete.
+    client.send(removal.clone()).await.map_err(explain_timeout)?;
+    members::learn(&client, &status).await;
+    let is_local = client.ca().is_none();
+    let address = member.as_ref().map_or("", |member| &member.admin);
+    let is_confirmed = is_local || is_confirmed_by_second_node(&client, &removal, address).await?;
+    if member.is_none() && !status.leaving.contains(&id) {
+        let text = format!("no member has the id {id}: it was removed earlier, or never existed");
+        return Err(Failure::not_found(text).hint("`gwctl cluster status` shows the ids"));
+    }
+    let mut text = format!("Node {id} is no longer a member. Its id is never used again.\n");
+    if !is_confirmed {
+        text += "No second node has confirmed this. If the node was stolen, check the members on a node that you \
+                 trust, with --socket.\n";
+    }
+    output::write(&(text + "If someone else may have a copy of its disk: gwctl cluster rotate-secrets\n"))
+}
+
+/// Repeats the removal at other nodes until one succeeds, because the first response may have come
+/// from the stolen node. `removed` is the admin address of the removed node. Returns false if no
+/// other node is available.
+async fn is_confirmed_by_second_node(
+    client: &Client,
+    removal: &Call,
+    removed: &str,
+) -> Result<bool, Failure> {
+    while client.skip_current() && client.skip(removed) {
+        match client.send(removal.clone()).await {
+            Ok(_) => return Ok(true),
+            // A failure without a code is not the response of a node.
+            Err(failure) if failure.exit == UNAVAILABLE || failure.code.is_empty() => {}
+            Err(failure) => return Err(explain_timeout(failure)),
+        }
+    }
+    Ok(false)
+}
+
+fn explain_timeout(failure: Failure) -> Failure {
+    if failure.exit != TIMEOUT {
+        return failure;
+    }
+    failure.hint(
+        "leave the node running, because the quorum may still need it. Start or remove the nodes that `gwctl \
+         cluster status` shows as down, and repeat this command",
+    )
+}
