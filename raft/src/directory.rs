@@ -103,9 +103,9 @@ pub(crate) struct Directory {
 #[derive(Default)]
 struct PeerReports {
     new: BTreeMap<NodeId, Announced>,
-    /// The members that were removed, including those in `gone`.
+    /// The nodes that were removed, including those in `gone`.
     removed: BTreeSet<NodeId>,
-    /// The members whose removal is complete.
+    /// The nodes whose removal is complete.
     gone: BTreeSet<NodeId>,
     /// True if most of the members that answered say that this node itself was removed.
     is_removed_itself: bool,
@@ -252,6 +252,7 @@ impl Directory {
             cluster
                 .nodes
                 .keys()
+                .chain(cluster.leaving.keys())
                 .copied()
                 .filter(|node| is_missing_for_most(answers, *node, is_listed))
                 .collect()
@@ -405,6 +406,13 @@ mod tests {
         assert!(matches!(directory.standing(&certificate(11, "new")), Standing::Stranger(_)));
         // The applied state knows better about a node that was admitted before it.
         assert!(matches!(directory.standing(&certificate(2, "two")), Standing::Removed(_)));
+    }
+
+    #[test]
+    fn a_node_that_has_missed_the_end_of_a_removal_learns_it_from_the_others() {
+        let directory = directory(PublicKeys::new());
+        directory.update(&[answer(1, 20, &[(1, "one")])], 0);
+        assert!(matches!(directory.standing(&certificate(3, "three")), Standing::Removed(_)));
     }
 
     /// A refusal would tell the leaving node that it may stop.
