@@ -45,7 +45,7 @@ pub(crate) fn says_removed(refusal: &Status) -> bool {
 pub struct PeerId(pub NodeId);
 
 /// A callback for each call that is rejected because of its caller, and for each connection of a
-/// removed node or a false member. It gets the caller's address and the reason.
+/// removed node or with a forged certificate. It gets the caller's address and the reason.
 pub type OnRefusal = Arc<dyn Fn(IpAddr, &str) + Send + Sync>;
 
 /// The services of the peer port. Each call is authorized before it reaches them. Cheap to clone.

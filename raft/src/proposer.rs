@@ -24,8 +24,12 @@ use tokio_util::sync::CancellationToken;
 
 use self::check::{Checked, check};
 use crate::{
-    Admission, Edit, Error, Request, Response, blocking, forward::Forwarded, levels::Levels,
-    removal::Attendance, state_machine::StateMachine, types::Types,
+    Admission, Edit, Error, Request, Response, blocking,
+    forward::Forwarded,
+    levels::Levels,
+    removal::Attendance,
+    state_machine::StateMachine,
+    types::{LogId, Types},
 };
 
 /// The most jobs in the queue.
@@ -90,6 +94,9 @@ struct Worker {
     levels: Levels,
     admission: Arc<dyn Admission>,
     lease: Duration,
+    /// The end of the log when the worker last stopped waiting for a commit. Checks would miss the
+    /// entries up to here until they are applied.
+    in_flight: Option<LogId>,
 }
 
 impl Proposer {
@@ -104,7 +111,7 @@ impl Proposer {
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()>) {
         let (jobs, queue) = mpsc::channel(QUEUE_MAX);
-        let worker = Worker { raft, state_machine, levels, admission, lease };
+        let worker = Worker { raft, state_machine, levels, admission, lease, in_flight: None };
         (Self { jobs }, worker.run(queue, stop))
     }
 
@@ -153,7 +160,7 @@ impl Proposer {
 }
 
 impl Worker {
-    async fn run(self, mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
+    async fn run(mut self, mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
         let mut jobs = Vec::new();
         loop {
             // Jobs that conflicted because the leadership changed are retried before new ones.
@@ -177,7 +184,7 @@ impl Worker {
     /// True if this node is the leader, has applied an entry of its own term, and has heard from a
     /// majority within the lease. With an entry of its own term it has applied everything that was
     /// committed before it became leader (Ongaro, "Consensus", 6.4). Otherwise it might check edits
-    /// against an old config.
+    /// against an old config. For the same reason, its own earlier proposals must be applied.
     fn is_ready(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -186,11 +193,11 @@ impl Worker {
             metrics.last_applied.as_ref().is_some_and(|id| id.leader_id.term == metrics.current_term);
         let is_only_voter = metrics.membership_config.voter_ids().all(|id| id == metrics.id);
         let has_quorum = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() <= self.lease);
-        is_leader && applied && (is_only_voter || has_quorum)
+        is_leader && applied && metrics.last_applied >= self.in_flight && (is_only_voter || has_quorum)
     }
 
     /// Checks and proposes these jobs. Returns the jobs that must be checked again.
-    async fn propose(&self, jobs: Vec<Job>) -> Vec<Job> {
+    async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
         if !self.is_ready() {
             for job in jobs {
                 drop(job.answer.send(Err(Forwarded::NotReady)));
@@ -214,11 +221,12 @@ impl Worker {
 
     /// Commits these requests. Returns the jobs that must be checked again, and true if all
     /// requests were applied.
-    async fn commit(&self, admitted: Vec<(Job, Request)>) -> (Vec<Job>, bool) {
+    async fn commit(&mut self, admitted: Vec<(Job, Request)>) -> (Vec<Job>, bool) {
         if admitted.is_empty() {
             return (Vec::new(), true);
         }
-        let until = admitted.iter().map(|(job, _)| job.until).max().unwrap_or_else(Instant::now);
+        // A caller with a short timeout must not make the leader unready for others.
+        let until = admitted.iter().map(|(job, _)| job.until).fold(Instant::now() + self.lease, Instant::max);
         let (jobs, requests): (Vec<_>, Vec<_>) = admitted.into_iter().unzip();
         let (all, mut jobs) = (jobs.len(), jobs.into_iter());
         let (mut retry, mut applied) = (Vec::new(), 0);
@@ -245,7 +253,11 @@ impl Worker {
         };
         // Each caller has its own deadline. Jobs without an answer drop their channel, which tells
         // the caller that the outcome is unknown.
-        let _ = tokio::time::timeout_at(until, committing).await;
+        if tokio::time::timeout_at(until, committing).await.is_err() {
+            // Raft handles this call after the proposal. An error means that Raft has stopped.
+            let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
+            self.in_flight = last.ok().flatten();
+        }
         (retry, applied == all)
     }
 

@@ -129,8 +129,8 @@ pub(crate) async fn commit(
     Ok(response)
 }
 
-/// Waits until most voters other than `node` have answered a new heartbeat. Otherwise the removal of
-/// `node` would leave the cluster without a quorum.
+/// Waits until most voters other than `node` have answered a new heartbeat. Otherwise the removal
+/// of `node` would leave the cluster without a quorum.
 async fn wait_for_majority_without(
     consensus: &Consensus,
     node: NodeId,

@@ -105,7 +105,7 @@ impl Consensus {
         }
     }
 
-    /// On the leader: commits a change of the cluster. `caller` is the member that has forwarded it.
+    /// On the leader: commits a change of the cluster. `caller` has forwarded the change.
     pub(crate) async fn commit_cluster_change(
         &self,
         caller: Option<NodeId>,

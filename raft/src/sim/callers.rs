@@ -180,3 +180,18 @@ async fn waiting_removals_of_a_member_do_not_delay_its_own_removal() {
     assert!(attacks.iter().all(Result::is_err), "{attacks:?}");
     group.net.close();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_removal_is_checked_against_an_earlier_one_whose_caller_gave_up() {
+    let (group, leader, second) = form_pair().await;
+    let remove = |node_id, timeout| {
+        let request = cluster_request(ClusterChange::Remove { node_id });
+        leader.proposer().request(request, Conditions::default(), timeout)
+    };
+    let first = leader.identity().node_id;
+    group.members.borrow()[&first].disk.set_sync_ms(20_000);
+    assert!(matches!(remove(second, Duration::from_secs(1)).await, Err(Forwarded::Lost)));
+    let last = remove(first, 2 * LONG).await;
+    assert!(matches!(last, Err(Forwarded::NotReady | Forwarded::Failed(_))), "{last:?}");
+    group.net.close();
+}
