@@ -62,8 +62,15 @@ pub(crate) enum Question {
     /// provider does not answer.
     RefreshTokens(Box<TokenRefresh>),
     /// Begin this tap or keep it alive. With `takes`, also hand over its requests. The answer is a
-    /// `Result<TapBatch, TapError>`.
-    Tap { id: String, filter: TapFilter, takes: bool },
+    /// `Result<TapBatch, TapError>`. `token_id` is the id of the caller's admin token, and empty for
+    /// the local socket.
+    Tap {
+        id: String,
+        filter: TapFilter,
+        takes: bool,
+        #[serde(default)]
+        token_id: String,
+    },
     /// End this tap. The answer is `null`.
     CloseTap { id: String },
 }
@@ -107,7 +114,19 @@ pub(crate) fn unanswered() -> Answering {
     Arc::new(|_| Box::pin(async { Err("there is no data plane".to_owned()) }))
 }
 
+/// Fails if an admin token was deleted. The asking node may have missed the deletion.
+async fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or("the node is in no cluster")?;
+    let is_known =
+        token_id.is_empty() || member.consensus.cluster().borrow().admin_tokens.contains_key(token_id);
+    if is_known { Ok(()) } else { Err("the admin token is unknown".to_owned()) }
+}
+
 async fn answer(node: &Node, question: Question) -> Answer {
+    if let Question::Tap { token_id, .. } = &question {
+        check_token(node, token_id).await?;
+    }
     let answer = match question {
         Question::KeyUses { first, last } => with_gateway(node, |gateway| {
             let last_used_s = gateway.key_uses(first..=last);
@@ -152,11 +171,11 @@ async fn answer(node: &Node, question: Question) -> Answer {
         }
         Question::Days(question) => serde_json::to_vec(&answer_days(node, question).await?),
         Question::RecentRequests(names) => serde_json::to_vec(&node.traffic.samples.recent_requests(&names)),
-        Question::Tap { id, filter, takes: false } => {
+        Question::Tap { id, filter, takes: false, .. } => {
             let opened = with_gateway(node, |gateway| gateway.open_tap(&id, &filter))?.await;
             serde_json::to_vec(&opened.map(|()| gateway::TapBatch::default()))
         }
-        Question::Tap { id, filter, takes: true } => {
+        Question::Tap { id, filter, takes: true, .. } => {
             let reading = with_gateway(node, |gateway| gateway.read_tap(&id, &filter))?;
             serde_json::to_vec(&reading.await)
         }

@@ -11,6 +11,7 @@ use model::{
     Config, Kind, Name, NodeId, Op, RotatingKey,
     cluster::Secret,
     document,
+    event::Action,
     rotating_key::{self, Due, KeyAlgorithm},
 };
 use raft::{Consensus, Edit};
@@ -75,12 +76,15 @@ async fn replace_due(consensus: &Consensus, config: &Config) {
 ///
 /// # Errors
 /// If the change can't be committed.
-pub(crate) async fn replace_all(consensus: &Consensus, author: &str) -> Result<(), raft::Error> {
+pub(crate) async fn replace_all(
+    consensus: &Consensus,
+    author: &str,
+    action: &Action,
+) -> Result<(), raft::Error> {
     let config = consensus.config().borrow().clone();
     let ops = tokio::task::spawn_blocking(move || replace(&config, |_| true, true)).await.unwrap_or_default();
     if !ops.is_empty() {
-        let author = author.to_owned();
-        let edit = Edit { author, ops, ..Edit::default() };
+        let edit = Edit { author: author.to_owned(), action: Some(action.clone()), ops, ..Edit::default() };
         consensus.change(edit, TIMEOUT).await?;
     }
     Ok(())

@@ -227,6 +227,9 @@ pub struct ClusterStatus {
     /// Missing if the config can be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<ConfigFreeze>,
+    /// The revision that the cluster will revert unless it is confirmed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed: Option<Revision>,
     /// Nodes whose removal is not complete. The quorum may still need them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<NodeId>,

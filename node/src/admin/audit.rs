@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use model::{
+    Code,
     api::{AuditReport, RefusalReport, RefusedAttempt},
     cluster::ClusterChange,
     event::Event,
@@ -51,17 +52,22 @@ pub(super) async fn refused(node: Arc<Node>, call: Call) -> Answer {
 }
 
 /// Adds an action to the audit log that changes nothing in the cluster, such as a backup. Without a
-/// quorum, only the log of this node has it.
-pub(super) async fn record(member: &Member, call: &Call) {
+/// quorum, only the log of this node has it. Fails if the leader refuses the caller's token.
+pub(super) async fn record(member: &Member, call: &Call) -> Result<(), Refusal> {
     // Before the history begins, an action that changes nothing does not begin it.
     if member.consensus.past().history.since().is_none() {
-        return;
+        return Ok(());
     }
     let (author, action) = (&call.caller.label, call.action.clone());
     let request = action.request.clone();
     let recorded =
         member.consensus.act(ClusterChange::Record, author, Some(action), None, RECORD_TIMEOUT).await;
-    if let Err(error) = recorded {
-        tracing::warn!(target: "audit", author, request, %error, "only this log has the action");
+    match recorded {
+        Ok(_) => {}
+        Err(error) if error.code() == Code::Unauthenticated => return Err(error.into()),
+        Err(error) => {
+            tracing::warn!(target: "audit", author, request, %error, "only this log has the action")
+        }
     }
+    Ok(())
 }

@@ -40,7 +40,7 @@ pub(super) async fn backup(node: Arc<Node>, call: Call) -> Answer {
         }
         let backup = member.consensus.backup().await?;
         call.caller.check_credential(member)?;
-        audit::record(member, &call).await;
+        audit::record(member, &call).await?;
         backup
     };
     tracing::info!(target: "audit", author = call.caller.label, revision = %backup.revision, "backup");

@@ -139,6 +139,6 @@ pub(super) async fn transfer(node: Arc<Node>, call: Call) -> Answer {
     catch_up(member, &call, options.timeout()).await?;
     let leader = member.consensus.transfer(request.to, options.timeout()).await?;
     tracing::info!(target: "audit", author = call.caller.label, %leader, "the leadership was transferred");
-    audit::record(member, &call).await;
+    audit::record(member, &call).await?;
     reply::json(StatusCode::OK, &serde_json::json!({ "leader": leader }))
 }

@@ -95,6 +95,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         feature_level: cluster.feature_level.level,
         held_back_by,
         freeze: cluster.freeze.clone(),
+        unconfirmed: member.consensus.unconfirmed().map(|(change, _)| change.revision),
         leaving: cluster.leaving.keys().copied().collect(),
         members,
     }

@@ -58,7 +58,7 @@ pub(super) async fn tap(node: Arc<Node>, mut call: Call) -> Answer {
         if filter.shows_content() {
             call.action.message = describe(&filter, duration);
             tracing::info!(target: "audit", author = call.caller.label, what = call.action.message, "tap");
-            audit::record(member, &call).await;
+            audit::record(member, &call).await?;
         }
     }
     let tap = Tap { node, caller: call.caller, id, filter, missing: BTreeMap::new() };
@@ -170,7 +170,8 @@ impl Tap {
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
         let member = self.node.member.read().await;
         self.caller.check_credential(member.as_ref()?).ok()?;
-        let question = Question::Tap { id: self.id.clone(), filter: self.filter.clone(), takes };
+        let (id, filter, token_id) = (self.id.clone(), self.filter.clone(), self.caller.token_id.clone());
+        let question = Question::Tap { id, filter, takes, token_id };
         Some(questions::ask(&self.node, member.as_ref()?, &question).await)
     }
 

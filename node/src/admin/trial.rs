@@ -39,7 +39,7 @@ pub(super) async fn run(node: Arc<Node>, call: Call) -> Answer {
     let url = request.url.split('?').next().unwrap_or_default();
     tracing::info!(target: "audit", author, method, url, write, has_document = request.document.is_some(), "tried");
     if let (true, Some(member)) = (request.write, &*node.member.read().await) {
-        audit::record(member, &call).await;
+        audit::record(member, &call).await?;
     }
     let mut config = Config::clone(&*objects::config(&node, &call).await?);
     if let Some(document) = &request.document {

@@ -87,3 +87,27 @@ fn a_tap_ends_with_its_token() {
     cluster.admin(0).must("DELETE", &format!("/v1/tokens/{}", made["id"].as_str().unwrap()), &Value::Null);
     assert!(!until("the tap has ended", || tap.try_wait().unwrap()).success());
 }
+
+#[test]
+fn a_node_that_has_missed_the_deletion_of_a_token_cannot_tap_the_others() {
+    let (cluster, dir) = (phalanx_tests::Cluster::form_linked(3), tempfile::tempdir().unwrap());
+    let leader = cluster.leader();
+    let [lagging, other] = cluster.others(leader)[..] else { panic!("there are two followers") };
+    let made =
+        cluster.admin(lagging).must("POST", "/v1/tokens", &json!({"role": "viewer", "label": "thief"}));
+    let id = made["id"].as_str().unwrap();
+    let is_known = || cluster.admin(other).must("GET", "/v1/tokens", &Value::Null).to_string().contains(id);
+    until("the token has arrived", || is_known().then_some(()));
+    cluster.cut(leader, lagging);
+    cluster.cut(lagging, leader);
+    cluster.admin(leader).must("DELETE", &format!("/v1/tokens/{id}"), &Value::Null);
+    until("the deletion has arrived", || (!is_known()).then_some(()));
+
+    let ca = dir.path().join("ca.pem");
+    std::fs::write(&ca, cluster.formed["ca_certificate"].as_str().unwrap()).unwrap();
+    let (address, token) = (cluster.nodes[lagging].admin_tls, made["token"].as_str().unwrap());
+    let tap = Gwctl::new(dir.path())
+        .run(&format!("--address {address} --ca {} --token {token} tap --for 1s", ca.display()));
+    let notice = format!("node {}", cluster.admin(other).id());
+    assert!(tap.err.lines().any(|line| line.contains(&notice) && line.contains("not answer")), "{}", tap.err);
+}

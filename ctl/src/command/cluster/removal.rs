@@ -69,7 +69,7 @@ fn explain_timeout(failure: Failure) -> Failure {
         return failure;
     }
     failure.hint(
-        "leave the node running, because the quorum may still need it. Start or remove the nodes that `gwctl \
-         cluster status` shows as down, and repeat this command",
+        "leave the node running, because the quorum may still need it. If `gwctl cluster status` shows nodes \
+         that are down, start or remove them. Then repeat this command",
     )
 }

@@ -43,7 +43,8 @@ fn text(replaced: &RotateSecretsResult, contexts: &[String]) -> String {
     for id in &replaced.waiting {
         let _ = writeln!(
             text,
-            "Node {id} still has a certificate of the old CA. It renews it as soon as it reaches the leader."
+            "Node {id} still has a certificate of the old CA. It renews it as soon as it reaches the leader.\n\
+             If a node was stolen, remove node {id} too: the thief may have written to its log."
         );
     }
     for context in contexts {

@@ -133,11 +133,14 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     })
 }
 
-/// Lines about unfinished removals, and about changes and features that the cluster refuses.
+/// Lines about unfinished changes and removals, and about changes and features that the cluster refuses.
 fn notes(status: &ClusterStatus) -> String {
     let mut notes = String::new();
     if let Some(freeze) = &status.freeze {
         notes += &format!("The config is frozen by {}: {}\n", sanitize(&freeze.by), sanitize(&freeze.reason));
+    }
+    if let Some(revision) = status.unconfirmed {
+        notes += &format!("Revision {revision} will be reverted unless it is confirmed: see gwctl history\n");
     }
     for id in &status.leaving {
         notes += &format!("The removal of node {id} is not complete. The quorum may still need this node.\n");
