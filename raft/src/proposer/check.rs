@@ -1,7 +1,7 @@
 //! Checks a batch of jobs in order, each against the config as changed by the jobs before it.
 
 use model::{
-    Change, Code, Config, Feature, NodeId, Outcome, Revision,
+    Change, Code, Config, Feature, NodeId, Op, Outcome, Revision,
     cluster::{Cluster, ClusterChange, ConfigFreeze},
 };
 
@@ -203,12 +203,17 @@ impl Expected<'_> {
             return Err(Error::Invalid(violations));
         }
         let link = Link { id: random(), after: self.made_by };
+        let before = self.config.clone();
         let outcome = self.config.apply(&change);
+        // An edit that creates and deletes the same object makes a revision that can't be reverted.
+        // Waiting for its confirmation would block all other changes.
+        let is_changed = |(kind, name)| before.get(kind, name) != self.config.get(kind, name);
+        let confirm_within = edit.confirm_within.filter(|_| edit.ops.iter().map(Op::target).any(is_changed));
         let request = Request {
             idempotency_key: edit.idempotency_key.clone(),
             link,
             action: edit.action.clone().filter(|_| self.has_history),
-            confirm_within_ms: edit.confirm_within.and_then(|within| u64::try_from(within.as_millis()).ok()),
+            confirm_within_ms: confirm_within.and_then(|within| u64::try_from(within.as_millis()).ok()),
             reverts_unconfirmed: edit.reverts_unconfirmed,
             ..Request::new(&edit.author, Command::Change(change))
         };

@@ -109,17 +109,18 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
     // proposes anything. Then this is tried again.
     let mut second = second;
     loop {
-        let before = first.consensus.status().last_log_index.unwrap();
+        let before = first.consensus.status().last_log_index;
         second.stop().await;
-        let names: Vec<_> = (0..20).map(|n| format!("unknown-{n}")).collect();
-        let changes = names.iter().map(|name| first.consensus.change(edit(name), Duration::from_millis(300)));
-        futures::future::join_all(changes).await;
-        // The node itself proposes fewer entries than this, for example a new feature level.
-        if first.consensus.status().last_log_index.unwrap() >= before + 10 {
+        let changed = first.consensus.change(edit("unknown"), Duration::from_millis(300)).await;
+        if matches!(changed, Err(Error::TimedOut(_))) && first.consensus.status().last_log_index > before {
             break;
         }
         second = Running::start(&ca, id.0, dirs[1].path(), Some(address), settings()).await;
-        first.until("the majority is back", |status| status.quorum).await;
+        first
+            .until("the majority is back", |status| {
+                status.quorum && status.applied_index == status.last_log_index
+            })
+            .await;
     }
     first.consensus.transfer(Some(id), Duration::from_millis(100)).await.unwrap_err();
 
@@ -127,7 +128,7 @@ async fn a_failed_leadership_transfer_leaves_the_old_leader() {
     let revision = applied(second.consensus.change(edit("after"), LONG).await);
     first.until_revision(revision).await;
     let config = first.consensus.config().borrow().clone();
-    assert!(config.upstreams.keys().any(|name| name.as_str().starts_with("unknown-")));
+    assert!(config.upstreams.contains_key("unknown"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,4 +206,16 @@ async fn a_feature_is_used_once_every_member_supports_it() {
     let first = Running::start(&ca, 1, dirs[0].path(), None, settings()).await;
     assert_eq!(first.consensus.cluster().borrow().feature_level, Feature::Freeze.into());
     first.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_without_an_effect_does_not_wait_for_a_confirmation() {
+    let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
+    let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
+    form(&node).await;
+    let ops = vec![put("brief"), Op::Delete { kind: Kind::Upstream, name: Name::new("brief").unwrap() }];
+    let brief = Edit { ops, confirm_within: Some(LONG), ..Edit::default() };
+    applied(node.consensus.change(brief, LONG).await);
+    applied(node.consensus.change(edit("after"), LONG).await);
+    node.stop().await;
 }
