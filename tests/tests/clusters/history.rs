@@ -189,7 +189,8 @@ fn the_audit_log_has_actions_and_refused_attempts_of_all_nodes() {
     assert_eq!(requests[..3], ["GET /v1/cluster/backup", "POST /v1/tokens", "POST /v1/apply"]);
     let numbers = events["items"].as_array().unwrap().iter().map(|event| event["number"].as_u64().unwrap());
     assert!(numbers.clone().eq((1..=numbers.len() as u64).rev()), "{events}");
-    assert!(events["items"][1]["objects"][0]["name"] == "ben" && !events.to_string().contains("digest"));
+    let created = events["items"][1]["objects"][0]["name"].as_str().unwrap();
+    assert!(created.ends_with(" (ben)") && !events.to_string().contains("digest"));
 
     // Wrong tokens at another node are listed apart, because strangers could add any number of them.
     let address = cluster.nodes[1].admin_tls;
