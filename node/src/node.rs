@@ -49,7 +49,7 @@ use crate::{
 };
 
 /// The name of the local socket in the data folder.
-const SOCKET_FILE: &str = "admin.sock";
+pub(crate) const SOCKET_FILE: &str = "admin.sock";
 
 /// How often this node announces its state by gossip.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);

@@ -70,7 +70,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
     // This comes last, because it makes the folder the data folder of a member.
     identity.store()?;
-    let socket = data.join("admin.sock").display().to_string();
+    let socket = data.join(crate::node::SOCKET_FILE).display().to_string();
     let _ = writeln!(
         io::stdout(),
         "{} is now the data folder of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\

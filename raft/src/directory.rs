@@ -123,7 +123,7 @@ struct Announced {
 
 /// True if `node` has completely left the cluster, or was never admitted. `applied` is the index of
 /// the last entry in `cluster`. A node's id is the index of the log entry that admitted it.
-fn is_gone(cluster: &Cluster, applied: Option<u64>, node: NodeId) -> bool {
+pub(crate) fn is_gone(cluster: &Cluster, applied: Option<u64>, node: NodeId) -> bool {
     let is_listed = cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
     cluster.founding.is_some() && !is_listed && Some(node.0) <= applied
 }

@@ -58,7 +58,7 @@ impl Proposal {
 pub(crate) struct Conditions {
     /// The node that has forwarded the job must be a member. `None` for the leader's own jobs.
     pub(crate) caller: Option<NodeId>,
-    /// For a removal: the remaining voters in this attendance must be a quorum.
+    /// For a removal: the nodes that answer must be a quorum without the removed node.
     pub(crate) attendance: Option<Attendance>,
 }
 

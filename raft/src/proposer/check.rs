@@ -125,7 +125,7 @@ fn check_freeze(cluster: &Cluster) -> Result<(), Error> {
 }
 
 /// Returns the node that a job removes, if it is a removal.
-fn removed_by(job: &Job) -> Option<NodeId> {
+fn removal_target(job: &Job) -> Option<NodeId> {
     match &job.proposal {
         Proposal::Request(request) => request.command.removed_node(),
         Proposal::Edit(_) => None,
@@ -133,12 +133,13 @@ fn removed_by(job: &Job) -> Option<NodeId> {
 }
 
 impl Expected<'_> {
+    /// The members that are left after the earlier jobs of the batch.
     fn members(&self) -> Vec<NodeId> {
         self.cluster.nodes.keys().copied().filter(|id| !self.removed.contains(id)).collect()
     }
 
     /// Fails if the job's admin token was deleted, or the node that has forwarded the job was
-    /// removed. That node's own checks are not enough, because it may lag or lie.
+    /// removed. That node may have missed the deletion or its own removal.
     fn check_sender(&self, job: &Job) -> Result<(), Error> {
         let is_deleted = |id: &str| {
             !self.cluster.admin_tokens.contains_key(id)
@@ -149,7 +150,7 @@ impl Expected<'_> {
             return Err(Error::Refused { code: Code::Unauthenticated, reason });
         }
         let is_member = |node| self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node);
-        let repeats_removal = removed_by(job).is_some_and(|node| !is_member(node));
+        let repeats_removal = removal_target(job).is_some_and(|node| !is_member(node));
         match job.conditions.caller {
             Some(caller) if !is_member(caller) && !repeats_removal => {
                 let reason = format!("node {caller} was removed in the meantime: ask another node");
@@ -161,7 +162,7 @@ impl Expected<'_> {
 
     /// False if the job removes a node that the quorum needs after all earlier removals.
     fn keeps_quorum(&self, job: &Job) -> bool {
-        let removal = removed_by(job).zip(job.conditions.attendance.as_ref());
+        let removal = removal_target(job).zip(job.conditions.attendance.as_ref());
         removal.is_none_or(|(node, attendance)| attendance.check_removal(&self.members(), node).is_ok())
     }
 
@@ -177,7 +178,7 @@ impl Expected<'_> {
                 self.waiting.take_if(|waiting| waiting.change.revision == *revision);
             }
             Command::Cluster(ClusterChange::Remove { node_id }) => {
-                if self.cluster.nodes.keys().all(|id| id == node_id || self.removed.contains(id)) {
+                if self.members().iter().all(|id| id == node_id) {
                     let reason = "this is the last node of the cluster: stop it instead".to_owned();
                     return Err(Error::Refused { code: Code::Conflict, reason });
                 }
@@ -203,12 +204,17 @@ impl Expected<'_> {
             return Err(Error::Invalid(violations));
         }
         let link = Link { id: random(), after: self.made_by };
-        let before = self.config.clone();
+        let before = edit.confirm_within.map(|_| self.config.clone());
         let outcome = self.config.apply(&change);
         // An edit that creates and deletes the same object makes a revision that can't be reverted.
         // Waiting for its confirmation would block all other changes.
-        let is_changed = |(kind, name)| before.get(kind, name) != self.config.get(kind, name);
-        let confirm_within = edit.confirm_within.filter(|_| edit.ops.iter().map(Op::target).any(is_changed));
+        let has_effect = before.is_some_and(|before| {
+            edit.ops
+                .iter()
+                .map(Op::target)
+                .any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name))
+        });
+        let confirm_within = edit.confirm_within.filter(|_| has_effect);
         let request = Request {
             idempotency_key: edit.idempotency_key.clone(),
             link,

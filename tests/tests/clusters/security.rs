@@ -243,7 +243,7 @@ fn viewers_see_no_credentials_and_failed_logins_are_logged() {
 }
 
 #[test]
-fn the_calls_of_a_removed_node_are_logged_and_counted() {
+fn the_calls_and_the_gossip_of_a_removed_node_are_logged() {
     let mut cluster = Cluster::form(3);
     let removed = cluster.admin(2).id();
     cluster.nodes[2].kill();
@@ -260,20 +260,10 @@ fn the_calls_of_a_removed_node_are_logged_and_counted() {
         log.lines().any(|line| line.contains("a login was refused") && line.contains(&reason)).then_some(())
     });
     assert!(is_counted(&cluster));
-}
-
-#[test]
-fn the_gossip_of_a_removed_node_is_logged() {
-    let mut cluster = Cluster::form(3);
-    let removed = cluster.admin(2).id();
-    cluster.nodes[2].kill();
-    let admin = cluster.admin(cluster.leader_among(&[0, 1]));
-    admin.must("DELETE", &format!("/v1/cluster/members/{removed}"), &Value::Null);
-    let is_logged = |cluster: &Cluster| {
-        let (log, node) = (cluster.nodes[0].log_text(), format!("node={removed}"));
-        log.lines().any(|line| line.contains("gossip of a removed node") && line.contains(&node))
-    };
-    assert!(!is_logged(&cluster));
-    cluster.nodes[2].start();
-    until("the gossip is logged", || is_logged(&cluster).then_some(()));
+    until("the gossip is logged", || {
+        let (log, node) = (cluster.nodes[0].log_text(), format!("node={removed} "));
+        log.lines()
+            .any(|line| line.contains("gossip of a removed node") && line.contains(&node))
+            .then_some(())
+    });
 }

@@ -133,7 +133,7 @@ fn print(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     })
 }
 
-/// Lines about unfinished changes and removals, and about changes and features that the cluster refuses.
+/// Lines about a freeze, an unconfirmed change, unfinished removals and features that must wait.
 fn notes(status: &ClusterStatus) -> String {
     let mut notes = String::new();
     if let Some(freeze) = &status.freeze {
@@ -240,6 +240,19 @@ fn table(status: &ClusterStatus) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unconfirmed_changes_and_unfinished_removals_get_a_note() {
+        let status = serde_json::json!({
+            "node_id": 1, "quorum": true, "tolerates": 0, "revision": 7, "members": [],
+            "unconfirmed": 7, "leaving": [5],
+        });
+        let notes = notes(&serde_json::from_value(status).unwrap());
+        assert!(
+            notes.contains("Revision 7 will be reverted") && notes.contains("removal of node 5"),
+            "{notes}"
+        );
+    }
 
     #[test]
     fn the_summary_counts_healthy_members() {
