@@ -158,7 +158,7 @@ const COUNTERS: [(&str, &str, Read); 13] = [
     ("phalanx_tls_resumptions_total", "TLS handshakes that resumed a session.", |m| &m.tls_resumptions),
     (
         "phalanx_tls_handshake_failures_total",
-        "Failed TLS handshakes with clients. Those that took too long are in \
+        "Failed TLS handshakes with clients. Timeouts are in \
          `phalanx_client_limits_total`, with the limit `handshake_timeout`.",
         |m| &m.tls_handshake_failures,
     ),

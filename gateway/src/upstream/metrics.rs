@@ -52,7 +52,7 @@ impl Counts for ClientCounts {
             all.total("phalanx_retries_total", "Attempts after the first attempt of a request.", |counts| {
                 &counts.retries
             }),
-            all.total("phalanx_ejections_total", "Targets that this node took out of use.", |counts| {
+            all.total("phalanx_ejections_total", "Targets that this node ejected.", |counts| {
                 &counts.ejections
             }),
         ]

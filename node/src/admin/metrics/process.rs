@@ -15,7 +15,7 @@ const TICKS_PER_S: f64 = 100.0;
 /// name (proc(5)).
 const START_TIME: usize = 19;
 
-/// Returns the metrics. One that the system doesn't report has no value.
+/// Returns the metrics. A metric has no value if the system does not report it.
 pub(super) fn metrics() -> [Computed; 7] {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let status = |field: &str| {
