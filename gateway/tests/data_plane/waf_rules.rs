@@ -223,3 +223,30 @@ async fn explanations_name_the_rules_of_a_set() {
         "rules have found something: 100 in REQUEST_HEADERS:user-agent, 101 in REQUEST_HEADERS:x-client";
     assert_eq!(explained.why.as_deref(), Some(expected));
 }
+
+#[tokio::test]
+async fn the_transformations_of_a_body_count_towards_body_memory() {
+    // Each transformation doubles the text.
+    let rules = r#"
+        SecRule ARGS "@rx 3131" "id:1,phase:2,pass,t:hexEncode,t:hexEncode,t:hexEncode,t:hexEncode"
+        SecRule RESPONSE_BODY "@rx 3131" "id:2,phase:4,pass,t:hexEncode,t:hexEncode,t:hexEncode,t:hexEncode"
+    "#;
+    let long: &str = "x".repeat(20_000).leak();
+    for (request, response) in [(long, "x"), ("x", long)] {
+        for (memory, status) in [(4 << 20, 200), (400_000, 503)] {
+            let origin = Origin::with_body(response).await;
+            let policy = json!({"type": "waf", "rules": "own", "shadow": false, "responses": true});
+            let objects = [
+                (Kind::RuleSet, "own", rule_set(rules)),
+                (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
+                (Kind::Policy, "p", policy),
+                (Kind::Route, "r", json!({"upstream": "u", "policies": ["p"]})),
+            ];
+            let mut settings = settings();
+            settings.limits.body_memory = memory;
+            let gateway = start(settings, &objects);
+            let (mut client, body) = (gateway.client().await, json!([request]).to_string());
+            assert_eq!(post(&mut client, "application/json", &body).await, status, "{}", body.len());
+        }
+    }
+}

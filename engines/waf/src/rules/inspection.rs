@@ -116,6 +116,12 @@ impl Inspection {
         self.state.texts.work.done()
     }
 
+    /// Returns the memory for the values and their transformations, in bytes. A long value is kept
+    /// in each form that a rule reads: with the Core Rule Set, up to about 45 times.
+    pub fn memory(&self) -> usize {
+        self.state.texts.memory()
+    }
+
     /// Returns the number of searches by regular expressions.
     pub fn searches(&self) -> u64 {
         self.state.searches

@@ -351,7 +351,6 @@ impl Texts {
     }
 
     /// Returns the memory for texts and their transformations, in bytes.
-    #[cfg(test)]
     pub(super) fn memory(&self) -> usize {
         self.buffer.own.len() + size_of_val(self.texts.as_slice()) + size_of_val(self.results.as_slice())
     }

@@ -260,7 +260,14 @@ impl Inspection {
             Search::BuiltIn(detection) => {
                 turn.advance(|work| detection.advance(&self.request, &policy.exceptions.built_in, work))
             }
-            Search::Rules(rules, program) => turn.advance_rules(rules, program, &self.request),
+            Search::Rules(rules, program) => {
+                let progress = turn.advance_rules(rules, program, &self.request);
+                if !charge_transformations(&mut self.reserved, rules, self.request.body.raw.len()) {
+                    self.obstacle = Some(Obstacle::NoMemory);
+                    return true;
+                }
+                progress
+            }
         };
         if progress == Progress::TooMuch && !self.is_denied(policy) {
             self.refuse_time();
@@ -361,9 +368,23 @@ pub(super) fn decompressing_max(bytes_max: usize) -> Duration {
     DECOMPRESSING_MAX * u32::try_from(time_factor(bytes_max)).unwrap_or(u32::MAX)
 }
 
-/// Reserves the memory for the copies and transformations of a body of this size.
+/// Reserves the memory for the copies of a body of this size.
 pub(super) fn charge(memory: &Arc<Memory>, bytes: usize) -> Option<Reservation> {
     memory.charge(COPIES * bytes)
+}
+
+/// Grows the reservation for a body of this size, so that it covers the transformations that the
+/// rules have computed. Returns `false` if the budget is used up.
+pub(super) fn charge_transformations(
+    reserved: &mut Option<Reservation>,
+    rules: &rules::Inspection,
+    body_bytes: usize,
+) -> bool {
+    // The rules count their own copy.
+    let needed = (COPIES - 1) * body_bytes + rules.memory();
+    reserved
+        .as_mut()
+        .is_none_or(|reserved| needed <= reserved.bytes() || reserved.grow(needed - reserved.bytes()))
 }
 
 /// Reads a body into its request. `time_max` limits its decompression.

@@ -13,7 +13,7 @@ use model::{Code, Name, api::WafOutcome};
 
 use super::{
     Waf,
-    inspection::{charge, decompressing_max, findings_of},
+    inspection::{charge, charge_transformations, decompressing_max, findings_of},
     log::{self, AttackLog},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
@@ -168,7 +168,13 @@ impl Job {
     /// Continues for one turn. Returns true if the inspection is complete.
     fn advance(&mut self, turn: Turn) -> bool {
         loop {
-            match turn.advance_rules(&mut self.inspection, &self.program, &self.request) {
+            let progress = turn.advance_rules(&mut self.inspection, &self.program, &self.request);
+            if !charge_transformations(&mut self.reserved, &self.inspection, self.request.response.body.len())
+            {
+                self.lacks_memory = true;
+                return true;
+            }
+            match progress {
                 Progress::More => return false,
                 Progress::TooMuch => {
                     self.is_partial = true;

@@ -16,7 +16,7 @@ fn names_transformations_and_matches_of_many_values_are_not_kept() {
     let inspection = inspect(rules, &with_arguments(fields));
     assert_eq!(inspection.score(), 5_000);
     // Only the first values keep their texts.
-    assert!(inspection.state.texts.memory() < 128 << 10, "{}", inspection.state.texts.memory());
+    assert!(inspection.memory() < 128 << 10, "{}", inspection.memory());
     assert!(inspection.state.matches.len() < 10);
 }
 
