@@ -1,4 +1,6 @@
-//! Tasks that a worker can lose.
+//! Tasks and futures of a worker.
+
+use std::pin::Pin;
 
 use panics::Operation;
 use tokio::task::JoinHandle;
@@ -7,4 +9,11 @@ use tokio::task::JoinHandle;
 #[inline]
 pub(crate) fn spawn(operation: Operation, task: impl Future + 'static) -> JoinHandle<()> {
     tokio::task::spawn_local(panics::contain(operation, task))
+}
+
+/// Creates a future directly on the heap. `Box::pin` would create it on the stack and copy it,
+/// because the future must be dropped if the allocation unwinds.
+#[inline]
+pub(crate) fn pin_in_place<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), create()))
 }

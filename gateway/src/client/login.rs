@@ -21,18 +21,23 @@ const TARGETS_MAX: usize = 8;
 
 /// True if the request carries a message of such a login.
 pub(crate) fn is_sent(request: &HeaderMap) -> bool {
-    names_scheme(request, header::AUTHORIZATION) || names_scheme(request, header::PROXY_AUTHORIZATION)
+    // One pass over all names is faster than a lookup for each header.
+    request.keys().any(|name| {
+        matches!(*name, header::AUTHORIZATION | header::PROXY_AUTHORIZATION) && names_scheme(request, name)
+    })
 }
 
 /// True if the response asks for such a login, or continues one.
 pub(crate) fn is_requested(response: &HeaderMap) -> bool {
-    names_scheme(response, header::WWW_AUTHENTICATE) || names_scheme(response, header::PROXY_AUTHENTICATE)
+    response.keys().any(|name| {
+        matches!(*name, header::WWW_AUTHENTICATE | header::PROXY_AUTHENTICATE) && names_scheme(response, name)
+    })
 }
 
 /// True if a value of this header, or a part after a comma, begins with a scheme in [`SCHEMES`].
 /// Commas in quotes are not recognised. At worst, a connection is then reserved for one client
 /// without need.
-fn names_scheme(headers: &HeaderMap, name: HeaderName) -> bool {
+fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers.get_all(name).iter().any(|value| {
         value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).any(|part| {
             let end = part.iter().position(|byte| !byte.is_ascii_alphanumeric()).unwrap_or(part.len());

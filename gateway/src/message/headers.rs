@@ -205,8 +205,11 @@ pub(crate) fn clean_response_trailers(trailers: &mut HeaderMap) {
 pub(crate) fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
     let (mut hop, mut alias) = (false, false);
     for name in headers.keys() {
-        hop |= is_hop_by_hop(name);
-        alias |= is_framing_alias(name);
+        // Most responses have these, which are compared fast.
+        if !matches!(*name, header::CONTENT_LENGTH | header::CONTENT_TYPE | header::DATE | header::SERVER) {
+            hop |= is_hop_by_hop(name);
+            alias |= is_framing_alias(name);
+        }
     }
     if alias {
         remove_where(headers, is_framing_alias);

@@ -157,8 +157,8 @@ impl Flow<'_> {
     ) -> Result<Response<ResponseBody>, Rejection> {
         let version = self.prepare(&mut head, target, query, &to)?;
         // A trusted proxy reports the host that the client has requested.
-        let reported_host = head.headers.get(forwarded::X_FORWARDED_HOST).filter(|_| self.connection.trusted);
-        let reported_host = reported_host.cloned();
+        let reported_host =
+            self.connection.trusted.then(|| head.headers.get(forwarded::X_FORWARDED_HOST).cloned()).flatten();
         let Forwarding { matched: Matched { route, .. }, upstream, split, client: address, found, .. } = to;
         let client = &self.services.client;
         if let Some(in_flight) = upstream::admit(client, upstream)? {

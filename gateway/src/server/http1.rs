@@ -8,6 +8,7 @@ use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{
+    base::task,
     client::{
         connection::Connection,
         incoming::Incoming,
@@ -123,7 +124,8 @@ async fn exchange(
     let body = wire.begin(decoder, expects).map_or(Incoming::Empty, Incoming::H1);
     let response = {
         // Boxed, so that idle connections don't need memory for it.
-        let mut handling = Box::pin(proxy::handle(services.clone(), connection.clone(), parts, body, None));
+        let mut handling =
+            task::pin_in_place(|| proxy::handle(services.clone(), connection.clone(), parts, body, None));
         std::future::poll_fn(|cx| {
             if connection.must_end() {
                 return Poll::Ready(None);
