@@ -44,7 +44,7 @@ use clap::Args;
 use model::api::WriteResult;
 
 pub(crate) use crate::input::{read, secret};
-use crate::{cli::Global, client, failure::Failure, output};
+use crate::{client, failure::Failure, global::Global, output};
 
 /// Options of all commands that change the config.
 #[derive(Debug, Clone, Default, Args)]

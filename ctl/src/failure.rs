@@ -4,7 +4,7 @@ use std::fmt;
 
 use model::{Violation, api::Problem};
 
-use crate::table::sanitize;
+use crate::text::sanitize;
 
 /// The request was refused or is invalid.
 pub(crate) const REFUSED: u8 = 1;

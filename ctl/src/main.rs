@@ -12,10 +12,12 @@ mod context;
 mod diff;
 mod failure;
 mod field;
+mod global;
 mod input;
 mod local;
 mod output;
 mod table;
+mod text;
 
 use std::process::ExitCode;
 

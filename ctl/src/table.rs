@@ -4,20 +4,7 @@ use std::ops::Range;
 
 use serde_json::Value;
 
-/// True for characters that could affect the terminal: control characters and Unicode direction marks.
-pub(crate) fn affects_terminal(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Replaces characters that could affect the terminal.
-pub(crate) fn sanitize(text: &str) -> String {
-    text.replace(affects_terminal, "\u{fffd}")
-}
-
-/// Like [`sanitize`], but keeps line breaks.
-pub(crate) fn sanitize_lines(text: &str) -> String {
-    text.lines().map(|line| format!("{}\n", sanitize(line))).collect()
-}
+use crate::text::{LINE_WIDTH, sanitize, wrap};
 
 /// The maximum number of list items in a table cell.
 const ITEMS_MAX: usize = 4;
@@ -42,26 +29,8 @@ pub(crate) fn omitted_rows(rows: usize) -> String {
     if rows == 0 { String::new() } else { format!("{rows} more are not shown\n") }
 }
 
-/// The width of a terminal for which texts are wrapped.
-pub(crate) const LINE_WIDTH: usize = 100;
 /// A column is not made narrower than this.
 const WRAPPED_WIDTH_MIN: usize = 16;
-
-/// Breaks a text at spaces into lines of at most `width` characters. A longer word stays whole, so that
-/// it can be copied.
-pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ') {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
-                line.push(' ');
-                line.push_str(word);
-            }
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
-}
 
 /// A table with headings. Each column is as wide as its widest cell.
 #[derive(Debug, Default)]

@@ -5,13 +5,13 @@ use http::Method;
 use model::api::{ApplyRequest, WriteResult};
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{
         Confirm, Wait,
         changes::{report, report_plan},
     },
     failure::Failure,
+    global::Global,
     input,
 };
 

@@ -8,11 +8,11 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     clock::now_ms,
     command::history::{Range, objects, when},
     failure::Failure,
+    global::Global,
     output,
     table::Table,
 };

@@ -11,12 +11,13 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{Wait, check_lagging, encode, token::format_span},
     failure::Failure,
+    global::Global,
     output,
-    table::{Table, sanitize},
+    table::Table,
+    text::sanitize,
 };
 
 /// Commands for cached responses.

@@ -6,13 +6,14 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{
-    cli::Global,
     command::{
         object::{Spec, Verbs, list, table},
         read,
     },
     failure::Failure,
-    field, output,
+    field,
+    global::Global,
+    output,
     table::join_texts,
 };
 

@@ -6,12 +6,12 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     command::{check_lagging, object::command_name},
     diff,
     failure::Failure,
+    global::Global,
     output,
-    table::sanitize,
+    text::sanitize,
 };
 
 /// Prints the changes of a write request. Fails if some nodes did not install them in time.

@@ -20,13 +20,13 @@ use model::{
 
 use self::backup::Backup;
 use crate::{
-    cli::Global,
     client::{Call, Client},
     command::{object::name_in_path, token},
     context::members,
     failure::Failure,
+    global::Global,
     local, output,
-    table::{sanitize, sanitize_lines},
+    text::{sanitize, sanitize_lines},
 };
 
 /// The path for freezing the configuration in the admin API.

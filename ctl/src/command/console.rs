@@ -15,9 +15,9 @@ use model::api::{ROLE_HEADER, Session};
 use tokio::net::TcpListener;
 
 use crate::{
-    cli::Global,
     client::{Call, Client, random_text},
     failure::Failure,
+    global::Global,
     output,
 };
 

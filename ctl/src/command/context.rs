@@ -6,13 +6,14 @@ use clap::Subcommand;
 use serde_json::json;
 
 use crate::{
-    cli::Global,
     client,
     command::{read, secret},
     context::{Context, Contexts, path},
     failure::Failure,
+    global::Global,
     output,
-    table::{Table, sanitize},
+    table::Table,
+    text::sanitize,
 };
 
 /// Commands for contexts.

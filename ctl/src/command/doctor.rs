@@ -8,13 +8,13 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     clock::now_ms,
     command::history::age,
     failure::Failure,
+    global::Global,
     output,
-    table::{LINE_WIDTH, sanitize, wrap},
+    text::{LINE_WIDTH, sanitize, wrap},
 };
 
 /// The command has no options.

@@ -9,11 +9,12 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     failure::Failure,
+    global::Global,
     input, output,
-    table::{Table, omitted_rows, sanitize},
+    table::{Table, omitted_rows},
+    text::sanitize,
 };
 
 /// The examples in the help text.

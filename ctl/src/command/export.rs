@@ -5,9 +5,9 @@ use http::Method;
 use serde_json::Value;
 
 use crate::{
-    cli::Global,
     client::Call,
     failure::Failure,
+    global::Global,
     output::{self, Format},
 };
 

@@ -12,7 +12,6 @@ use model::{
 use serde_json::Value;
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{
         Wait,
@@ -21,6 +20,7 @@ use crate::{
         read,
     },
     failure::Failure,
+    global::Global,
     output,
     table::{Table, join_items},
 };

@@ -11,13 +11,14 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     clock::now_ms,
     command::{changes, encode, token::format_span, traffic::format::time},
     failure::Failure,
+    global::Global,
     output,
-    table::{Table, sanitize},
+    table::Table,
+    text::sanitize,
 };
 
 /// The options of `gwctl history`.

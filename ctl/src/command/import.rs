@@ -9,11 +9,11 @@ use import::{Effect, Finding, Imported, Options};
 use model::Name;
 
 use crate::{
-    cli::Global,
     failure::Failure,
+    global::Global,
     input,
     output::{self, Format},
-    table::sanitize,
+    text::sanitize,
 };
 
 /// The formats.

@@ -8,7 +8,6 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{
         Wait,
@@ -17,6 +16,7 @@ use crate::{
         object::{list, name_in_path},
     },
     failure::Failure,
+    global::Global,
     output,
     table::Table,
 };

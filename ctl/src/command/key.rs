@@ -8,7 +8,6 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::{Call, Client},
     clock::now_s,
     command::{
@@ -20,8 +19,10 @@ use crate::{
         token::{format_expiry, format_span},
     },
     failure::Failure,
+    global::Global,
     output,
-    table::{Table, sanitize},
+    table::Table,
+    text::sanitize,
 };
 
 /// Commands for API keys.

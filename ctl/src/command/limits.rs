@@ -8,7 +8,7 @@ use model::{
     duration,
 };
 
-use crate::{cli::Global, client::Call, failure::Failure, output, table::Table};
+use crate::{client::Call, failure::Failure, global::Global, output, table::Table};
 
 /// The options of the command.
 #[derive(Debug, Args)]

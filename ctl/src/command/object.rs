@@ -13,10 +13,10 @@ use model::{Kind, NodeId, api};
 use serde_json::Value;
 
 use crate::{
-    cli::Global,
     client::{Call, Client},
     command::{Wait, changes::report, object::put::Put},
     failure::{Failure, NOT_FOUND},
+    global::Global,
     output,
     table::Table,
 };

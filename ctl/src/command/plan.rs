@@ -4,7 +4,7 @@ use clap::Args;
 use http::Method;
 use model::api::{ApplyRequest, WriteResult};
 
-use crate::{cli::Global, client::Call, command::changes::report_plan, failure::Failure, input};
+use crate::{client::Call, command::changes::report_plan, failure::Failure, global::Global, input};
 
 /// The options of the command.
 #[derive(Debug, Args)]

@@ -9,7 +9,6 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{
         Wait,
@@ -18,6 +17,7 @@ use crate::{
         object::{delete, list},
     },
     failure::Failure,
+    global::Global,
     output,
     table::Table,
 };

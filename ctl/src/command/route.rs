@@ -7,7 +7,6 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use crate::{
-    cli::Global,
     command::{
         explain::{self, Explain},
         object::{Spec, Verbs},
@@ -16,6 +15,7 @@ use crate::{
     },
     failure::Failure,
     field,
+    global::Global,
 };
 
 /// Commands for routes.

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use model::Kind;
 use waf::rules::{Files, Phase, Problem, Program, RuleSet, Settings};
 
-use crate::{cli::Global, command::files, failure::Failure, output};
+use crate::{command::files, failure::Failure, global::Global, output};
 
 /// The file with the rules that `--skip-unsupported` leaves out.
 const SKIPPED: &str = "skipped.conf";

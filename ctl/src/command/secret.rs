@@ -6,7 +6,6 @@ use model::{Kind, api::WriteResult};
 use serde_json::json;
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{
         Wait,
@@ -15,6 +14,7 @@ use crate::{
         read,
     },
     failure::Failure,
+    global::Global,
     output,
     table::Table,
 };

@@ -12,12 +12,12 @@ use model::{
 use serde_json::Value;
 
 use crate::{
-    cli::Global,
     client::Call,
     command::encode,
     failure::Failure,
+    global::Global,
     output::{self, Format},
-    table::sanitize,
+    text::sanitize,
 };
 
 /// The width of a terminal.

@@ -11,9 +11,9 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     failure::Failure,
+    global::Global,
     output,
     table::{Table, omitted_rows},
 };

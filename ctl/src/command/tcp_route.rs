@@ -9,7 +9,6 @@ use model::{
 use serde_json::{Value, json};
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{
         object::{Spec, Verbs},
@@ -17,8 +16,11 @@ use crate::{
         upstream::set_tcp_targets,
     },
     failure::Failure,
-    field, output,
-    table::{Table, join_texts, omitted_rows, sanitize},
+    field,
+    global::Global,
+    output,
+    table::{Table, join_texts, omitted_rows},
+    text::sanitize,
 };
 
 /// Commands for TCP routes.

@@ -9,14 +9,15 @@ use model::{
 use serde::Serialize;
 
 use crate::{
-    cli::Global,
     client::{self, Call},
     clock::now_ms,
     command::{cluster::status, object::name_in_path},
     context::{Context, members},
     failure::Failure,
+    global::Global,
     output,
-    table::{Table, sanitize},
+    table::Table,
+    text::sanitize,
 };
 
 /// The role of a token.

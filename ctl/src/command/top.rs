@@ -17,7 +17,7 @@ use self::{
     state::{Reaction, State},
     terminal::{Input, Screen},
 };
-use crate::{cli::Global, client::Client, failure::Failure, output};
+use crate::{client::Client, failure::Failure, global::Global, output};
 
 /// The pause between an answer and the next request.
 const REFRESH: Duration = Duration::from_secs(2);

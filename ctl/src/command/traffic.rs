@@ -11,10 +11,10 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     command::encode,
     failure::Failure,
+    global::Global,
     output::{self, Format},
 };
 

@@ -7,12 +7,12 @@ use http::Method;
 use model::api::{Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource};
 
 use crate::{
-    cli::Global,
     client::Call,
     command::explain::{check_url, headers},
     failure::Failure,
+    global::Global,
     input, output,
-    table::sanitize,
+    text::sanitize,
 };
 
 /// The examples in the help text.

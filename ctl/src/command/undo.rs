@@ -10,13 +10,13 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::Call,
     command::{
         Confirm, Wait,
         changes::{report, report_plan},
     },
     failure::Failure,
+    global::Global,
     output::{self, Format},
 };
 

@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    cli::Global, client::Call, command::token::format_expiry, failure::Failure, output, table::Table,
+    client::Call, command::token::format_expiry, failure::Failure, global::Global, output, table::Table,
 };
 
 /// The options of the command.

@@ -8,13 +8,8 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
-    client::Call,
-    clock::now_ms,
-    command::token::format_span,
-    failure::Failure,
-    output,
-    table::{Table, sanitize},
+    client::Call, clock::now_ms, command::token::format_span, failure::Failure, global::Global, output,
+    table::Table, text::sanitize,
 };
 
 /// Commands for policies of the type `waf`.

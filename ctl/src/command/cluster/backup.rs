@@ -12,7 +12,7 @@ use clap::Args;
 use model::secrets::StoredSecrets;
 
 use self::{encryption::Encryption, writer::Output};
-use crate::{cli::Global, failure::Failure, output, table::sanitize};
+use crate::{failure::Failure, global::Global, output, text::sanitize};
 
 /// The options of the command.
 #[derive(Debug, Args)]

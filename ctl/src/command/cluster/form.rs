@@ -8,13 +8,13 @@ use model::api::{ClusterStatus, InitRequest, JoinRequest, JoinResult, NewCluster
 
 use super::{Local, status};
 use crate::{
-    cli::Global,
     client::Call,
     command::secret,
     context::{Context, Contexts, members, path},
     failure::Failure,
+    global::Global,
     output,
-    table::sanitize,
+    text::sanitize,
 };
 
 /// Forms a cluster with the node on this machine.

@@ -5,10 +5,10 @@ use model::NodeId;
 
 use super::status;
 use crate::{
-    cli::Global,
     client::{Call, Client},
     context::members,
     failure::{Failure, TIMEOUT, UNAVAILABLE},
+    global::Global,
     output,
 };
 

@@ -6,12 +6,12 @@ use http::Method;
 use model::api::RotateSecretsResult;
 
 use crate::{
-    cli::Global,
     client::Call,
     context::{Context, Contexts, members, path},
     failure::Failure,
+    global::Global,
     output,
-    table::{sanitize, sanitize_lines},
+    text::{sanitize, sanitize_lines},
 };
 
 /// Replaces the secrets, and updates the CA certificate in this user's contexts.

@@ -9,13 +9,14 @@ use model::{
 };
 
 use crate::{
-    cli::Global,
     client::{Call, Client},
     command::token::format_expiry,
     context::members,
     failure::{AUTH, Failure, USAGE},
+    global::Global,
     output,
-    table::{Table, sanitize},
+    table::Table,
+    text::sanitize,
 };
 
 /// How long the cluster must stay healthy, because a node that was killed still looks healthy for

@@ -9,10 +9,10 @@ use tempfile::TempPath;
 
 use super::{command_name, name_in_path, read_newest};
 use crate::{
-    cli::Global,
     client::{Call, Client},
     command::{Wait, changes::report},
     failure::{CONFLICT, Failure, TIMEOUT},
+    global::Global,
     input, output,
 };
 

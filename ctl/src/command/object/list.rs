@@ -6,10 +6,10 @@ use model::api::{Object, Objects, TrafficRow};
 
 use super::{Spec, list_with};
 use crate::{
-    cli::Global,
     client::{Call, Client},
     command::{encode, traffic::format::cell},
     failure::Failure,
+    global::Global,
     output,
     table::{Table, omitted_rows},
 };

@@ -10,11 +10,12 @@ use serde_json::{Map, Value, json};
 
 use super::{Spec, command_name, name_in_path, read_newest};
 use crate::{
-    cli::Global,
     client::{Call, Client},
     command::{Confirm, Wait, changes::report},
     failure::Failure,
-    field, input,
+    field,
+    global::Global,
+    input,
 };
 
 /// How often a change is repeated if another user has changed the object at the same time.

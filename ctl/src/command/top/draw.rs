@@ -16,7 +16,8 @@ use super::{
 };
 use crate::{
     command::traffic::format::{count, duration, share, worse_route},
-    table::{Table, sanitize, sanitize_lines},
+    table::Table,
+    text::{sanitize, sanitize_lines},
 };
 
 /// A row with this share of errors needs attention.

@@ -12,7 +12,8 @@ use model::{
 use crate::{
     clock::now_s,
     command::token::format_span,
-    table::{LINE_WIDTH, Table, omitted_rows, sanitize, wrap},
+    table::{Table, omitted_rows},
+    text::{LINE_WIDTH, sanitize, wrap},
 };
 
 /// Formats a number with commas between thousands.

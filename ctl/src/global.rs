@@ -1,0 +1,140 @@
+//! The global options, and the client that they select.
+
+use std::{path::PathBuf, time::Duration};
+
+use clap::Args;
+
+use crate::{
+    client::Client,
+    context::{self, Context, Contexts},
+    failure::Failure,
+    input::{read, secret},
+    local,
+    output::Format,
+};
+
+/// Options that all commands have.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Global {
+    /// Use this context instead of the current one.
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) context: Option<String>,
+    /// Admin address to use instead of the context's. Separate several with commas: they are tried
+    /// in turn.
+    #[arg(long, global = true, env = "PHALANX_ADDRESS", value_delimiter = ',', value_name = "HOST:PORT")]
+    address: Vec<String>,
+    /// Admin token to use instead of the context's. Other users can see it in the process list:
+    /// prefer --token-file.
+    #[arg(long, global = true, env = "PHALANX_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// File with the admin token, or `-` for a line of standard input.
+    #[arg(long, global = true, value_name = "FILE|-")]
+    token_file: Option<String>,
+    /// CA certificate of the cluster (a file, or PEM text) to use instead of the context's.
+    #[arg(long, global = true, env = "PHALANX_CA", hide_env_values = true)]
+    ca: Option<String>,
+    /// Use the local socket of a node on this machine, which needs no token.
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) socket: Option<PathBuf>,
+    /// Output format.
+    #[arg(short, long, global = true, value_enum, default_value_t)]
+    pub(crate) output: Format,
+    /// Time limit for a response.
+    #[arg(long, global = true, default_value = "30s", value_parser = parse_timeout)]
+    pub(crate) timeout: Duration,
+}
+
+/// Parses a time limit, which must be longer than zero.
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    match model::duration::parse(text)? {
+        Duration::ZERO => Err("the time limit must be longer than 0 s, for example 30s".to_owned()),
+        duration => Ok(duration),
+    }
+}
+
+impl Global {
+    /// Returns a client for the node or cluster that the options, environment variables and context
+    /// select. If they select none, it uses the node on this machine.
+    pub(crate) fn client(&self) -> Result<Client, Failure> {
+        let local = || if self.selects_a_cluster() { None } else { local::socket() };
+        match self.socket.clone().or_else(local) {
+            Some(socket) => Ok(Client::socket(socket, self.timeout)),
+            None => Client::network(&self.merged()?, self.timeout),
+        }
+    }
+
+    /// The name of the context that [`Global::client`] uses. `None` if other options select the cluster.
+    pub(crate) fn context_name(&self) -> Option<String> {
+        if self.socket.is_some() || !self.address.is_empty() {
+            return None;
+        }
+        let contexts = Contexts::load(&context::path().ok()?).ok()?;
+        contexts.select(self.context.as_deref()).ok().map(|(name, _)| name.to_owned())
+    }
+
+    fn selects_a_cluster(&self) -> bool {
+        let has_context = || {
+            let contexts = context::path().ok().map(|path| Contexts::load(&path));
+            contexts.is_some_and(|contexts| contexts.map_or(true, |contexts| !contexts.contexts.is_empty()))
+        };
+        let is_given = self.context.is_some() || !self.address.is_empty() || self.ca.is_some();
+        is_given || self.token.is_some() || self.token_file.is_some() || has_context()
+    }
+
+    /// Returns the context that the options and environment variables describe. With a token and a
+    /// CA certificate, they are complete. Otherwise, they override the context that `given`
+    /// returns.
+    pub(crate) fn describe(
+        &self,
+        given: impl FnOnce() -> Result<Context, Failure>,
+    ) -> Result<Context, Failure> {
+        let has_token = self.token.is_some() || self.token_file.is_some();
+        let base = match (self.address.is_empty(), has_token, self.ca.is_some()) {
+            (false, true, true) => Context::default(),
+            (_, false, false) => given()?,
+            (is_missing, has_token, has_ca) => {
+                let parts = [
+                    (is_missing, "--address HOST:PORT"),
+                    (!has_token, "--token-file FILE"),
+                    (!has_ca, "--ca FILE"),
+                ];
+                let missing = parts.iter().filter(|(is_missing, _)| *is_missing).map(|(_, option)| *option);
+                let missing = missing.collect::<Vec<_>>().join(", ");
+                return Err(Failure::usage(format!("missing: {missing}")).hint(
+                    "PHALANX_TOKEN and PHALANX_CA are used if they are set: unset them to paste a line instead",
+                ));
+            }
+        };
+        self.override_context(base)
+    }
+
+    fn merged(&self) -> Result<Context, Failure> {
+        let has_token = self.token.is_some() || self.token_file.is_some();
+        let is_whole = self.context.is_none() && !self.address.is_empty() && has_token && self.ca.is_some();
+        self.override_context(match is_whole {
+            true => Context::default(),
+            false => Contexts::load(&context::path()?)?.select(self.context.as_deref())?.1.clone(),
+        })
+    }
+
+    /// Overrides parts of the context with the options and environment variables.
+    fn override_context(&self, mut context: Context) -> Result<Context, Failure> {
+        if !self.address.is_empty() {
+            let addresses =
+                self.address.iter().map(|address| address.trim()).filter(|address| !address.is_empty());
+            context.addresses = addresses.map(str::to_owned).collect();
+        }
+        // The token file can only be given on the command line, so it has priority over an
+        // environment variable.
+        if let Some(file) = &self.token_file {
+            context.token = secret(file)?;
+        } else if let Some(token) = &self.token {
+            context.token.clone_from(token);
+        }
+        if let Some(ca) = &self.ca {
+            context.ca = if ca.trim_start().starts_with("-----BEGIN") { ca.clone() } else { read(ca)? };
+        }
+        Ok(context)
+    }
+}
