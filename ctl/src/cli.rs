@@ -1,5 +1,7 @@
 //! The command line: all commands.
 
+pub(crate) mod complete;
+
 use std::{ffi::OsString, path::PathBuf};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, builder::Resettable};
@@ -20,7 +22,6 @@ use crate::{
         upstream::UpstreamSpec,
         usage, waf,
     },
-    complete,
     failure::Failure,
     global::Global,
     output,

@@ -2,7 +2,10 @@
 //! cluster.
 
 mod addresses;
+pub(crate) mod context;
 mod hint;
+pub(crate) mod local;
+pub(crate) mod members;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -17,8 +20,8 @@ use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 
-use self::addresses::Addresses;
-use crate::{context::Context, failure::Failure};
+use self::{addresses::Addresses, context::Context};
+use crate::failure::Failure;
 
 /// The time limit for a connection to one node.
 const CONNECT: Duration = Duration::from_secs(3);

@@ -5,11 +5,13 @@ use std::{path::PathBuf, time::Duration};
 use clap::Args;
 
 use crate::{
-    client::Client,
-    context::{self, Context, Contexts},
+    client::{
+        Client,
+        context::{self, Context, Contexts},
+        local,
+    },
     failure::Failure,
     input::{read, secret},
-    local,
     output::Format,
 };
 

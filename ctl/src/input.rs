@@ -1,5 +1,6 @@
 //! Reads the user's files, folders and standard input.
 
+pub(crate) mod field;
 mod folder;
 
 use std::{

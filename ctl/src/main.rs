@@ -1,4 +1,7 @@
 //! `gwctl`: the command line client for Phalanx clusters.
+//!
+//! Each module imports only from those after it: `cli`, `command`, `global`, `client`, `output`,
+//! `input`, `failure`, `text`.
 
 // These macros panic if the output cannot be written.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
@@ -7,16 +10,10 @@ mod cli;
 mod client;
 mod clock;
 mod command;
-mod complete;
-mod context;
-mod diff;
 mod failure;
-mod field;
 mod global;
 mod input;
-mod local;
 mod output;
-mod table;
 mod text;
 
 use std::process::ExitCode;
@@ -24,7 +21,7 @@ use std::process::ExitCode;
 use crate::{cli::Cli, failure::Failure};
 
 fn main() -> ExitCode {
-    complete::answer();
+    cli::complete::answer();
     let cli = match Cli::from_line(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {

@@ -1,5 +1,8 @@
 //! Prints results: tables for people, and JSON or YAML for programs.
 
+pub(crate) mod diff;
+pub(crate) mod table;
+
 use std::io::Write;
 
 use clap::ValueEnum;

@@ -13,8 +13,7 @@ use crate::{
     command::history::{Range, objects, when},
     failure::Failure,
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
 };
 
 /// The options of the command.

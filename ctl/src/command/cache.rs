@@ -15,8 +15,7 @@ use crate::{
     command::{Wait, check_lagging, encode, token::format_span},
     failure::Failure,
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
     text::sanitize,
 };
 

@@ -11,10 +11,9 @@ use crate::{
         read,
     },
     failure::Failure,
-    field,
     global::Global,
-    output,
-    table::join_texts,
+    input::field,
+    output::{self, table::join_texts},
 };
 
 /// Commands for certificates.

@@ -7,10 +7,9 @@ use model::{
 
 use crate::{
     command::{check_lagging, object::command_name},
-    diff,
     failure::Failure,
     global::Global,
-    output,
+    output::{self, diff},
     text::sanitize,
 };
 

@@ -20,12 +20,11 @@ use model::{
 
 use self::backup::Backup;
 use crate::{
-    client::{Call, Client},
+    client::{Call, Client, local, members},
     command::{object::name_in_path, token},
-    context::members,
     failure::Failure,
     global::Global,
-    local, output,
+    output,
     text::{sanitize, sanitize_lines},
 };
 

@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::{Value, json};
 
-use crate::{command::object::Spec, failure::Failure, field, table::join_texts};
+use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_texts};
 
 /// The options for a consumer.
 #[derive(Debug, Args)]

@@ -6,13 +6,14 @@ use clap::Subcommand;
 use serde_json::json;
 
 use crate::{
-    client,
+    client::{
+        self,
+        context::{Context, Contexts, path},
+    },
     command::{read, secret},
-    context::{Context, Contexts, path},
     failure::Failure,
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
     text::sanitize,
 };
 

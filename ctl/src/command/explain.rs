@@ -12,8 +12,11 @@ use crate::{
     client::Call,
     failure::Failure,
     global::Global,
-    input, output,
-    table::{Table, omitted_rows},
+    input,
+    output::{
+        self,
+        table::{Table, omitted_rows},
+    },
     text::sanitize,
 };
 

@@ -21,8 +21,10 @@ use crate::{
     },
     failure::Failure,
     global::Global,
-    output,
-    table::{Table, join_items},
+    output::{
+        self,
+        table::{Table, join_items},
+    },
 };
 
 /// The most files in a folder.

@@ -16,8 +16,7 @@ use crate::{
     command::{changes, encode, token::format_span, traffic::format::time},
     failure::Failure,
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
     text::sanitize,
 };
 

@@ -20,8 +20,7 @@ use crate::{
     },
     failure::Failure,
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
     text::sanitize,
 };
 

@@ -8,7 +8,12 @@ use model::{
     duration,
 };
 
-use crate::{client::Call, failure::Failure, global::Global, output, table::Table};
+use crate::{
+    client::Call,
+    failure::Failure,
+    global::Global,
+    output::{self, table::Table},
+};
 
 /// The options of the command.
 #[derive(Debug, Args)]

@@ -17,8 +17,7 @@ use crate::{
     command::{Wait, changes::report, object::put::Put},
     failure::{Failure, NOT_FOUND},
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
 };
 
 /// The command line options for a kind of object.

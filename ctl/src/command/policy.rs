@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::{Value, json};
 
-use crate::{command::object::Spec, diff, failure::Failure, field};
+use crate::{command::object::Spec, failure::Failure, input::field, output::diff};
 
 /// The options for a policy. `--set FIELD=VALUE` changes the settings of the policy type.
 #[derive(Debug, Args)]

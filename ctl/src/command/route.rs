@@ -14,8 +14,8 @@ use crate::{
         upstream::{Protocol, UpstreamSpec},
     },
     failure::Failure,
-    field,
     global::Global,
+    input::field,
 };
 
 /// Commands for routes.

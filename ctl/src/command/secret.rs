@@ -15,8 +15,7 @@ use crate::{
     },
     failure::Failure,
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
 };
 
 /// Commands for secrets.

@@ -4,7 +4,7 @@ use clap::Args;
 use model::Kind;
 use serde_json::{Value, json};
 
-use crate::{command::object::Spec, failure::Failure, field, table::join_items};
+use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_items};
 
 /// The options for a sink.
 #[derive(Debug, Args)]

@@ -14,8 +14,10 @@ use crate::{
     client::Call,
     failure::Failure,
     global::Global,
-    output,
-    table::{Table, omitted_rows},
+    output::{
+        self,
+        table::{Table, omitted_rows},
+    },
 };
 
 /// The options of the command.

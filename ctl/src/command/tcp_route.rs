@@ -16,10 +16,12 @@ use crate::{
         upstream::set_tcp_targets,
     },
     failure::Failure,
-    field,
     global::Global,
-    output,
-    table::{Table, join_texts, omitted_rows},
+    input::field,
+    output::{
+        self,
+        table::{Table, join_texts, omitted_rows},
+    },
     text::sanitize,
 };
 

@@ -9,14 +9,12 @@ use model::{
 use serde::Serialize;
 
 use crate::{
-    client::{self, Call},
+    client::{self, Call, context::Context, members},
     clock::now_ms,
     command::{cluster::status, object::name_in_path},
-    context::{Context, members},
     failure::Failure,
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
     text::sanitize,
 };
 

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use model::Kind;
 use serde_json::{Map, Value, json};
 
-use crate::{command::object::Spec, failure::Failure, field, table::join_items};
+use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_items};
 
 /// The most common options for an upstream. Other fields can be set with `--set` or a file.
 #[derive(Debug, Default, Args)]

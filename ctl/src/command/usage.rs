@@ -8,7 +8,11 @@ use model::{
 };
 
 use crate::{
-    client::Call, command::token::format_expiry, failure::Failure, global::Global, output, table::Table,
+    client::Call,
+    command::token::format_expiry,
+    failure::Failure,
+    global::Global,
+    output::{self, table::Table},
 };
 
 /// The options of the command.

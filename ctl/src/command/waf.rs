@@ -8,8 +8,13 @@ use model::{
 };
 
 use crate::{
-    client::Call, clock::now_ms, command::token::format_span, failure::Failure, global::Global, output,
-    table::Table, text::sanitize,
+    client::Call,
+    clock::now_ms,
+    command::token::format_span,
+    failure::Failure,
+    global::Global,
+    output::{self, table::Table},
+    text::sanitize,
 };
 
 /// Commands for policies of the type `waf`.

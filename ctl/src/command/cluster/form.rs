@@ -8,9 +8,12 @@ use model::api::{ClusterStatus, InitRequest, JoinRequest, JoinResult, NewCluster
 
 use super::{Local, status};
 use crate::{
-    client::Call,
+    client::{
+        Call,
+        context::{Context, Contexts, path},
+        members,
+    },
     command::secret,
-    context::{Context, Contexts, members, path},
     failure::Failure,
     global::Global,
     output,

@@ -5,8 +5,7 @@ use model::NodeId;
 
 use super::status;
 use crate::{
-    client::{Call, Client},
-    context::members,
+    client::{Call, Client, members},
     failure::{Failure, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,

@@ -6,8 +6,11 @@ use http::Method;
 use model::api::RotateSecretsResult;
 
 use crate::{
-    client::Call,
-    context::{Context, Contexts, members, path},
+    client::{
+        Call,
+        context::{Context, Contexts, path},
+        members,
+    },
     failure::Failure,
     global::Global,
     output,

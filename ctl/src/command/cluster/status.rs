@@ -9,13 +9,11 @@ use model::{
 };
 
 use crate::{
-    client::{Call, Client},
+    client::{Call, Client, members},
     command::token::format_expiry,
-    context::members,
     failure::{AUTH, Failure, USAGE},
     global::Global,
-    output,
-    table::Table,
+    output::{self, table::Table},
     text::sanitize,
 };
 

@@ -64,7 +64,7 @@ pub(super) async fn run(
     let mut spec = object.spec;
     if kind == Kind::Certificate {
         // The server adds this information about the certificate. It cannot be edited.
-        crate::field::drop_field(&mut spec, "leaf");
+        crate::input::field::drop_field(&mut spec, "leaf");
     }
     let before = format!(
         "# {} {name}, revision {revision}\n# Save and close to apply your changes. Close without saving to cancel.\n{}",

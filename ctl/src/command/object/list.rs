@@ -10,8 +10,10 @@ use crate::{
     command::{encode, traffic::format::cell},
     failure::Failure,
     global::Global,
-    output,
-    table::{Table, omitted_rows},
+    output::{
+        self,
+        table::{Table, omitted_rows},
+    },
 };
 
 /// The options of `list`.

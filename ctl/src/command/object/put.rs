@@ -13,9 +13,8 @@ use crate::{
     client::{Call, Client},
     command::{Confirm, Wait, changes::report},
     failure::Failure,
-    field,
     global::Global,
-    input,
+    input::{self, field},
 };
 
 /// How often a change is repeated if another user has changed the object at the same time.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::table::{join_items, join_texts};
+use crate::output::table::{join_items, join_texts};
 
 /// Returns the cells for hosts, paths, methods, policies and the action.
 pub(super) fn cells(spec: &Value) -> Vec<String> {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     command::traffic::format::{count, duration, share, worse_route},
-    table::Table,
+    output::table::Table,
     text::{sanitize, sanitize_lines},
 };
 

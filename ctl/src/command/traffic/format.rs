@@ -12,7 +12,7 @@ use model::{
 use crate::{
     clock::now_s,
     command::token::format_span,
-    table::{Table, omitted_rows},
+    output::table::{Table, omitted_rows},
     text::{LINE_WIDTH, sanitize, wrap},
 };
 

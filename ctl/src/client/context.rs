@@ -2,7 +2,6 @@
 //! owner can read.
 
 mod line;
-pub(crate) mod members;
 
 use std::{
     collections::BTreeMap,

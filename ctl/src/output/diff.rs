@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use model::yaml;
 use serde_json::Value;
 
-use crate::{field::identifier, table::join_items, text::sanitize};
+use crate::{input::field::identifier, output::table::join_items, text::sanitize};
 
 /// The maximum length of a value that is shown completely, in characters.
 const VALUE_CHARS_MAX: usize = 200;

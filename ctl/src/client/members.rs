@@ -5,11 +5,11 @@ use http::Method;
 use model::api::{CaCertificate, ClusterStatus};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
-use super::{Contexts, path};
-use crate::{
-    client::{Call, Client},
-    failure::Failure,
+use super::{
+    Call, Client,
+    context::{Contexts, path},
 };
+use crate::failure::Failure;
 
 /// Stores the addresses of all members in this user's contexts of the cluster. Errors are ignored,
 /// because the command itself has succeeded.
