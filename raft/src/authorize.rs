@@ -8,29 +8,24 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use cluster_proto::{peer::join_server, raft::raft_server};
 use http::{Request, Response};
 use http_body::{Body, Frame};
 use model::NodeId;
-use tokio::time::Instant;
 use tonic::{Code, Status, metadata::MetadataValue, service::Routes};
 use tower::{BoxError, Service, ServiceExt};
 
 use crate::{
-    Consensus,
     allowance::Allowance,
+    authenticate::Authenticator,
     budget::{Budgeted, Budgets, Reserved},
     directory::{PeerCertificate, PeerConnection, Standing},
-    roll_call,
 };
 
 /// The call that returns the members.
 const MEMBERS_PATH: &str = "/phalanx.raft.Raft/Members";
-/// Members are asked at most once in this time, because anyone can claim to be a new member.
-const MEMBERS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The metadata key that marks a rejection because the caller was removed from the cluster.
 const REMOVED: &str = "phalanx-removed";
@@ -51,20 +46,20 @@ pub type OnRefusal = Arc<dyn Fn(IpAddr, &str) + Send + Sync>;
 /// The services of the peer port. Each call is authorized before it reaches them. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Authorized {
-    consensus: Consensus,
+    authenticator: Authenticator,
     routes: Routes,
     budgets: Arc<Budgets>,
     on_refusal: OnRefusal,
 }
 
 impl Authorized {
-    pub(crate) fn new(consensus: Consensus, routes: Routes, on_refusal: OnRefusal) -> Self {
+    pub(crate) fn new(authenticator: Authenticator, routes: Routes, on_refusal: OnRefusal) -> Self {
         // Otherwise axum builds its routing table with the first call to each clone.
-        Self { consensus, routes: routes.prepare(), budgets: Arc::default(), on_refusal }
+        Self { authenticator, routes: routes.prepare(), budgets: Arc::default(), on_refusal }
     }
 
-    pub(crate) fn consensus(&self) -> &Consensus {
-        &self.consensus
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
     }
 
     /// Reports a caller that is refused before it has made a call.
@@ -87,7 +82,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let Self { consensus, routes, budgets, on_refusal } = self.clone();
+        let Self { authenticator, routes, budgets, on_refusal } = self.clone();
         Box::pin(async move {
             let connection = request.extensions().get::<PeerConnection>();
             let certificate = connection.and_then(|connection| connection.certificate.as_ref());
@@ -98,7 +93,7 @@ where
                 }
                 status
             };
-            match authorize(&consensus, request.uri().path(), certificate).await {
+            match authorize(&authenticator, request.uri().path(), certificate).await {
                 Ok(Access::Member(caller)) => {
                     let peer = PeerId(caller.certificate.node_id);
                     // A new member may have been unknown at its handshake.
@@ -108,12 +103,13 @@ where
                     request.extensions_mut().insert(peer);
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);
-                    let check =
-                        move || match caller.may_call(consensus.directory().standing(&caller.certificate)) {
-                            Ok(true) => Ok(()),
-                            Ok(false) => Err(raft_only_refusal(peer.0)),
-                            Err(status) => Err(refuse(status)),
-                        };
+                    let check = move || match caller
+                        .may_call(authenticator.directory.standing(&caller.certificate))
+                    {
+                        Ok(true) => Ok(()),
+                        Ok(false) => Err(raft_only_refusal(peer.0)),
+                        Err(status) => Err(refuse(status)),
+                    };
                     let request = request.map(|body| {
                         tonic::body::Body::new(CheckedBody {
                             inner: Budgeted::new(body, budget, reserved.clone()),
@@ -198,7 +194,7 @@ impl Caller {
 
 /// Decides about a call of `path`. Fails for strangers and removed nodes.
 async fn authorize(
-    consensus: &Consensus,
+    authenticator: &Authenticator,
     path: &str,
     certificate: Option<&PeerCertificate>,
 ) -> Result<Access, Status> {
@@ -211,11 +207,11 @@ async fn authorize(
     // Nodes that start at the same time ask each other for the members, and must not wait for each
     // other.
     if path != MEMBERS_PATH {
-        consensus.directory().first_roll_call().await;
+        authenticator.directory.first_roll_call().await;
     }
     let caller =
         Caller { certificate: certificate.clone(), calls_raft: service == raft_server::SERVICE_NAME };
-    match caller.may_call(recognise(consensus, certificate).await)? {
+    match caller.may_call(authenticator.authenticate(certificate).await)? {
         true => Ok(Access::Member(caller)),
         false => Ok(Access::RaftOnly(certificate.node_id)),
     }
@@ -245,29 +241,4 @@ where
         (self.check)()?;
         Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
     }
-}
-
-/// Returns the status of the certificate's holder. Asks the other members if it is unknown, because
-/// a node that was off for a while may not know the current leader.
-pub(crate) async fn recognise(consensus: &Consensus, certificate: &PeerCertificate) -> Standing {
-    let standing = consensus.directory().standing(certificate);
-    if standing != Standing::Unknown {
-        return standing;
-    }
-    let mut asked = consensus.members_asked().clone().lock_owned().await;
-    // Another call may have asked the members in the meantime.
-    let standing = consensus.directory().standing(certificate);
-    if standing != Standing::Unknown || asked.is_some_and(|at: Instant| at.elapsed() < MEMBERS_INTERVAL) {
-        return standing;
-    }
-    // The roll call runs in its own task. Otherwise a caller could cancel each roll call and start
-    // the next one at once.
-    let asker = consensus.clone();
-    let asking = tokio::spawn(async move {
-        roll_call::ask(&asker).await;
-        *asked = Some(Instant::now());
-    });
-    // The task only fails if the node stops.
-    let _ = asking.await;
-    consensus.directory().standing(certificate)
 }

@@ -8,7 +8,11 @@ use model::{
     secrets::{self, StoredSecrets},
 };
 
-use crate::{Consensus, Error, blocking, snapshot::SnapshotFile};
+use crate::{
+    Error,
+    snapshot::{SnapshotFile, Snapshots},
+    state::State,
+};
 
 /// How many secrets of each kind [`Backup::secrets`] names.
 const NAMES_MAX: usize = 10;
@@ -26,31 +30,21 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Writes a backup of `state` next to the snapshots. Blocks the thread.
+    pub(crate) fn write(state: &State, snapshots: &Snapshots) -> Result<Self, Error> {
+        let snapshot = snapshots.write_aside(state)?;
+        let failed = |error: io::Error| Error::io(snapshot.path(), &error);
+        let file = snapshot.open().map_err(failed)?;
+        let bytes = file.length().map_err(failed)?;
+        let secrets = secrets::list(&state.config, &state.cluster, NAMES_MAX);
+        Ok(Self { revision: state.config.revision, bytes, secrets, file, _file: snapshot })
+    }
+
     /// Reads from byte `at` on. Returns the number of bytes read, which is 0 at the end.
     ///
     /// # Errors
     /// The error of the operating system if the file can't be read.
     pub fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
         self.file.read_at(bytes, at)
-    }
-}
-
-impl Consensus {
-    /// Writes a backup of the state that is applied on this node.
-    ///
-    /// # Errors
-    /// [`Error::Io`] if the data folder has no space for the backup.
-    pub async fn backup(&self) -> Result<Backup, Error> {
-        let (state, snapshots) = (self.state(), self.snapshots().clone());
-        let revision = state.config.revision;
-        blocking::run(move || {
-            let snapshot = snapshots.write_aside(&state)?;
-            let failed = |error: io::Error| Error::io(snapshot.path(), &error);
-            let file = snapshot.open().map_err(failed)?;
-            let bytes = file.length().map_err(failed)?;
-            let secrets = secrets::list(&state.config, &state.cluster, NAMES_MAX);
-            Ok(Backup { revision, bytes, secrets, file, _file: snapshot })
-        })
-        .await?
     }
 }

@@ -21,7 +21,7 @@ use openraft::{Raft, async_runtime::WatchReceiver};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::call::{USAGE_ITEMS_MAX, now_ms, random, usage_request};
+pub(crate) use self::call::{USAGE_ITEMS_MAX, random, usage_request};
 pub use self::{
     edit::{Admission, Edit, Expect},
     followers::Followers,
@@ -29,8 +29,9 @@ pub use self::{
     status::{Role, Status},
 };
 use crate::{
-    Channel, Error, Identity, Past, PeerNode, PeerTls, PublicKeys, Storage, Unconfirmed,
+    Backup, Channel, Error, Identity, Past, PeerNode, PeerTls, PublicKeys, Storage, Unconfirmed,
     addresses::{Addresses, SUGGESTED_MAX, is_plausible},
+    authenticate::Authenticator,
     authorize::{Authorized, OnRefusal},
     dial::{Dial, TlsDial},
     directory::Directory,
@@ -41,13 +42,15 @@ use crate::{
     peers::Peers,
     proposer::Proposer,
     roll_call::{self, ClockOffsets},
+    runtime::blocking,
     serve,
     service::Service,
     snapshot::Snapshots,
     state_machine::StateMachine,
     sync::SyncCounts,
     types::Types,
-    unconfirmed::{self, Waiting},
+    unconfirmed,
+    waiting::Waiting,
 };
 
 /// Time limit for committing the first entry of a cluster.
@@ -70,8 +73,6 @@ struct Inner {
     addresses: Addresses,
     levels: Levels,
     clock_offsets: watch::Sender<ClockOffsets>,
-    /// When the other members were last asked who the members are.
-    members_asked: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 /// This node's membership in the Raft group. Cheap to clone.
@@ -93,7 +94,7 @@ impl Consensus {
     ) -> Result<Self, Error> {
         // A malicious leader could invent members with higher ids, and the log can't disprove them.
         announced.retain(|node, _| *node <= identity.node_id);
-        let directory = storage.directory(announced);
+        let directory = Directory::following(&storage, announced);
         let addresses = Addresses::default();
         let (known, book) = (directory.clone(), addresses.clone());
         let dial = Arc::new(TlsDial::new(&identity.cluster_id, &tls.client, known, book));
@@ -147,7 +148,6 @@ impl Consensus {
             addresses,
             levels,
             clock_offsets: watch::Sender::default(),
-            members_asked: Arc::default(),
         };
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;
@@ -169,7 +169,8 @@ impl Consensus {
         on_refusal: OnRefusal,
         shutdown: CancellationToken,
     ) -> Result<(), Error> {
-        serve::serve(listener, tls, self.services(extra, on_refusal), shutdown).await
+        let services = self.services(extra, on_refusal);
+        serve::serve(listener, tls, services, self.settings().descriptors_end, shutdown).await
     }
 
     /// The services of the peer port: the Raft calls, and the services in `extra`.
@@ -186,7 +187,17 @@ impl Consensus {
                     .max_decoding_message_size(cluster_proto::MESSAGE_BYTES_MAX)
                     .max_encoding_message_size(cluster_proto::MESSAGE_BYTES_MAX),
             );
-        Authorized::new(self.clone(), routes, on_refusal)
+        let consensus = self.clone();
+        let authenticator = Authenticator {
+            cluster_id: self.identity().cluster_id.as_str().into(),
+            directory: self.directory().clone(),
+            probe: Arc::new(move || {
+                let consensus = consensus.clone();
+                Box::pin(async move { consensus.ask_members().await })
+            }),
+            probed_at: Arc::default(),
+        };
+        Authorized::new(authenticator, routes, on_refusal)
     }
 
     /// Forms a group of this node alone, which others will reach at `address`, and proposes its
@@ -285,6 +296,15 @@ impl Consensus {
         waiting.as_ref().map(|waiting| (waiting.change.clone(), waiting.left()))
     }
 
+    /// Writes a backup of the state that is applied on this node.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the data folder has no space for the backup.
+    pub async fn backup(&self) -> Result<Backup, Error> {
+        let (state, snapshots) = (self.state(), self.snapshots().clone());
+        blocking::run(move || Backup::write(&state, &snapshots)).await?
+    }
+
     /// Transfers the leadership if this node has it, and stops. Acknowledged writes are already on
     /// the disk.
     pub async fn shutdown(self) -> Result<(), Error> {
@@ -369,10 +389,6 @@ impl Consensus {
     /// it was started.
     pub fn feature_level(&self, node: NodeId) -> Option<u32> {
         self.inner.levels.get(node)
-    }
-
-    pub(crate) fn members_asked(&self) -> &Arc<tokio::sync::Mutex<Option<Instant>>> {
-        &self.inner.members_asked
     }
 
     pub(crate) fn identity(&self) -> &Identity {

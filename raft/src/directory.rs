@@ -18,7 +18,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::{sync::watch, time::Instant};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
-use crate::{handshakes::MemberIps, peers, roll_call::Answer};
+use crate::{Storage, handshakes::MemberIps, peers};
 
 /// How long the applied state counts as the newest after a majority has confirmed it. Members ask
 /// for this every second.
@@ -87,6 +87,27 @@ pub(crate) enum Standing {
     Stranger(String),
 }
 
+/// The list of members that one member has returned to a member probe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MemberReport {
+    pub(crate) from: NodeId,
+    /// The last log entry that the member has applied. The member knows all nodes that were
+    /// admitted up to this entry.
+    pub(crate) applied: u64,
+    /// True if no majority has confirmed the member's state lately.
+    pub(crate) may_lag: bool,
+    pub(crate) members: PublicKeys,
+    /// Removed nodes that the Raft group may still need.
+    pub(crate) leaving: PublicKeys,
+}
+
+impl MemberReport {
+    /// The public key of a node that is a member or leaving.
+    pub(crate) fn public_key(&self, node: NodeId) -> Option<&String> {
+        self.members.get(&node).or_else(|| self.leaving.get(&node))
+    }
+}
+
 /// Looks up nodes by their public keys. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Directory {
@@ -130,7 +151,11 @@ pub(crate) fn is_gone(cluster: &Cluster, applied: Option<u64>, node: NodeId) -> 
 
 /// True if most answers don't list `node`. Its own answer does not count, nor do members that have
 /// not applied its admission.
-fn is_missing_for_most(answers: &[Answer], node: NodeId, is_listed: fn(&Answer, NodeId) -> bool) -> bool {
+fn is_missing_for_most(
+    answers: &[MemberReport],
+    node: NodeId,
+    is_listed: fn(&MemberReport, NodeId) -> bool,
+) -> bool {
     let votes = answers.iter().filter(|answer| answer.from != node && answer.applied >= node.0);
     let (listed, missing): (Vec<_>, Vec<_>) = votes.partition(|answer| is_listed(answer, node));
     missing.len() > listed.len()
@@ -139,8 +164,8 @@ fn is_missing_for_most(answers: &[Answer], node: NodeId, is_listed: fn(&Answer, 
 /// Returns the announcement of a new node if most answers name it, because a single member could
 /// invent it. Members that may lag behind its admission don't count. Otherwise two nodes that
 /// return together would keep each other from accepting a new leader.
-fn announced_by_most(answers: &[&Answer], node: NodeId, public_key: &String) -> Option<Announced> {
-    let (yes, no): (Vec<&Answer>, Vec<&Answer>) =
+fn announced_by_most(answers: &[&MemberReport], node: NodeId, public_key: &String) -> Option<Announced> {
+    let (yes, no): (Vec<&MemberReport>, Vec<&MemberReport>) =
         answers.iter().partition(|answer| answer.public_key(node) == Some(public_key));
     let objections = no.iter().filter(|answer| !answer.may_lag || answer.applied >= node.0).count();
     let announcers = yes.iter().map(|answer| answer.from).collect();
@@ -162,9 +187,13 @@ impl PeerReports {
 }
 
 impl Directory {
-    /// A directory that follows the applied state. `announced` are the members that the cluster
-    /// named when this node joined.
-    pub(crate) fn new(
+    /// Returns a directory that follows the applied state in `storage`. `announced` are the members
+    /// that the cluster named when this node joined.
+    pub(crate) fn following(storage: &Storage, announced: PublicKeys) -> Self {
+        Self::new(storage.cluster(), storage.state_machine.applied(), announced)
+    }
+
+    fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
         applied: watch::Receiver<Option<u64>>,
         announced: PublicKeys,
@@ -246,9 +275,9 @@ impl Directory {
     /// Updates the list of joined and removed nodes from the answers of the other members, if most
     /// of them agree. `refusals` is the number of members that gave no answer because this node
     /// itself was removed.
-    pub(crate) fn update(&self, answers: &[Answer], refusals: usize) {
+    pub(crate) fn update(&self, answers: &[MemberReport], refusals: usize) {
         let cluster = self.cluster.borrow();
-        let missing_from = |is_listed: fn(&Answer, NodeId) -> bool| -> BTreeSet<NodeId> {
+        let missing_from = |is_listed: fn(&MemberReport, NodeId) -> bool| -> BTreeSet<NodeId> {
             cluster
                 .nodes
                 .keys()
@@ -260,7 +289,8 @@ impl Directory {
         let removed = missing_from(|answer, node| answer.members.contains_key(&node));
         let gone = missing_from(|answer, node| answer.public_key(node).is_some());
         // A removed node could invent its successor.
-        let trusted: Vec<&Answer> = answers.iter().filter(|answer| !gone.contains(&answer.from)).collect();
+        let trusted: Vec<&MemberReport> =
+            answers.iter().filter(|answer| !gone.contains(&answer.from)).collect();
         let named = trusted.iter().flat_map(|answer| answer.members.iter().chain(&answer.leaving));
         let unknown = named
             .filter(|(node, _)| !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node));
@@ -371,9 +401,9 @@ mod tests {
         }
     }
 
-    fn answer(from: u64, applied: u64, members: &[(u64, &str)]) -> Answer {
+    fn answer(from: u64, applied: u64, members: &[(u64, &str)]) -> MemberReport {
         let members = members.iter().map(|(node, key)| (NodeId(*node), (*key).to_owned()));
-        Answer {
+        MemberReport {
             from: NodeId(from),
             applied,
             may_lag: false,
@@ -420,7 +450,7 @@ mod tests {
     fn nodes_that_others_list_as_leaving_may_still_call_raft() {
         let directory = directory(PublicKeys::new());
         let leaving = PublicKeys::from([(NodeId(1), "one".into()), (NodeId(11), "eleven".into())]);
-        directory.update(&[Answer { leaving, ..answer(3, 20, &[]) }], 0);
+        directory.update(&[MemberReport { leaving, ..answer(3, 20, &[]) }], 0);
         assert_eq!(directory.standing(&certificate(1, "one")), Standing::RaftOnly);
         assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::RaftOnly);
         directory.update(&[answer(4, 20, &[])], 0);
@@ -431,7 +461,7 @@ mod tests {
     fn a_member_that_lags_can_t_outvote_the_announcement_of_a_later_node() {
         let directory = directory(PublicKeys::new());
         let announcer = answer(1, 20, &[(1, "one"), (15, "new")]);
-        let lagging = |applied, members| Answer { may_lag: true, ..answer(4, applied, members) };
+        let lagging = |applied, members| MemberReport { may_lag: true, ..answer(4, applied, members) };
         for (other, standing) in [
             (lagging(14, &[(1, "one")]), Standing::RaftOnly),
             (lagging(15, &[(1, "one")]), Standing::Unknown),

@@ -4,8 +4,6 @@ use std::{io, path::PathBuf, time::Duration};
 
 use model::{Code, Revision, Violation, feature::TooOld};
 
-use crate::record::BadRecord;
-
 /// An error of Raft or its storage.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
@@ -116,5 +114,25 @@ impl From<journal::Error> for Error {
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         Self::other(error)
+    }
+}
+
+/// Why a record can't be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BadRecord {
+    #[error(transparent)]
+    Damaged(#[from] journal::BadRecord),
+    #[error("the record can't be read: {0}")]
+    Payload(String),
+    #[error(transparent)]
+    TooOld(#[from] TooOld),
+}
+
+impl From<cluster_proto::convert::Error> for BadRecord {
+    fn from(error: cluster_proto::convert::Error) -> Self {
+        match error {
+            cluster_proto::convert::Error::TooOld(error) => Self::TooOld(error),
+            error => Self::Payload(error.to_string()),
+        }
     }
 }

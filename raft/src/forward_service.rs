@@ -13,11 +13,10 @@ use crate::{
     Command,
     authorize::PeerId,
     consensus::{USAGE_ITEMS_MAX, usage_request},
-    convert_error,
     forward::{self, Forwarded},
     membership,
     proposer::Conditions,
-    service::{Service, check},
+    service::{Service, check, convert_error},
     types::read_usage_report,
 };
 

@@ -16,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use crate::{
-    Error, blocking,
+    Error,
+    runtime::blocking,
     snapshot::{SnapshotFile, Snapshots},
 };
 

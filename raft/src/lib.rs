@@ -6,9 +6,9 @@
 
 mod addresses;
 mod allowance;
+mod authenticate;
 mod authorize;
 mod backup;
-mod blocking;
 mod boot;
 mod budget;
 mod consensus;
@@ -39,10 +39,11 @@ mod record;
 mod removal;
 mod restore;
 mod roll_call;
+mod runtime;
 mod serve;
 mod service;
 #[cfg(test)]
-pub mod sim;
+mod sim;
 mod snapshot;
 mod state;
 mod state_machine;
@@ -53,6 +54,7 @@ mod suite;
 mod sync;
 mod types;
 mod unconfirmed;
+mod waiting;
 mod wire;
 
 pub use authorize::{OnRefusal, PeerId};
@@ -69,7 +71,3 @@ pub use roll_call::ClockOffsets;
 pub use storage::Storage;
 pub use sync::SyncCounts;
 pub use types::{Command, Link, PeerNode, Request, Response};
-
-fn convert_error(error: cluster_proto::convert::Error) -> tonic::Status {
-    tonic::Status::invalid_argument(error.to_string())
-}

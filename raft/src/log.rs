@@ -15,8 +15,9 @@ use prost::Message;
 
 use crate::{
     Error,
+    error::BadRecord,
     journal::{Journal, Record},
-    record::{BadRecord, EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, LogIdRecord, VoteRecord},
+    record::{EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, LogIdRecord, VoteRecord},
     sync::{Raise, Syncer},
     types::{Entry, LogId, Request, Types, Vote, log_id, term},
     wire,

@@ -20,8 +20,9 @@ use openraft::{
 use tonic::{Request, Response, Status};
 
 use crate::{
-    Channel, blocking,
+    Channel,
     peers::Peers,
+    runtime::blocking,
     snapshot::SnapshotFile,
     types::{CommittedLeaderId, LogId, PeerNode, Types, Vote},
     wire,

@@ -9,7 +9,7 @@ use imbl::{HashMap, OrdMap};
 use model::{Code, Op};
 use prost::Message;
 
-use crate::{Command, Error, Response, types::usage_report};
+use crate::{Command, Error, Response, record::OutcomeRecord, types::usage_report};
 
 /// The most outcomes that are kept. The oldest is removed first.
 pub(crate) const OUTCOMES_MAX: usize = 10_000;
@@ -21,6 +21,22 @@ pub(crate) struct StoredOutcome {
     /// The fingerprint of the request.
     pub fingerprint: u32,
     pub response: Response,
+}
+
+impl From<&StoredOutcome> for OutcomeRecord {
+    fn from(kept: &StoredOutcome) -> Self {
+        let StoredOutcome { key, fingerprint, response } = kept;
+        Self { key: key.clone(), response: Some(response.into()), fingerprint: *fingerprint }
+    }
+}
+
+impl TryFrom<OutcomeRecord> for StoredOutcome {
+    type Error = cluster_proto::convert::Error;
+
+    fn try_from(record: OutcomeRecord) -> Result<Self, Self::Error> {
+        let OutcomeRecord { key, fingerprint, response } = record;
+        Ok(Self { key, fingerprint, response: response.unwrap_or_default().try_into()? })
+    }
 }
 
 /// The newest outcomes, by the index of their log entry. Cheap to clone.

@@ -24,10 +24,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::check::{Checked, check, find_violations};
 use crate::{
-    Admission, Command, Edit, Error, Request, Response, blocking,
+    Admission, Command, Edit, Error, Request, Response,
     forward::Forwarded,
     levels::Levels,
     removal::Attendance,
+    runtime::blocking,
     state_machine::StateMachine,
     types::{LogId, Types},
 };

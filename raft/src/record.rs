@@ -4,30 +4,18 @@
 //! frozen (docs/adr/0001).
 
 pub(crate) use journal::seal;
-use model::feature::TooOld;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::outcomes::StoredOutcome;
+use crate::error::BadRecord;
 
-/// Why a record can't be read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadRecord {
-    #[error(transparent)]
-    Damaged(#[from] journal::BadRecord),
-    #[error("the record can't be read: {0}")]
-    Payload(String),
-    #[error(transparent)]
-    TooOld(#[from] TooOld),
-}
-
-impl From<cluster_proto::convert::Error> for BadRecord {
-    fn from(error: cluster_proto::convert::Error) -> Self {
-        match error {
-            cluster_proto::convert::Error::TooOld(error) => Self::TooOld(error),
-            error => Self::Payload(error.to_string()),
-        }
-    }
+/// One step of a batch of writes to the store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Sets the value of a key.
+    Put(Vec<u8>, Vec<u8>),
+    /// Deletes a key.
+    Delete(Vec<u8>),
 }
 
 /// Returns the payload of the record with this key.
@@ -144,22 +132,6 @@ pub(crate) struct OutcomeRecord {
     pub response: Option<cluster_proto::command::Response>,
     #[prost(fixed32, tag = "3")]
     pub fingerprint: u32,
-}
-
-impl From<&StoredOutcome> for OutcomeRecord {
-    fn from(kept: &StoredOutcome) -> Self {
-        let StoredOutcome { key, fingerprint, response } = kept;
-        Self { key: key.clone(), response: Some(response.into()), fingerprint: *fingerprint }
-    }
-}
-
-impl TryFrom<OutcomeRecord> for StoredOutcome {
-    type Error = cluster_proto::convert::Error;
-
-    fn try_from(record: OutcomeRecord) -> Result<Self, Self::Error> {
-        let OutcomeRecord { key, fingerprint, response } = record;
-        Ok(Self { key, fingerprint, response: response.unwrap_or_default().try_into()? })
-    }
 }
 
 #[cfg(test)]

@@ -15,7 +15,12 @@ use model::NodeId;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Consensus, authorize::says_removed, consensus::now_ms, directory::PublicKeys};
+use crate::{
+    Consensus,
+    authorize::says_removed,
+    directory::{MemberReport, PublicKeys},
+    runtime::now_ms,
+};
 
 /// How long to wait for the answer of a member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,27 +31,6 @@ const INTERVAL_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 
 /// How far the clocks of other members are ahead of this node's, in milliseconds.
 pub type ClockOffsets = BTreeMap<NodeId, i64>;
-
-/// The answer of a member to the question who the members are.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
-    pub(crate) from: NodeId,
-    /// The last log entry that the member has applied. The member knows all nodes that were
-    /// admitted up to this entry.
-    pub(crate) applied: u64,
-    /// True if no majority has confirmed the member's state lately.
-    pub(crate) may_lag: bool,
-    pub(crate) members: PublicKeys,
-    /// Removed nodes that the Raft group may still need.
-    pub(crate) leaving: PublicKeys,
-}
-
-impl Answer {
-    /// The public key of a node that is a member or leaving.
-    pub(crate) fn public_key(&self, node: NodeId) -> Option<&String> {
-        self.members.get(&node).or_else(|| self.leaving.get(&node))
-    }
-}
 
 fn public_keys(nodes: Vec<KnownMember>) -> PublicKeys {
     nodes.into_iter().map(|node| (NodeId(node.node_id), node.public_key)).collect()
@@ -129,7 +113,7 @@ pub(crate) async fn ask(consensus: &Consensus) -> RollCall {
                     consensus.addresses().set_passed_on(NodeId(member.node_id), &member.address);
                 }
                 let (members, leaving) = (public_keys(members), public_keys(leaving));
-                answers.push(Answer { from, applied, may_lag, members, leaving });
+                answers.push(MemberReport { from, applied, may_lag, members, leaving });
             }
             Some(Err(refusal)) if says_removed(&refusal) => refusals += 1,
             Some(Err(_)) | None => {}

@@ -36,7 +36,7 @@ use tower::ServiceExt;
 use crate::{
     Error, PeerTls,
     allowance::{Allowance, LimitedReader},
-    authorize::{Authorized, recognise},
+    authorize::Authorized,
     directory::{PeerCertificate, PeerConnection, Standing},
     handshakes::{Direction, HandshakePlaces},
     places::{Places, network_of},
@@ -67,19 +67,20 @@ struct Accepted {
     member: Option<NodeId>,
 }
 
-/// Serves the peer port until `shutdown`.
+/// Serves the peer port until `shutdown`. File descriptors from `descriptors_end` on are reserved
+/// for storage.
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: &PeerTls,
     services: Authorized,
+    descriptors_end: i32,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
-    let descriptors_end = services.consensus().settings().descriptors_end;
     let mut config = (*tls.server).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let mut handshakes = JoinSet::<io::Result<Accepted>>::new();
-    let member_ips = &services.consensus().directory().ips;
+    let member_ips = &services.authenticator().directory.ips;
     let mut handshake_places = HandshakePlaces::new(member_ips.clone());
     let mut connections = JoinSet::<()>::new();
     let mut member_places = Places::<NodeId>::new(usize::MAX, MEMBER_CONNECTIONS_MAX);
@@ -159,15 +160,15 @@ async fn accept(
     services: Authorized,
 ) -> io::Result<Accepted> {
     tcp.set_nodelay(true)?;
-    let consensus = services.consensus();
+    let authenticator = services.authenticator();
     let (allowance, (reader, writer)) = (Allowance::default(), tcp.into_split());
     let accepting = async {
         let stream = tls.accept(join(allowance.limit(reader), writer)).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let cluster_id = &consensus.identity().cluster_id;
+        let cluster_id = &authenticator.cluster_id;
         let certificate = certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
         let member = match &certificate {
-            Some(certificate) => match recognise(consensus, certificate).await {
+            Some(certificate) => match authenticator.authenticate(certificate).await {
                 Standing::Member | Standing::RaftOnly => Some(certificate.node_id),
                 Standing::Removed(reason) | Standing::Stranger(reason) => {
                     services.report_refusal(address.ip(), &reason);
@@ -213,7 +214,8 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
             .max_concurrent_streams(4);
         STRANGER_TIMEOUT
     };
-    let (consensus, certificate) = (services.consensus().clone(), member.and(connection.certificate.clone()));
+    let directory = services.authenticator().directory.clone();
+    let certificate = member.and(connection.certificate.clone());
     let service = tower::service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(connection.clone());
         request.extensions_mut().insert(allowance.clone());
@@ -226,7 +228,7 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
         _ = timeout(limit, &mut serving) => return,
         () = shutdown.cancelled() => {}
         // The connection has the limits of a member, so a removed node must not keep it.
-        Some(()) = async { consensus.directory().wait_for_removal(certificate.as_ref()?).await } => {}
+        Some(()) = async { directory.wait_for_removal(certificate.as_ref()?).await } => {}
     }
     serving.as_mut().graceful_shutdown();
     let _ = timeout(CLOSE_TIMEOUT, serving).await;

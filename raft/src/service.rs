@@ -17,12 +17,8 @@ use openraft::{
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    authorize::PeerId,
-    consensus::{Consensus, now_ms},
-    convert_error,
-    incoming::Incoming,
-    peers::Identity,
-    plausible, wire,
+    authorize::PeerId, consensus::Consensus, incoming::Incoming, peers::Identity, plausible, runtime::now_ms,
+    wire,
 };
 
 /// The service. Cheap to clone.
@@ -30,6 +26,11 @@ use crate::{
 pub(crate) struct Service {
     pub(crate) consensus: Consensus,
     pub(crate) incoming: Incoming,
+}
+
+/// Returns the status for a request that can't be decoded.
+pub(crate) fn convert_error(error: cluster_proto::convert::Error) -> Status {
+    Status::invalid_argument(error.to_string())
 }
 
 /// Checks that a call by this member is meant for this node of this cluster, and that it comes from

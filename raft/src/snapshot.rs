@@ -20,7 +20,8 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::{
     Error,
-    record::{self, AppliedRecord, BadRecord},
+    error::BadRecord,
+    record::{self, AppliedRecord},
     state::State,
     types::LogId,
     wire,

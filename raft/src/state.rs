@@ -18,10 +18,10 @@ use self::cluster::{cluster_parts, secrets};
 pub(crate) use self::records::{object_record, stored_object};
 use crate::{
     Error,
+    error::BadRecord,
     history::{Applied, History, HistoryKey, Unconfirmed},
     outcomes::{self, Outcomes, StoredOutcome},
-    record::{self, BadRecord, OutcomeRecord},
-    store::Step,
+    record::{self, OutcomeRecord, Step},
     types::{Command, Entry, LogId, Request, Response, StoredMembership},
 };
 

@@ -15,13 +15,15 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::{
-    Error, Unconfirmed, blocking,
+    Error, Unconfirmed,
+    record::Step,
+    runtime::blocking,
     snapshot::{SnapshotFile, Snapshots},
     state::{APPLIED, SPACES, State, key},
-    store::{Step, Store},
+    store::Store,
     sync::{Raise, SyncCounts, Syncer},
     types::{CommittedLeaderId, LogId, PeerNode, Response, SnapshotMeta, StoredMembership, Types},
-    unconfirmed::Waiting,
+    waiting::Waiting,
 };
 
 /// The most log entries in one batch.

@@ -10,7 +10,6 @@ use tokio::sync::watch;
 use crate::{
     Error,
     boot::{self, Boot},
-    directory::{Directory, PublicKeys},
     high_water::{HighWater, Mark},
     journal::{Journal, Record, SEGMENT_BYTES},
     log::{self, Log},
@@ -191,11 +190,6 @@ impl Storage {
     /// The applied state of the cluster, such as its members.
     pub fn cluster(&self) -> watch::Receiver<Arc<Cluster>> {
         self.state_machine.cluster()
-    }
-
-    /// A directory of the members' public keys, which follows the applied state.
-    pub(crate) fn directory(&self, announced: PublicKeys) -> Directory {
-        Directory::new(self.state_machine.cluster(), self.state_machine.applied(), announced)
     }
 }
 

@@ -9,16 +9,7 @@ pub(crate) mod sled;
 
 use std::{path::Path, sync::Arc};
 
-use crate::Error;
-
-/// One step of a batch.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Step {
-    /// Sets the value of a key.
-    Put(Vec<u8>, Vec<u8>),
-    /// Deletes a key.
-    Delete(Vec<u8>),
-}
+use crate::{Error, record::Step};
 
 /// A key and its value.
 pub(crate) type KeyValue = (Vec<u8>, Vec<u8>);

@@ -11,7 +11,7 @@ use model::{
     usage::QuotaUsage,
 };
 
-use crate::consensus::now_ms;
+use crate::runtime::now_ms;
 
 /// The types that this crate uses with openraft: standard Raft, with one leader per term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ impl openraft::RaftTypeConfig for Types {
     #[cfg(not(test))]
     type AsyncRuntime = openraft::impls::TokioRuntime;
     #[cfg(test)]
-    type AsyncRuntime = crate::sim::runtime::Seeded;
+    type AsyncRuntime = crate::runtime::simulated::Seeded;
     type Responder<T>
         = openraft::impls::OneshotResponder<Self, T>
     where

@@ -1,16 +1,12 @@
 //! Changes that must be confirmed. If nobody does that in time, the leader reverts them.
-//!
-//! The time runs on the monotonic clock of each node, from the moment when the node has applied the
-//! change. So a wrong clock does no harm. Only after a restart, the time in the log entry counts.
 
 use std::time::Duration;
 
 use model::{Kind, Op, event::Action};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Consensus, Edit, Error, Role, Unconfirmed, consensus::now_ms, forward::Forwarded, proposer::Conditions,
+    Consensus, Edit, Error, Role, Unconfirmed, forward::Forwarded, proposer::Conditions, waiting::Waiting,
 };
 
 /// The author of a revert.
@@ -22,52 +18,25 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// The time limit for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A change that must be confirmed, with the end of its time on this node's clock.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Waiting {
-    pub(crate) change: Unconfirmed,
-    until: Instant,
-}
-
-impl Waiting {
-    /// For a change that this node has just applied.
-    pub(crate) fn from_now(change: Unconfirmed) -> Self {
-        let until = Instant::now() + Duration::from_millis(change.within_ms);
-        Self { change, until }
+/// Checks that an edit may be made while a change waits. Operators can still revoke keys, tokens and
+/// sessions. Everything else would make it uncertain that the old config still fits.
+pub(crate) fn check_edit(waiting: &Waiting, edit: &Edit) -> Result<(), Error> {
+    let Unconfirmed { revision, author, .. } = &waiting.change;
+    let is_revocation = |op: &Op| match op {
+        Op::Delete { kind, .. } => matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey),
+        Op::Put { kind, .. } => matches!(kind, Kind::Revocation | Kind::RotatingKey),
+        Op::SetCreated { .. } => false,
+    };
+    if edit.reverts_unconfirmed == Some(*revision)
+        || edit.confirm_within.is_none() && edit.ops.iter().all(is_revocation)
+    {
+        return Ok(());
     }
-
-    /// For a change that an earlier process of this node has applied.
-    pub(crate) fn after_restart(change: &Unconfirmed) -> Self {
-        let passed_ms = now_ms().saturating_sub(change.at_ms);
-        let left = Duration::from_millis(change.within_ms.saturating_sub(passed_ms));
-        Self { change: change.clone(), until: Instant::now() + left }
-    }
-
-    /// The time that is left.
-    pub(crate) fn left(&self) -> Duration {
-        self.until.saturating_duration_since(Instant::now())
-    }
-
-    /// Checks that an edit may be made while this change waits. People can still revoke keys, tokens and
-    /// sessions. Everything else would make it uncertain that the old config still fits.
-    pub(crate) fn check(&self, edit: &Edit) -> Result<(), Error> {
-        let Unconfirmed { revision, author, .. } = &self.change;
-        let is_revocation = |op: &Op| match op {
-            Op::Delete { kind, .. } => matches!(kind, Kind::Key | Kind::Revocation | Kind::RotatingKey),
-            Op::Put { kind, .. } => matches!(kind, Kind::Revocation | Kind::RotatingKey),
-            Op::SetCreated { .. } => false,
-        };
-        if edit.reverts_unconfirmed == Some(*revision)
-            || edit.confirm_within.is_none() && edit.ops.iter().all(is_revocation)
-        {
-            return Ok(());
-        }
-        let left = model::duration::format(Duration::from_secs(self.left().as_secs()));
-        Err(Error::Unconfirmed(format!(
-            "revision {revision} by {author} must be confirmed first, and is reverted in {left} otherwise. Nothing was \
+    let left = model::duration::format(Duration::from_secs(waiting.left().as_secs()));
+    Err(Error::Unconfirmed(format!(
+        "revision {revision} by {author} must be confirmed first, and is reverted in {left} otherwise. Nothing was \
              changed. To keep it: gwctl confirm; to undo it now: gwctl revert {revision}"
-        )))
-    }
+    )))
 }
 
 /// On the leader, reverts a change whose time is over, until `stop` is cancelled.
@@ -147,29 +116,15 @@ mod tests {
 
     use super::*;
 
-    fn change(at_ms: u64) -> Unconfirmed {
-        Unconfirmed { revision: model::Revision(7), author: "ana".into(), at_ms, within_ms: 60_000 }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_wrong_clock_never_makes_the_time_longer() {
-        let hour_ms = 3_600_000;
-        let left_s = |at_ms| Waiting::after_restart(&change(at_ms)).left().as_secs_f64().round();
-        assert_eq!(left_s(now_ms() - 20_000), 40.0);
-        assert_eq!((left_s(now_ms() + hour_ms), left_s(now_ms() - hour_ms)), (60.0, 0.0));
-        // A running process does not use that clock.
-        let waiting = Waiting::from_now(change(now_ms() - hour_ms));
-        tokio::time::advance(Duration::from_secs(20)).await;
-        assert_eq!(waiting.left(), Duration::from_secs(40));
-    }
-
     #[tokio::test]
     async fn only_revocations_are_possible_before_the_confirmation() {
-        let waiting = Waiting::from_now(change(now_ms()));
+        let change =
+            Unconfirmed { revision: model::Revision(7), author: "ana".into(), at_ms: 0, within_ms: 60_000 };
+        let waiting = Waiting::from_now(change);
         let name = || Name::new("a").unwrap();
         let put = |kind| Op::Put { kind, name: name(), doc: b"{}".as_slice().into() };
         let delete = |kind| Op::Delete { kind, name: name() };
-        let is_possible = |ops| waiting.check(&Edit { ops, ..Edit::default() }).is_ok();
+        let is_possible = |ops| check_edit(&waiting, &Edit { ops, ..Edit::default() }).is_ok();
         assert!(is_possible(vec![delete(Kind::Key), put(Kind::Revocation), put(Kind::RotatingKey)]));
         for op in [put(Kind::Key), put(Kind::Route), delete(Kind::Secret), delete(Kind::Upstream)] {
             assert!(!is_possible(vec![delete(Kind::Key), op]));
@@ -179,8 +134,8 @@ mod tests {
             reverts_unconfirmed: Some(model::Revision(revision)),
             ..Edit::default()
         };
-        assert!(waiting.check(&revert(7)).is_ok());
-        let refused = waiting.check(&revert(8)).unwrap_err().to_string();
+        assert!(check_edit(&waiting, &revert(7)).is_ok());
+        let refused = check_edit(&waiting, &revert(8)).unwrap_err().to_string();
         assert!(refused.contains("revision 7 by ana") && refused.contains("gwctl confirm"), "{refused}");
     }
 }

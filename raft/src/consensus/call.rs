@@ -242,19 +242,6 @@ pub(crate) fn usage_request(report: Vec<QuotaUsage>) -> Request {
     Request::new("usage", Command::Usage(report))
 }
 
-/// The current time, in milliseconds since the Unix epoch.
-#[cfg(test)]
-pub(crate) fn now_ms() -> u64 {
-    crate::sim::runtime::now_ms()
-}
-
-/// The current time, in milliseconds since the Unix epoch.
-#[cfg(not(test))]
-pub(crate) fn now_ms() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Returns a unique number. It is not secret: it is the output of SipHash with random keys.
 pub(crate) fn random() -> u64 {
     use std::hash::{BuildHasher, Hasher, RandomState};

@@ -8,7 +8,8 @@ use std::{
 
 use crate::{
     Error,
-    store::{Pair, Step, Store},
+    record::Step,
+    store::{Pair, Store},
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -5,7 +5,8 @@ use prost::Message;
 
 use super::{Head, History};
 use crate::{
-    record::{BadRecord, ObjectRecord},
+    error::BadRecord,
+    record::ObjectRecord,
     state::{kind_byte, kind_of_byte, object_record, read_json, stored_object},
 };
 

@@ -7,7 +7,10 @@ use ::journal::{Position, Replay};
 use prost::Message;
 
 use super::record::{Record, State};
-use crate::record::{BadRecord, LogIdRecord, VoteRecord};
+use crate::{
+    error::BadRecord,
+    record::{LogIdRecord, VoteRecord},
+};
 
 /// A log entry in the journal.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,10 @@
 
 use prost::Message;
 
-use crate::record::{BadRecord, EntryV1, LogIdRecord, VoteRecord};
+use crate::{
+    error::BadRecord,
+    record::{EntryV1, LogIdRecord, VoteRecord},
+};
 
 // Kind 0 is the header of a segment, which the crate `journal` writes.
 const ENTRY: u8 = 1;

@@ -7,14 +7,9 @@ use model::{
 
 use super::{Job, Proposal};
 use crate::{
-    Admission, Command, Edit, Error, Link, Request, Unconfirmed,
-    consensus::{now_ms, random},
-    forward::Forwarded,
-    levels::Levels,
-    outcomes,
-    state::State,
-    state_machine::StateMachine,
-    unconfirmed::Waiting,
+    Admission, Command, Edit, Error, Link, Request, Unconfirmed, consensus::random, forward::Forwarded,
+    levels::Levels, outcomes, runtime::now_ms, state::State, state_machine::StateMachine, unconfirmed,
+    waiting::Waiting,
 };
 
 /// The result of checking a batch of jobs.
@@ -254,7 +249,7 @@ impl Expected<'_> {
                 what: format!("revision {revision} does not wait for a confirmation any more"),
                 current: self.config.revision,
             }),
-            _ => self.waiting.as_ref().map_or(Ok(()), |waiting| waiting.check(edit)),
+            _ => self.waiting.as_ref().map_or(Ok(()), |waiting| unconfirmed::check_edit(waiting, edit)),
         }
     }
 

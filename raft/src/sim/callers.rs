@@ -19,7 +19,7 @@ use tower::ServiceExt;
 use super::{group::Group, runtime::seed};
 use crate::{
     Command, Consensus, Edit, Error, Request, Settings,
-    authorize::{Authorized, PeerId, recognise},
+    authorize::{Authorized, PeerId},
     directory::{PeerCertificate, PeerConnection},
     forward::Forwarded,
     proposer::Conditions,
@@ -49,7 +49,7 @@ fn call(
     node_id: NodeId,
     parts: impl Stream<Item = Bytes> + Send + 'static,
 ) -> JoinHandle<Code> {
-    let public_key = services.consensus().directory().public_key(node_id).unwrap();
+    let public_key = services.authenticator().directory.public_key(node_id).unwrap();
     let certificate = Some(PeerCertificate { node_id, public_key });
     let connection = PeerConnection { address: ([127, 0, 0, 1], 1).into(), certificate };
     let body = StreamBody::new(parts.map(|part| Ok::<_, Infallible>(Frame::data(part))));
@@ -63,9 +63,9 @@ fn call(
 async fn a_roll_call_finishes_although_the_stranger_cancels_its_call() {
     let (group, leader, _) = form_pair().await;
     let unknown = PeerCertificate { node_id: NodeId(1 << 40), public_key: "unknown".to_owned() };
-    *leader.members_asked().lock().await = None;
-    assert!(recognise(&leader, &unknown).now_or_never().is_none());
-    assert!(leader.members_asked().lock().await.is_some());
+    let services = leader.services(Routes::default(), Arc::new(|_, _| {}));
+    assert!(services.authenticator().authenticate(&unknown).now_or_never().is_none());
+    assert!(services.authenticator().probed_at.lock().await.is_some());
     group.net.close();
 }
 

@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     Admission, Consensus, Error, Identity, PublicKeys, Settings, Storage, addresses::Addresses,
-    storage::Backend,
+    directory::Directory, storage::Backend,
 };
 
 pub(super) const CLUSTER: &str = "simulated";
@@ -187,7 +187,7 @@ impl Group {
             (members[&id].address.clone(), members[&id].announced.clone())
         };
         let dial = Arc::new(SimDial { net: self.net.clone(), node: id, public_key, alive });
-        let known = (storage.directory(announced), Addresses::default());
+        let known = (Directory::following(&storage, announced), Addresses::default());
         Consensus::start_over(storage, identity, dial, known, Arc::new(AdmitAll), self.settings.clone()).await
     }
 

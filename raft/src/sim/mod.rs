@@ -21,6 +21,7 @@ mod net;
 mod records;
 mod replay;
 mod run;
-pub mod runtime;
 mod seeds;
 mod slow_disks;
+
+use crate::runtime::simulated as runtime;

@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{
     Error,
-    record::{self, AppliedRecord},
+    record::{self, AppliedRecord, Step},
     state::APPLIED,
-    store::{Pair, Step, Store, Stores},
+    store::{Pair, Store, Stores},
 };
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;

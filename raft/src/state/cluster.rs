@@ -10,7 +10,7 @@ use model::{
 };
 
 use super::{json, read_json};
-use crate::record::BadRecord;
+use crate::error::BadRecord;
 
 /// The key of the feature level, which sorts before all other records of the cluster.
 const FEATURE_LEVEL: &[u8] = b"a";

@@ -11,8 +11,8 @@ use super::{
     json, key, kind_of_byte, object_key, part_key, read_json,
 };
 use crate::{
-    record::{self, AppliedRecord, BadRecord, ObjectRecord, OutcomeRecord},
-    store::Step,
+    error::BadRecord,
+    record::{self, AppliedRecord, ObjectRecord, OutcomeRecord, Step},
     wire,
 };
 

@@ -9,8 +9,8 @@ use std::{
     },
 };
 
-use super::{Pair, Step, Store, Stores};
-use crate::Error;
+use super::{Pair, Store, Stores};
+use crate::{Error, record::Step};
 
 /// The size of sled's page cache. It is small because frequently used data, such as the config, is
 /// in memory anyway.

@@ -1,4 +1,4 @@
-//! The tokio runtime for openraft, with random numbers that depend only on a seed.
+//! The runtime of simulations: a paused clock, and random numbers that depend only on a seed.
 
 use std::{cell::Cell, future::Future, time::Duration};
 
