@@ -3,10 +3,22 @@
 mod call;
 mod edit;
 mod followers;
+pub(crate) mod forward;
+mod forward_service;
+mod incoming;
 mod leader;
+mod levels;
+mod member_probe;
+mod membership;
+mod message_validation;
+mod network;
+pub(crate) mod proposer;
+mod removal;
 mod report;
+pub(crate) mod service;
 mod settings;
 mod status;
+mod unconfirmed;
 
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -25,32 +37,29 @@ pub(crate) use self::call::{USAGE_ITEMS_MAX, random, usage_request};
 pub use self::{
     edit::{Admission, Edit, Expect},
     followers::Followers,
+    member_probe::ClockOffsets,
     settings::Settings,
     status::{Role, Status},
 };
+use self::{incoming::Incoming, levels::Levels, network::Network, proposer::Proposer, service::Service};
 use crate::{
-    Backup, Channel, Error, Identity, Past, PeerNode, PeerTls, PublicKeys, Storage, Unconfirmed,
-    addresses::{Addresses, SUGGESTED_MAX, is_plausible},
-    authenticate::Authenticator,
-    authorize::{Authorized, OnRefusal},
-    dial::{Dial, TlsDial},
-    directory::Directory,
-    incoming::Incoming,
-    levels::Levels,
-    membership,
-    network::Network,
-    peers::Peers,
-    proposer::Proposer,
-    roll_call::{self, ClockOffsets},
+    Error,
+    peer::{
+        addresses::{Addresses, SUGGESTED_MAX, is_plausible},
+        authenticate::Authenticator,
+        authorize::{Authorized, OnRefusal},
+        dial::{Channel, Dial, TlsDial},
+        directory::{Directory, PublicKeys},
+        peers::{Identity, PeerTls, Peers},
+        serve,
+    },
     runtime::blocking,
-    serve,
-    service::Service,
-    snapshot::Snapshots,
-    state_machine::StateMachine,
-    sync::SyncCounts,
-    types::Types,
-    unconfirmed,
-    waiting::Waiting,
+    state::{
+        history::{Past, Unconfirmed},
+        types::{PeerNode, Types},
+        waiting::Waiting,
+    },
+    storage::{Storage, backup::Backup, snapshot::Snapshots, state_machine::StateMachine, sync::SyncCounts},
 };
 
 /// Time limit for committing the first entry of a cluster.
@@ -151,7 +160,7 @@ impl Consensus {
         };
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;
-        tasks.spawn(roll_call::repeat(consensus.clone(), stop.clone()));
+        tasks.spawn(member_probe::repeat(consensus.clone(), stop.clone()));
         tasks.spawn(report::keep(consensus.clone(), stop.clone()));
         tasks.spawn(unconfirmed::keep(consensus.clone(), stop.clone()));
         tasks.spawn(membership::reconcile(consensus.clone(), stop));
@@ -344,7 +353,7 @@ impl Consensus {
 
     /// Asks the other members now who the members are, for [`Consensus::was_removed_itself`].
     pub async fn ask_members(&self) {
-        roll_call::ask(self).await;
+        member_probe::ask(self).await;
     }
 
     /// Also tries these addresses for all other members, after all of them have moved. Returns the
@@ -361,7 +370,7 @@ impl Consensus {
             return invalid(format!("{bad:?} is not an address such as 10.0.0.2:7000"));
         }
         self.inner.addresses.suggest(addresses);
-        Ok(roll_call::ask(self).await.answered)
+        Ok(member_probe::ask(self).await.answered)
     }
 
     /// How far the other members' clocks are ahead, measured every 10 s.

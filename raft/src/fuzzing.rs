@@ -11,15 +11,19 @@ use prost::Message;
 
 use self::memory::MemoryStore;
 use crate::{
-    PeerCertificate,
-    high_water::{HighWater, Mark},
-    log,
-    record::{self, AppliedRecord, EntryV1, LogIdRecord, ObjectRecord, OutcomeRecord, VoteRecord},
-    snapshot::Snapshots,
-    state::State,
-    state_machine::StateMachine,
-    store::Store,
-    wire,
+    peer::directory::PeerCertificate,
+    state::{
+        State,
+        record::{self, AppliedRecord, EntryV1, LogIdRecord, ObjectRecord, OutcomeRecord, VoteRecord},
+        wire,
+    },
+    storage::{
+        high_water::{HighWater, Mark},
+        log,
+        snapshot::Snapshots,
+        state_machine::StateMachine,
+        store::Store,
+    },
 };
 
 fn text(error: impl std::fmt::Display) -> String {

@@ -2,7 +2,13 @@
 //! store.
 
 mod cluster;
-mod records;
+mod encoding;
+pub(crate) mod history;
+pub(crate) mod outcomes;
+pub(crate) mod record;
+pub(crate) mod types;
+pub(crate) mod waiting;
+pub(crate) mod wire;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,16 +20,15 @@ use model::{
 use openraft::EntryPayload;
 use serde::{Serialize, de::DeserializeOwned};
 
-use self::cluster::{cluster_parts, secrets};
-pub(crate) use self::records::{object_record, stored_object};
-use crate::{
-    Error,
-    error::BadRecord,
+pub(crate) use self::encoding::{object_record, stored_object};
+use self::{
+    cluster::{cluster_parts, secrets},
     history::{Applied, History, HistoryKey, Unconfirmed},
-    outcomes::{self, Outcomes, StoredOutcome},
-    record::{self, OutcomeRecord, Step},
+    outcomes::{Outcomes, StoredOutcome},
+    record::{OutcomeRecord, Step},
     types::{Command, Entry, LogId, Request, Response, StoredMembership},
 };
+use crate::{Error, error::BadRecord};
 
 /// The key of the record with the position of the state machine.
 pub(crate) const APPLIED: &[u8] = b"a";

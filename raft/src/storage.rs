@@ -1,25 +1,36 @@
 //! Everything that this node has on disk. It is opened and checked before the node uses the
 //! network.
 
+pub(crate) mod backup;
+mod boot;
+pub(crate) mod high_water;
+pub(crate) mod journal;
+pub(crate) mod log;
+pub(crate) mod restore;
+pub(crate) mod snapshot;
+pub(crate) mod state_machine;
+pub(crate) mod store;
+pub(crate) mod sync;
+
 use std::{path::Path, sync::Arc};
 
-use journal::{Files, SystemFiles};
+use ::journal::{Files, SystemFiles};
 use model::{Config, Purges, Usage, cluster::Cluster};
 use tokio::sync::watch;
 
-use crate::{
-    Error,
-    boot::{self, Boot},
+use self::{
+    boot::Boot,
     high_water::{HighWater, Mark},
     journal::{Journal, Record, SEGMENT_BYTES},
-    log::{self, Log},
-    record::VoteRecord,
+    log::Log,
     snapshot::Snapshots,
-    state::State,
     state_machine::StateMachine,
     store::{Store, Stores, sled::SledStores},
     sync::{Syncer, Worker},
-    types::LogId,
+};
+use crate::{
+    Error,
+    state::{State, record::VoteRecord, types::LogId},
 };
 
 /// Replayed entries that share one batch in the store.

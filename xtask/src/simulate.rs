@@ -1,4 +1,4 @@
-//! `cargo xtask simulate`: runs the simulation in `raft/src/sim`.
+//! `cargo xtask simulate`: runs the simulation in `raft/src/tests/sim`.
 
 use anyhow::Result;
 use xshell::{Shell, cmd};

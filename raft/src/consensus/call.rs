@@ -14,12 +14,18 @@ use tokio::{sync::OnceCell, time::Instant};
 
 use super::{Consensus, Edit};
 use crate::{
-    Channel, Command, Error, Request, Response,
-    forward::{self, Forwarded},
-    membership,
-    outcomes::key_reused,
-    proposer::Conditions,
-    removal,
+    Error,
+    consensus::{
+        forward::{self, Forwarded},
+        membership,
+        proposer::Conditions,
+        removal,
+    },
+    peer::dial::Channel,
+    state::{
+        outcomes::key_reused,
+        types::{Command, Request, Response},
+    },
 };
 
 impl Consensus {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use model::{Change, Config, Kind, Name, Op, Revision, Violation, event::Action, feature::FeatureLevel};
 
-use crate::Command;
+use crate::state::types::Command;
 
 /// Checks changes on the leader before they are proposed. Implemented by the rest of the node.
 pub trait Admission: Send + Sync + 'static {

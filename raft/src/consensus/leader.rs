@@ -7,7 +7,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::Consensus;
-use crate::{Error, forward::Forwarded};
+use crate::{Error, consensus::forward::Forwarded};
 
 /// How long a call waits for a leader before it fails. An election takes less.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);

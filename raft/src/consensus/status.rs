@@ -121,7 +121,7 @@ impl Consensus {
     /// True if the removal of `node` is complete, so that the quorum no longer needs it.
     pub fn is_gone(&self, node: NodeId) -> bool {
         let cluster = self.cluster();
-        crate::directory::is_gone(&cluster.borrow(), *self.inner.state_machine.applied().borrow(), node)
+        crate::peer::directory::is_gone(&cluster.borrow(), *self.inner.state_machine.applied().borrow(), node)
     }
 
     /// True if `node` is a former member. The id of a node is the index of the log entry that

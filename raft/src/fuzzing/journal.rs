@@ -10,8 +10,8 @@ use prost::Message;
 
 use super::text;
 use crate::{
-    journal::{Journal, Record},
-    record::{EntryV1, LogIdRecord, VoteRecord},
+    state::record::{EntryV1, LogIdRecord, VoteRecord},
+    storage::journal::{Journal, Record},
 };
 
 const FOLDER: &str = "/log";

@@ -8,8 +8,8 @@ use std::{
 
 use crate::{
     Error,
-    record::Step,
-    store::{Pair, Store},
+    state::record::Step,
+    storage::store::{Pair, Store},
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

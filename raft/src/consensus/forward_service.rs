@@ -1,0 +1,123 @@
+//! The leader's side of the calls in `forward.rs`.
+
+use std::time::Duration;
+
+use cluster_proto::{
+    convert,
+    forward::{self as proto, forward_server::Forward},
+};
+use model::{NodeId, cluster::ClusterChange};
+use tonic::{Request, Response, Status};
+
+use crate::{
+    consensus::{
+        USAGE_ITEMS_MAX,
+        forward::{self, Forwarded},
+        membership,
+        proposer::Conditions,
+        service::{Service, check, convert_error},
+        usage_request,
+    },
+    peer::authorize::PeerId,
+    state::types::{Command, read_usage_report},
+};
+
+/// The longest timeout that a call may request.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+fn timeout(ms: u64) -> Duration {
+    Duration::from_millis(ms).min(TIMEOUT_MAX)
+}
+
+fn reply(result: Result<crate::state::types::Response, Forwarded>) -> Response<proto::ForwardReply> {
+    use proto::forward_reply::Result as To;
+    let result = match result {
+        Ok(response) => To::Response((&response).into()),
+        Err(why) => To::Failure(forward::failure(&why)),
+    };
+    Response::new(proto::ForwardReply { result: Some(result) })
+}
+
+#[tonic::async_trait]
+impl Forward for Service {
+    async fn change(
+        &self,
+        request: Request<proto::ChangeRequest>,
+    ) -> Result<Response<proto::ForwardReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let mut message = request.into_inner();
+        let caller = check(&self.consensus, peer.as_ref(), message.header.take())?;
+        let timeout = timeout(message.timeout_ms);
+        let edit = forward::read_change(message).map_err(convert_error)?;
+        Ok(reply(self.consensus.proposer().change(edit, Conditions::forwarded_by(caller), timeout).await))
+    }
+
+    async fn cluster_change(
+        &self,
+        request: Request<proto::ClusterChangeRequest>,
+    ) -> Result<Response<proto::ForwardReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let mut message = request.into_inner();
+        let caller = check(&self.consensus, peer.as_ref(), message.header.take())?;
+        let change = convert::cluster_change(&message.change).map_err(convert_error)?;
+        if matches!(change, ClusterChange::Update { node_id, .. } if node_id != caller) {
+            return Err(Status::permission_denied("a member may only change its own entry"));
+        }
+        // Otherwise a stolen node could choose the secrets that replace its own.
+        if matches!(change, ClusterChange::Release { .. }) {
+            return Err(Status::permission_denied("only the leader may complete a removal"));
+        }
+        let request = crate::state::types::Request {
+            idempotency_key: Some(message.idempotency_key).filter(|key| !key.is_empty()),
+            action: convert::action(&message.action).map_err(convert_error)?,
+            ..crate::state::types::Request::new(&message.author, Command::Cluster(change))
+        };
+        let timeout = timeout(message.timeout_ms);
+        Ok(reply(self.consensus.commit_cluster_change(Some(caller), request, timeout).await))
+    }
+
+    async fn report_usage(
+        &self,
+        request: Request<proto::ReportUsageRequest>,
+    ) -> Result<Response<proto::ForwardReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let message = request.into_inner();
+        let caller = check(&self.consensus, peer.as_ref(), message.header)?;
+        let report = read_usage_report(message.report.unwrap_or_default());
+        if report.len() > USAGE_ITEMS_MAX {
+            return Err(Status::invalid_argument("a report of usage may have at most 1,000 items"));
+        }
+        let (request, conditions) = (usage_request(report), Conditions::forwarded_by(caller));
+        Ok(reply(self.consensus.proposer().request(request, conditions, timeout(message.timeout_ms)).await))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<proto::ReadIndexRequest>,
+    ) -> Result<Response<proto::ReadIndexReply>, Status> {
+        use proto::read_index_reply::Result as To;
+        let peer = request.extensions().get::<PeerId>().copied();
+        check(&self.consensus, peer.as_ref(), request.into_inner().header)?;
+        let result = match self.consensus.read_index(self.consensus.settings().election_max).await {
+            Ok(index) => To::Index(index),
+            Err(why) => To::Failure(forward::failure(&why)),
+        };
+        Ok(Response::new(proto::ReadIndexReply { result: Some(result) }))
+    }
+
+    async fn transfer(
+        &self,
+        request: Request<proto::TransferRequest>,
+    ) -> Result<Response<proto::TransferReply>, Status> {
+        use proto::transfer_reply::Result as To;
+        let peer = request.extensions().get::<PeerId>().copied();
+        let message = request.into_inner();
+        check(&self.consensus, peer.as_ref(), message.header)?;
+        let timeout = timeout(message.timeout_ms);
+        let result = match membership::transfer(&self.consensus, message.to.map(NodeId), timeout).await {
+            Ok(leader) => To::Leader(leader.0),
+            Err(why) => To::Failure(forward::failure(&why)),
+        };
+        Ok(Response::new(proto::TransferReply { result: Some(result) }))
+    }
+}

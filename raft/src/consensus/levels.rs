@@ -1,0 +1,146 @@
+//! Tracks the feature level that each member supports ([ADR
+//! 0033](../../../docs/adr/0033-new-records-wait-for-every-member.md)).
+//!
+//! Members report their levels to each other at every start and every 10 s. A member that is off
+//! counts with its last level.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use model::{Code, NodeId, cluster::Cluster, feature::FeatureLevel};
+
+use crate::Error;
+
+/// The feature levels of the members. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Levels {
+    me: NodeId,
+    levels: Arc<Mutex<BTreeMap<NodeId, u32>>>,
+}
+
+impl Levels {
+    /// The levels as this node knows them at its start: its own.
+    pub(crate) fn new(me: NodeId, own: u32) -> Self {
+        Self { me, levels: Arc::new(Mutex::new(BTreeMap::from([(me, own)]))) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, u32>> {
+        self.levels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The level that this node supports.
+    pub(crate) fn own(&self) -> u32 {
+        self.get(self.me).unwrap_or_default()
+    }
+
+    /// The level that this member supports. `None` if this node has not heard from it since it was
+    /// started.
+    pub(crate) fn get(&self, node: NodeId) -> Option<u32> {
+        self.lock().get(&node).copied()
+    }
+
+    /// Stores the level that a member reports.
+    pub(crate) fn set(&self, node: NodeId, level: u32) {
+        self.lock().insert(node, level);
+    }
+
+    /// Forgets all nodes but these and this one.
+    pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        self.lock().retain(|node, _| *node == self.me || is_member(*node));
+    }
+
+    /// Checks that every member can read log entries of this level.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] names the members that must be upgraded or started first.
+    pub(crate) fn check(&self, needed: &FeatureLevel, cluster: &Cluster) -> Result<(), Error> {
+        // Once a level was used, every member supports it: older nodes can't join any more.
+        if needed.level <= cluster.feature_level.level {
+            return Ok(());
+        }
+        let (mut old, mut silent) = (Vec::new(), Vec::new());
+        for (id, node) in &cluster.nodes {
+            match self.get(*id) {
+                Some(level) if level >= needed.level => {}
+                Some(_) => old.push(format!("node {id} ({})", node.name)),
+                None => silent.push(format!("node {id} ({})", node.name)),
+            }
+        }
+        // The Raft group may still need the votes of removed nodes, so they must be able to read
+        // its log.
+        let leaving = cluster.leaving.keys().filter(|id| self.get(**id) < Some(needed.level));
+        let leaving: Vec<String> = leaving.map(|id| format!("node {id}")).collect();
+        let mut steps = Vec::new();
+        if !old.is_empty() {
+            steps.push(format!("upgrade {}", old.join(", ")));
+        }
+        if !silent.is_empty() {
+            steps.push(format!("start or remove {}, whose version is not known", silent.join(", ")));
+        }
+        if !leaving.is_empty() {
+            steps.push(format!("wait until {} has left the cluster", leaving.join(", ")));
+        }
+        if steps.is_empty() {
+            return Ok(());
+        }
+        let reason =
+            format!("this change needs version {} on every node: {}", needed.version, steps.join("; "));
+        Err(Error::Refused { code: Code::Unavailable, reason })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::cluster::Node;
+
+    use super::*;
+
+    fn cluster(nodes: &[u64]) -> Cluster {
+        let node = |id: &u64| Node {
+            name: format!("n{id}"),
+            address: format!("10.0.0.{id}:7000"),
+            admin: String::new(),
+            public_key: id.to_string(),
+            version: String::new(),
+            joined_at_ms: 0,
+        };
+        let nodes = nodes.iter().map(|id| (NodeId(*id), node(id))).collect();
+        Cluster { nodes, feature_level: FeatureLevel::first_release(), ..Cluster::default() }
+    }
+
+    fn later_release() -> FeatureLevel {
+        FeatureLevel { level: 2, version: "7.2.0".into() }
+    }
+
+    fn refusal(levels: &Levels, cluster: &Cluster) -> String {
+        levels.check(&later_release(), cluster).err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_feature_waits_until_every_member_supports_it() {
+        let (mut cluster, levels) = (cluster(&[1, 2, 3]), Levels::new(NodeId(1), 2));
+        levels.set(NodeId(2), 1);
+        assert_eq!(
+            refusal(&levels, &cluster),
+            "this change needs version 7.2.0 on every node: upgrade node 2 (n2); start or remove node 3 (n3), \
+             whose version is not known"
+        );
+        levels.set(NodeId(2), 2);
+        levels.set(NodeId(3), 2);
+        assert_eq!(refusal(&levels, &cluster), "");
+        // A removed node may still be needed to commit entries.
+        cluster.leaving.insert(NodeId(4), String::new());
+        assert!(refusal(&levels, &cluster).ends_with("wait until node 4 has left the cluster"));
+        assert!(levels.check(&cluster.feature_level, &cluster).is_ok(), "other changes don't wait");
+    }
+
+    #[test]
+    fn a_feature_that_was_used_never_waits_again() {
+        let (mut cluster, levels) = (cluster(&[1, 2]), Levels::new(NodeId(1), 2));
+        assert!(refusal(&levels, &cluster).contains("node 2"));
+        cluster.feature_level = later_release();
+        assert_eq!(refusal(&levels, &cluster), "");
+    }
+}

@@ -1,0 +1,130 @@
+//! Asks the other members for the list of members.
+//!
+//! A node that was off does not know which nodes were removed or have joined in the meantime. Until
+//! it has received the newest log, it believes the majority of the members that it knows. Otherwise
+//! a removed node could contact it first and act as its leader.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use cluster_proto::{
+    common::KnownMember,
+    raft::{MembersReply, MembersRequest, raft_client::RaftClient},
+};
+use futures::{StreamExt, stream::FuturesUnordered};
+use model::NodeId;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    consensus::Consensus,
+    peer::{
+        authorize::says_removed,
+        directory::{MemberReport, PublicKeys},
+    },
+    runtime::now_ms,
+};
+
+/// How long to wait for the answer of a member.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time between two roll calls.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The time between two roll calls while this node knows no leader.
+const INTERVAL_WITHOUT_LEADER: Duration = Duration::from_secs(1);
+
+/// How far the clocks of other members are ahead of this node's, in milliseconds.
+pub type ClockOffsets = BTreeMap<NodeId, i64>;
+
+fn public_keys(nodes: Vec<KnownMember>) -> PublicKeys {
+    nodes.into_iter().map(|node| (NodeId(node.node_id), node.public_key)).collect()
+}
+
+/// The result of a roll call.
+pub(crate) struct RollCall {
+    /// The members that have answered.
+    pub(crate) answered: Vec<NodeId>,
+    /// The number of members that have refused the call because this node was removed.
+    pub(crate) refusals: usize,
+}
+
+/// Asks the other members now and regularly, until `stop`.
+pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
+    let repeating = async {
+        let mut was_removed = false;
+        loop {
+            ask(&consensus).await;
+            let is_removed = consensus.directory().is_removed_itself();
+            if is_removed && !was_removed {
+                tracing::error!(
+                    "the other members say that this node was removed from the cluster. If `gwctl cluster status` on \
+                     another node confirms this: stop the node, empty its data folder, start it and join the cluster"
+                );
+            }
+            was_removed = is_removed;
+            // Members that came back at new addresses may be needed to elect a leader.
+            let has_leader = consensus.status().leader.is_some();
+            sleep(if has_leader { INTERVAL } else { INTERVAL_WITHOUT_LEADER }).await;
+        }
+    };
+    tokio::select! {
+        never = repeating => never,
+        () = stop.cancelled() => {}
+    }
+}
+
+/// Asks all other members that this node knows for the list of members, and sends them this node's
+/// address. Updates the directory if most of them agree.
+pub(crate) async fn ask(consensus: &Consensus) -> RollCall {
+    let me = consensus.identity();
+    let cluster = consensus.cluster().borrow().clone();
+    let listed = cluster.nodes.iter().filter(|(id, _)| **id != me.node_id);
+    consensus.addresses().set_listed(listed.map(|(_, node)| node.address.clone()).collect());
+    let known: Vec<NodeId> = match cluster.founding {
+        Some(_) => cluster.nodes.keys().copied().collect(),
+        // This node has joined and has no state yet.
+        None => consensus.directory().announced(),
+    };
+    let others = known.iter().copied().filter(|id| *id != me.node_id);
+    let calls: FuturesUnordered<_> = others
+        .filter_map(|id| {
+            let mut client = RaftClient::new(consensus.channel(id).ok()?);
+            let request = MembersRequest {
+                header: Some(consensus.header(id)),
+                address: me.address.clone(),
+                feature_level: consensus.levels().own(),
+            };
+            Some(async move {
+                let asked_ms = now_ms();
+                let reply = timeout(ANSWER_TIMEOUT, client.members(request)).await.ok();
+                (id, reply, asked_ms.midpoint(now_ms()))
+            })
+        })
+        .collect();
+    let (mut answers, mut refusals) = (Vec::new(), 0);
+    let mut clocks = ClockOffsets::new();
+    for (from, reply, own_ms) in calls.collect::<Vec<_>>().await {
+        match reply {
+            Some(Ok(reply)) => {
+                let MembersReply { members, leaving, applied, may_lag, now_ms, feature_level } =
+                    reply.into_inner();
+                consensus.levels().set(from, feature_level);
+                clocks
+                    .insert(from, i64::try_from(i128::from(now_ms) - i128::from(own_ms)).unwrap_or(i64::MAX));
+                // A node that looks for a copy of itself must not find itself at its new address.
+                let is_third = |id: u64| id != from.0 && id != me.node_id.0;
+                for member in members.iter().filter(|member| is_third(member.node_id)) {
+                    consensus.addresses().set_passed_on(NodeId(member.node_id), &member.address);
+                }
+                let (members, leaving) = (public_keys(members), public_keys(leaving));
+                answers.push(MemberReport { from, applied, may_lag, members, leaving });
+            }
+            Some(Err(refusal)) if says_removed(&refusal) => refusals += 1,
+            Some(Err(_)) | None => {}
+        }
+    }
+    consensus.addresses().retain(|node| known.contains(&node));
+    let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
+    consensus.levels().retain(is_known);
+    consensus.set_clock_offsets(clocks);
+    consensus.directory().update(&answers, refusals);
+    RollCall { answered: answers.into_iter().map(|answer| answer.from).collect(), refusals }
+}

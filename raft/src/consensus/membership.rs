@@ -1,0 +1,315 @@
+//! Changes the membership of the Raft group, step by step, until it matches the list of nodes in
+//! the cluster state. Runs on the leader (docs/adr/0003).
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    time::Duration,
+};
+
+use model::{
+    Code, NodeId,
+    cluster::{ClusterChange, MemberSecrets, Secret},
+};
+use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver, metrics::RaftMetrics};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Error,
+    consensus::{Consensus, forward::Forwarded, proposer::Conditions},
+    state::types::{Command, PeerNode, Request, Types},
+};
+
+/// How often the membership is compared with the list of nodes, if nothing has changed.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// The timeout of one step. A failed step is tried again.
+const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time without a response after which the leader counts a member as silent.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// A learner that is at most this many entries behind counts as up to date.
+const LAG_MAX: u64 = 100;
+
+type Metrics = RaftMetrics<Types>;
+
+/// One change of the membership.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Send the log to a new node, which has no vote yet.
+    Learn(u64, PeerNode),
+    /// Store the new address of a member.
+    Move(u64, PeerNode),
+    /// Give a learner a vote.
+    Promote(u64),
+    /// Make another node the leader, because the leader itself was removed from the list of nodes.
+    TransferLeadership,
+    /// Remove a member.
+    Remove(u64),
+    /// Replace the secrets that these removed nodes know, after they have left the Raft group.
+    Release(Vec<NodeId>),
+}
+
+/// Runs until `stop` is cancelled. Does nothing unless this node is the leader.
+pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
+    let mut cluster = consensus.cluster();
+    let mut healthy_since = HashMap::new();
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return,
+            changed = cluster.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(INTERVAL) => {}
+        }
+        let step = next_step(&consensus, &mut healthy_since);
+        let Some(step) = step else { continue };
+        tracing::info!(?step, "changing the Raft membership");
+        let result = tokio::time::timeout(STEP_TIMEOUT, run_step(&consensus, step)).await;
+        if let Err(error) = result.unwrap_or_else(|_| Err("timed out".into())) {
+            tracing::warn!(%error, "a change of the Raft membership failed; it is tried again");
+        }
+    }
+}
+
+fn next_step(consensus: &Consensus, healthy_since: &mut HashMap<u64, Instant>) -> Option<Step> {
+    let cluster = consensus.cluster();
+    let cluster = cluster.borrow();
+    let metrics = consensus.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    if metrics.current_leader != Some(metrics.id) || cluster.founding.is_none() {
+        healthy_since.clear();
+        return None;
+    }
+    note_health(&metrics, healthy_since);
+    // Raft allows one membership change at a time, so the last one must be committed first.
+    if metrics.membership_config != metrics.committed_membership_config {
+        return None;
+    }
+    let wanted =
+        cluster.nodes.iter().map(|(id, node)| (id.0, PeerNode { address: node.address.clone() })).collect();
+    let can_vote = |id: u64| {
+        let promote_after = consensus.settings().promote_after;
+        healthy_since.get(&id).is_some_and(|since| since.elapsed() >= promote_after)
+    };
+    let membership = metrics.membership_config.membership();
+    let leaving: Vec<NodeId> = cluster.leaving.keys().copied().collect();
+    decide(metrics.id, &wanted, &leaving, membership, can_vote, |id| is_answering(&metrics, id))
+}
+
+fn decide(
+    me: u64,
+    wanted: &BTreeMap<u64, PeerNode>,
+    leaving: &[NodeId],
+    membership: &crate::state::types::Membership,
+    can_vote: impl Fn(u64) -> bool,
+    is_answering: impl Fn(u64) -> bool,
+) -> Option<Step> {
+    let released = leaving.iter().copied().filter(|id| membership.get_node(&id.0).is_none());
+    let released: Vec<NodeId> = released.collect();
+    if !released.is_empty() {
+        return Some(Step::Release(released));
+    }
+    for (id, node) in wanted {
+        match membership.get_node(id) {
+            None => return Some(Step::Learn(*id, node.clone())),
+            Some(known) if known != node => return Some(Step::Move(*id, node.clone())),
+            Some(_) => {}
+        }
+    }
+    let voters: BTreeSet<u64> = membership.voter_ids().collect();
+    if let Some(id) = wanted.keys().find(|id| !voters.contains(id) && can_vote(**id)) {
+        return Some(Step::Promote(*id));
+    }
+    let removed = membership.nodes().map(|(id, _)| *id).filter(|id| !wanted.contains_key(id));
+    // Remove silent nodes first, because the quorum may need the nodes that answer. Remove the
+    // leader last, because it performs the removals.
+    let mut removed: Vec<u64> = removed.collect();
+    removed.sort_by_key(|id| (*id == me, is_answering(*id)));
+    let has_quorum_without = |id: u64| {
+        let others = || voters.iter().filter(|voter| **voter != id);
+        2 * others().filter(|voter| is_answering(**voter)).count() > others().count()
+    };
+    match removed.first() {
+        Some(id) if *id == me && voters.len() > 1 => Some(Step::TransferLeadership),
+        Some(id) if *id == me => None,
+        Some(id) => has_quorum_without(*id).then_some(Step::Remove(*id)),
+        None => None,
+    }
+}
+
+/// On the leader: true for the leader itself, and for members that have answered it lately.
+fn is_answering(metrics: &Metrics, id: u64) -> bool {
+    let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&id)?.as_ref());
+    id == metrics.id || heard.is_some_and(|at| at.elapsed() < SILENT_AFTER)
+}
+
+/// Updates the time since which each learner has been up to date without interruption.
+fn note_health(metrics: &Metrics, healthy_since: &mut HashMap<u64, Instant>) {
+    let last = metrics.last_log_index.unwrap_or_default();
+    let learners: BTreeSet<u64> = metrics.membership_config.membership().learner_ids().collect();
+    healthy_since.retain(|id, _| learners.contains(id));
+    for id in learners {
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|id| id.index));
+        let current = matched.is_some_and(|index| index + LAG_MAX >= last);
+        if current && is_answering(metrics, id) {
+            healthy_since.entry(id).or_insert_with(Instant::now);
+        } else {
+            healthy_since.remove(&id);
+        }
+    }
+}
+
+async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
+    let raft = consensus.raft();
+    let changed = match step {
+        Step::Learn(id, node) => raft.add_learner(id, node, false).await,
+        Step::Move(id, node) => {
+            raft.change_membership(ChangeMembers::SetNodes(BTreeMap::from([(id, node)])), true).await
+        }
+        Step::Promote(id) => {
+            raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await
+        }
+        Step::Remove(id) => {
+            let metrics = raft.metrics().borrow_watched().clone();
+            let ids = BTreeSet::from([id]);
+            if metrics.membership_config.voter_ids().any(|voter| voter == id) {
+                raft.change_membership(ChangeMembers::RemoveVoters(ids), false).await
+            } else {
+                raft.change_membership(ChangeMembers::RemoveNodes(ids), false).await
+            }
+        }
+        Step::Release(node_ids) => {
+            let secrets = MemberSecrets { gossip: secret(), tickets: secret() };
+            let release = ClusterChange::Release { node_ids, secrets };
+            let request = Request::new("membership", Command::Cluster(release));
+            let released = consensus.proposer().request(request, Conditions::default(), STEP_TIMEOUT).await;
+            return released.map(drop).map_err(|error| format!("{error:?}"));
+        }
+        Step::TransferLeadership => {
+            return transfer(consensus, None, STEP_TIMEOUT)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string());
+        }
+    };
+    changed.map(drop).map_err(|error| error.to_string())
+}
+
+/// 256 random bits: 64 hexadecimal digits.
+fn secret() -> Secret<String> {
+    let mut bytes = [0; 32];
+    aws_lc_rs::rand::fill(&mut bytes).expect("AWS-LC aborts the process if it has no randomness");
+    Secret(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+/// On the leader: transfers the leadership to the voter `to`. With `None`, to the voter with the
+/// newest log that is not being removed.
+pub(crate) async fn transfer(
+    consensus: &Consensus,
+    to: Option<NodeId>,
+    timeout: Duration,
+) -> Result<NodeId, Forwarded> {
+    let me = consensus.identity().node_id;
+    let refused = |code, reason: String| Err(Forwarded::Failed(Error::Refused { code, reason }));
+    let metrics = consensus.raft().metrics().borrow_watched().clone();
+    if metrics.current_leader != Some(me.0) {
+        return Err(Forwarded::NotReady);
+    }
+    let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
+    let matched =
+        |id: u64| metrics.replication.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|id| id.index));
+    let stays = |id: &u64| consensus.cluster().borrow().nodes.contains_key(&NodeId(*id));
+    let to = match to {
+        Some(to) if to == me => return Ok(me),
+        Some(to) if voters.contains(&to.0) => to,
+        Some(to) => {
+            return refused(Code::Invalid, format!("node {to} has no vote, so it can't become the leader"));
+        }
+        None => {
+            let others = voters.iter().filter(|id| **id != me.0 && stays(id));
+            match others.max_by_key(|id| matched(**id)) {
+                Some(id) => NodeId(*id),
+                None => {
+                    return refused(
+                        Code::Conflict,
+                        "no other node has a vote, so none can become the leader".into(),
+                    );
+                }
+            }
+        }
+    };
+    let until = Instant::now() + timeout;
+    let mut watched = consensus.raft().metrics();
+    let asked = consensus.raft().trigger().transfer_leader(to.0).await;
+    asked.map_err(|error| Error::Fatal(error.to_string()))?;
+    loop {
+        if let Some(leader) = watched.borrow_watched().current_leader.filter(|leader| *leader != me.0) {
+            return Ok(NodeId(leader));
+        }
+        match tokio::time::timeout_at(until, WatchReceiver::changed(&mut watched)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(_)) => return Err(Error::Fatal("consensus has ended".into()).into()),
+            Err(_) => return Err(Error::TimedOut(timeout).into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::types::Membership;
+
+    fn node(address: &str) -> PeerNode {
+        PeerNode { address: address.into() }
+    }
+
+    fn membership(voters: &[u64], learners: &[u64]) -> Membership {
+        let nodes = voters.iter().chain(learners).map(|id| (*id, node("a"))).collect::<BTreeMap<_, _>>();
+        Membership::new(vec![voters.iter().copied().collect()], nodes).unwrap()
+    }
+
+    fn wanted(ids: &[u64]) -> BTreeMap<u64, PeerNode> {
+        ids.iter().map(|id| (*id, node("a"))).collect()
+    }
+
+    #[test]
+    fn steps_lead_from_the_membership_to_the_list_of_nodes() {
+        let step = |want: &[u64], voters: &[u64], learners: &[u64], can_vote: bool| {
+            decide(1, &wanted(want), &[], &membership(voters, learners), |_| can_vote, |_| true)
+        };
+        assert_eq!(step(&[1], &[1], &[], true), None);
+        assert_eq!(step(&[1, 5], &[1], &[], true), Some(Step::Learn(5, node("a"))));
+        assert_eq!(step(&[1, 5], &[1], &[5], false), None);
+        assert_eq!(step(&[1, 5], &[1], &[5], true), Some(Step::Promote(5)));
+        assert_eq!(step(&[1], &[1, 5], &[], true), Some(Step::Remove(5)));
+        assert_eq!(step(&[5], &[1, 5], &[], true), Some(Step::TransferLeadership));
+        assert_eq!(step(&[5], &[1, 5, 6], &[], true), Some(Step::Remove(6)));
+        assert_eq!(step(&[], &[1], &[], true), None);
+    }
+
+    #[test]
+    fn no_step_loses_the_quorum() {
+        let step = |want: &[u64], voters: &[u64]| {
+            decide(1, &wanted(want), &[], &membership(voters, &[]), |_| true, |id| id != 9)
+        };
+        assert_eq!(step(&[1], &[1, 5, 9]), Some(Step::Remove(9)));
+        assert_eq!(step(&[1, 9], &[1, 5, 9]), None);
+        assert_eq!(step(&[1, 6, 9], &[1, 5, 6, 9]), Some(Step::Remove(5)));
+    }
+
+    #[test]
+    fn secrets_are_replaced_once_the_group_has_released_a_removed_node() {
+        let step = |voters: &[u64]| {
+            decide(1, &wanted(&[1]), &[NodeId(5)], &membership(voters, &[]), |_| true, |_| true)
+        };
+        assert_eq!(step(&[1, 5]), Some(Step::Remove(5)));
+        assert_eq!(step(&[1]), Some(Step::Release(vec![NodeId(5)])));
+    }
+
+    #[test]
+    fn a_new_address_of_a_member_is_stored() {
+        let wanted = BTreeMap::from([(1, node("b"))]);
+        assert_eq!(
+            decide(1, &wanted, &[], &membership(&[1], &[]), |_| true, |_| true),
+            Some(Step::Move(1, node("b")))
+        );
+    }
+}

@@ -1,0 +1,290 @@
+//! The task on the leader that turns edits into Raft proposals. It checks them in order and commits
+//! them together (docs/adr/0002).
+
+mod check;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::StreamExt;
+use model::{Change, Config, NodeId, Outcome, Revision, feature::FeatureLevel};
+use openraft::{
+    Instant as _, Raft, async_runtime::WatchReceiver, errors::ClientWriteError, raft::ReadPolicy,
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use self::check::{Checked, check, find_violations};
+use crate::{
+    Error,
+    consensus::{Admission, Edit, forward::Forwarded, levels::Levels, removal::Attendance},
+    runtime::blocking,
+    state::types::{Command, LogId, Request, Response, Types},
+    storage::state_machine::StateMachine,
+};
+
+/// The most jobs in the queue.
+const QUEUE_MAX: usize = 1_024;
+/// The most jobs that are proposed together.
+const BATCH_MAX: usize = 256;
+
+enum Proposal {
+    Edit(Box<Edit>),
+    Request(Box<Request>),
+}
+
+impl Proposal {
+    /// The id of the admin token with which the proposal was requested, if any.
+    fn token_id(&self) -> Option<&str> {
+        let action = match self {
+            Self::Edit(edit) => &edit.action,
+            Self::Request(request) => &request.action,
+        };
+        action.as_ref().map(|action| action.token_id.as_str()).filter(|id| !id.is_empty())
+    }
+}
+
+/// Facts that must still hold when a job gets its place in the log.
+#[derive(Default)]
+pub(crate) struct Conditions {
+    /// The node that has forwarded the job must be a member. `None` for the leader's own jobs.
+    pub(crate) caller: Option<NodeId>,
+    /// For a removal: the nodes that answer must be a quorum without the removed node.
+    pub(crate) attendance: Option<Attendance>,
+}
+
+impl Conditions {
+    /// The conditions of a job that `caller` has forwarded.
+    pub(crate) fn forwarded_by(caller: NodeId) -> Self {
+        Self { caller: Some(caller), attendance: None }
+    }
+}
+
+struct Job {
+    proposal: Proposal,
+    conditions: Conditions,
+    until: Instant,
+    /// Set by the worker when it starts this job, or by the caller when it gives up, whichever
+    /// happens first. So the caller knows whether its edit may have been proposed.
+    claimed: Arc<AtomicBool>,
+    answer: oneshot::Sender<Result<Response, Forwarded>>,
+}
+
+fn claim(claimed: &AtomicBool) -> bool {
+    !claimed.swap(true, Ordering::AcqRel)
+}
+
+/// A handle to the proposer task.
+pub(crate) struct Proposer {
+    jobs: mpsc::Sender<Job>,
+    admission: Arc<dyn Admission>,
+}
+
+struct Worker {
+    raft: Raft<Types, StateMachine>,
+    state_machine: StateMachine,
+    levels: Levels,
+    admission: Arc<dyn Admission>,
+    lease: Duration,
+    /// The end of the log when the worker last stopped waiting for a commit. Checks would miss the
+    /// entries up to here until they are applied.
+    in_flight: Option<LogId>,
+}
+
+impl Proposer {
+    /// Returns the handle, and the task to run. The leader proposes only if a majority has answered
+    /// it within the last `lease`.
+    pub(crate) fn new(
+        raft: Raft<Types, StateMachine>,
+        state_machine: StateMachine,
+        levels: Levels,
+        admission: Arc<dyn Admission>,
+        lease: Duration,
+        stop: CancellationToken,
+    ) -> (Self, impl Future<Output = ()>) {
+        let (jobs, queue) = mpsc::channel(QUEUE_MAX);
+        let handle = Self { jobs, admission: admission.clone() };
+        let worker = Worker { raft, state_machine, levels, admission, lease, in_flight: None };
+        (handle, worker.run(queue, stop))
+    }
+
+    /// Returns the level that this node would write into the log entry of `command`.
+    pub(crate) fn feature_level(&self, command: &Command) -> FeatureLevel {
+        self.admission.feature_level(command)
+    }
+
+    /// Runs the leader's check of an edit on this node, and returns true if it finds no violation.
+    pub(crate) async fn precheck(&self, config: Arc<Config>, edit: &Edit) -> Result<bool, Error> {
+        let change = Change { base: config.revision, ops: edit.ops.clone() };
+        let admission = self.admission.clone();
+        Ok(blocking::run(move || find_violations(&*admission, &config, &change)).await??.is_empty())
+    }
+
+    /// Checks, proposes and commits an edit, if this node is the leader.
+    pub(crate) async fn change(
+        &self,
+        edit: Edit,
+        conditions: Conditions,
+        timeout: Duration,
+    ) -> Result<Response, Forwarded> {
+        self.submit(Proposal::Edit(Box::new(edit)), conditions, timeout).await
+    }
+
+    /// Proposes and commits a request that does not change the config, if this node is the leader.
+    pub(crate) async fn request(
+        &self,
+        request: Request,
+        conditions: Conditions,
+        timeout: Duration,
+    ) -> Result<Response, Forwarded> {
+        self.submit(Proposal::Request(Box::new(request)), conditions, timeout).await
+    }
+
+    async fn submit(
+        &self,
+        proposal: Proposal,
+        conditions: Conditions,
+        timeout: Duration,
+    ) -> Result<Response, Forwarded> {
+        let until = Instant::now() + timeout;
+        let (answer, answer_receiver) = oneshot::channel();
+        let claimed = Arc::new(AtomicBool::new(false));
+        let job = Job { proposal, conditions, until, claimed: claimed.clone(), answer };
+        let sent = tokio::time::timeout_at(until, self.jobs.send(job)).await;
+        match sent {
+            Err(_) => return Err(Forwarded::NotReady),
+            Ok(Err(_)) => return Err(Error::Fatal("this node is stopping".into()).into()),
+            Ok(Ok(())) => {}
+        }
+        match tokio::time::timeout_at(until, answer_receiver).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) | Err(_) if claim(&claimed) => Err(Forwarded::NotReady),
+            Ok(Err(_)) | Err(_) => Err(Forwarded::Lost),
+        }
+    }
+}
+
+impl Worker {
+    async fn run(mut self, mut queue: mpsc::Receiver<Job>, stop: CancellationToken) {
+        let mut jobs = Vec::new();
+        loop {
+            // Jobs that conflicted because the leadership changed are retried before new ones.
+            if jobs.is_empty() {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    received = queue.recv_many(&mut jobs, BATCH_MAX) => if received == 0 { return },
+                }
+                jobs.retain(|job: &Job| claim(&job.claimed));
+            }
+            let proposing = self.propose(std::mem::take(&mut jobs));
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                retry = proposing => jobs = retry,
+            }
+        }
+    }
+
+    /// True if this node is the leader, has applied an entry of its own term, and has heard from a
+    /// majority within the lease. With an entry of its own term it has applied everything that was
+    /// committed before it became leader (Ongaro, "Consensus", 6.4). Otherwise it might check edits
+    /// against an old config. For the same reason, its own earlier proposals must be applied.
+    fn is_ready(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_leader = metrics.current_leader == Some(metrics.id);
+        let applied =
+            metrics.last_applied.as_ref().is_some_and(|id| id.leader_id.term == metrics.current_term);
+        let is_only_voter = metrics.membership_config.voter_ids().all(|id| id == metrics.id);
+        let has_quorum = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() <= self.lease);
+        is_leader && applied && metrics.last_applied >= self.in_flight && (is_only_voter || has_quorum)
+    }
+
+    /// Checks and proposes these jobs. Returns the jobs that must be checked again.
+    async fn propose(&mut self, jobs: Vec<Job>) -> Vec<Job> {
+        if !self.is_ready() {
+            for job in jobs {
+                drop(job.answer.send(Err(Forwarded::NotReady)));
+            }
+            return Vec::new();
+        }
+        let (state_machine, admission) = (self.state_machine.clone(), self.admission.clone());
+        let levels = self.levels.clone();
+        let checking = blocking::run(move || check(jobs, &state_machine, &levels, &*admission));
+        let Ok(Checked { admitted, refused, revision }) = checking.await else { return Vec::new() };
+        let (retry, all_applied) = self.commit(admitted).await;
+        if !refused.is_empty() {
+            let is_confirmed = all_applied && self.is_at(revision).await;
+            for (job, error) in refused {
+                let answer = if is_confirmed { Forwarded::Failed(error) } else { Forwarded::NotReady };
+                drop(job.answer.send(Err(answer)));
+            }
+        }
+        retry
+    }
+
+    /// Commits these requests. Returns the jobs that must be checked again, and true if all
+    /// requests were applied.
+    async fn commit(&mut self, admitted: Vec<(Job, Request)>) -> (Vec<Job>, bool) {
+        if admitted.is_empty() {
+            return (Vec::new(), true);
+        }
+        // A caller with a short timeout must not make the leader unready for others.
+        let until = admitted.iter().map(|(job, _)| job.until).fold(Instant::now() + self.lease, Instant::max);
+        let (jobs, requests): (Vec<_>, Vec<_>) = admitted.into_iter().unzip();
+        let (all, mut jobs) = (jobs.len(), jobs.into_iter());
+        let (mut retry, mut applied) = (Vec::new(), 0);
+        let committing = async {
+            let Ok(mut results) = self.raft.client_write_many(requests).await else { return };
+            while let Some(result) = results.next().await {
+                let Some(job) = jobs.next() else { return };
+                let answer = match result {
+                    Ok(Ok(written)) => match written.response {
+                        Response::Change(Outcome::Conflict(_)) if Instant::now() < job.until => {
+                            retry.push(job);
+                            continue;
+                        }
+                        response => {
+                            applied += 1;
+                            Ok(response)
+                        }
+                    },
+                    Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(Forwarded::NotReady),
+                    Ok(Err(_)) | Err(_) => Err(Forwarded::Lost),
+                };
+                drop(job.answer.send(answer));
+            }
+        };
+        // Each caller has its own deadline. Jobs without an answer drop their channel, which tells
+        // the caller that the outcome is unknown.
+        if tokio::time::timeout_at(until, committing).await.is_err() {
+            // Raft handles this call after the proposal. An error means that Raft has stopped.
+            let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
+            self.in_flight = last.ok().flatten();
+        }
+        (retry, applied == all)
+    }
+
+    /// True if the config has this revision after everything committed until now is applied.
+    /// Otherwise the checks against that revision prove nothing: this node may no longer be the
+    /// leader without knowing it, or may have applied less than other nodes.
+    async fn is_at(&self, revision: Revision) -> bool {
+        let reading = async {
+            let (id, _) = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
+            let mut applied = self.state_machine.applied();
+            applied.wait_for(|applied| *applied >= Some(id.index())).await.ok()?;
+            Some(self.state_machine.config().borrow().revision)
+        };
+        let at = tokio::time::timeout(self.lease, reading).await;
+        at.is_ok_and(|at| at == Some(revision))
+    }
+}

@@ -1,0 +1,290 @@
+//! Checks a batch of jobs in order, each against the config as changed by the jobs before it.
+
+use model::{
+    Change, Code, Config, NodeId, Op, Outcome, Revision, Violation,
+    cluster::{Cluster, ClusterChange, ConfigFreeze},
+};
+
+use super::{Job, Proposal};
+use crate::{
+    Error,
+    consensus::{Admission, Edit, forward::Forwarded, levels::Levels, random, unconfirmed},
+    runtime::now_ms,
+    state::{
+        State,
+        history::Unconfirmed,
+        outcomes,
+        types::{Command, Link, Request},
+        waiting::Waiting,
+    },
+    storage::state_machine::StateMachine,
+};
+
+/// The result of checking a batch of jobs.
+pub(super) struct Checked {
+    pub(super) admitted: Vec<(Job, Request)>,
+    /// Jobs with an invalid edit. Each was checked against the config as changed by the jobs before
+    /// it. Their callers get the error only after those jobs are committed, because until then the
+    /// error may be wrong.
+    pub(super) refused: Vec<(Job, Error)>,
+    /// The revision of the config after all admitted requests are applied.
+    pub(super) revision: Revision,
+}
+
+/// The state against which the next job is checked.
+struct Expected<'a> {
+    config: Config,
+    /// The id of the change that makes the revision of `config`.
+    made_by: u64,
+    cluster: &'a Cluster,
+    /// The members that earlier jobs of the batch remove.
+    removed: Vec<NodeId>,
+    /// The ids of the admin tokens that earlier jobs of the batch delete.
+    deleted_tokens: Vec<String>,
+    waiting: Option<Waiting>,
+    admission: &'a dyn Admission,
+}
+
+/// Checks each job against the config as changed by the jobs before it. Answers jobs whose outcome
+/// is already known from an earlier attempt.
+pub(super) fn check(
+    jobs: Vec<Job>,
+    state_machine: &StateMachine,
+    levels: &Levels,
+    admission: &dyn Admission,
+) -> Checked {
+    let State { config, made_by, cluster, history, .. } = state_machine.state();
+    let waiting = history.unconfirmed().map(|change| state_machine.waiting_for(change));
+    let mut expected = Expected {
+        config,
+        made_by,
+        cluster: &cluster,
+        removed: Vec::new(),
+        deleted_tokens: Vec::new(),
+        waiting,
+        admission,
+    };
+    let (mut admitted, mut refused) = (Vec::with_capacity(jobs.len()), Vec::new());
+    let mut admits_node = false;
+    for job in jobs {
+        let (key, fingerprint) = match &job.proposal {
+            Proposal::Request(request) => (&request.idempotency_key, outcomes::fingerprint(&request.command)),
+            Proposal::Edit(edit) => (&edit.idempotency_key, outcomes::fingerprint_of_ops(&edit.ops)),
+        };
+        if let Some(known) = key.as_deref().and_then(|key| state_machine.outcome(key, fingerprint)) {
+            drop(job.answer.send(known.map_err(Forwarded::Failed)));
+            continue;
+        }
+        if let Err(error) = expected.check_sender(&job) {
+            refused.push((job, error));
+            continue;
+        }
+        // Another removal came first. The caller retries, and finds out which nodes answer now.
+        if !expected.keeps_quorum(&job) {
+            drop(job.answer.send(Err(Forwarded::NotReady)));
+            continue;
+        }
+        let feature_level = match &job.proposal {
+            Proposal::Request(request) => admission.feature_level(&request.command),
+            Proposal::Edit(edit) => admission.feature_level(&edit.to_command()),
+        };
+        // It is not known yet whether the new node supports a higher level. The caller retries.
+        if admits_node && feature_level.level > cluster.feature_level.level {
+            drop(job.answer.send(Err(Forwarded::NotReady)));
+            continue;
+        }
+        let request = levels.check(&feature_level, &cluster).and_then(|()| match &job.proposal {
+            Proposal::Request(request) => expected.request(request),
+            Proposal::Edit(edit) => expected.admit(edit),
+        });
+        match request {
+            Ok(request) => {
+                admits_node |= matches!(request.command, Command::Cluster(ClusterChange::Admit { .. }));
+                admitted.push((job, Request { feature_level, ..request }));
+            }
+            Err(error) => refused.push((job, error)),
+        }
+    }
+    Checked { admitted, refused, revision: expected.config.revision }
+}
+
+fn check_freeze(cluster: &Cluster) -> Result<(), Error> {
+    let Some(ConfigFreeze { reason, by, .. }) = &cluster.freeze else { return Ok(()) };
+    let reason =
+        format!("the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze");
+    Err(Error::Refused { code: Code::Unavailable, reason })
+}
+
+/// Returns the violations that a change would cause.
+///
+/// # Errors
+/// The check has panicked. It changes nothing, so consensus continues.
+pub(super) fn find_violations(
+    admission: &dyn Admission,
+    config: &Config,
+    change: &Change,
+) -> Result<Vec<Violation>, Error> {
+    panics::catch(|| admission.check(config, change)).map_err(|panic| {
+        let reason = format!(
+            "a bug at {} has ended the check of this change; nothing was changed. Please report it",
+            panic.location()
+        );
+        panic.report(panics::Operation::Check);
+        Error::Refused { code: Code::Internal, reason }
+    })
+}
+
+/// Returns the node that a job removes, if it is a removal.
+fn removal_target(job: &Job) -> Option<NodeId> {
+    match &job.proposal {
+        Proposal::Request(request) => request.command.removed_node(),
+        Proposal::Edit(_) => None,
+    }
+}
+
+impl Expected<'_> {
+    /// The members that are left after the earlier jobs of the batch.
+    fn members(&self) -> Vec<NodeId> {
+        self.cluster.nodes.keys().copied().filter(|id| !self.removed.contains(id)).collect()
+    }
+
+    /// Fails if the job's admin token was deleted, or the node that has forwarded the job was
+    /// removed. That node may have missed the deletion or its own removal.
+    fn check_sender(&self, job: &Job) -> Result<(), Error> {
+        let is_deleted = |id: &str| {
+            !self.cluster.admin_tokens.contains_key(id)
+                || self.deleted_tokens.iter().any(|deleted| deleted == id)
+        };
+        if job.proposal.token_id().is_some_and(is_deleted) {
+            let reason = "the admin token was deleted".to_owned();
+            return Err(Error::Refused { code: Code::Unauthenticated, reason });
+        }
+        let is_member = |node| self.cluster.nodes.contains_key(&node) && !self.removed.contains(&node);
+        let repeats_removal = removal_target(job).is_some_and(|node| !is_member(node));
+        match job.conditions.caller {
+            Some(caller) if !is_member(caller) && !repeats_removal => {
+                let reason = format!("node {caller} was removed in the meantime: ask another node");
+                Err(Error::Refused { code: Code::Unavailable, reason })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// False if the job removes a node that the quorum needs after all earlier removals.
+    fn keeps_quorum(&self, job: &Job) -> bool {
+        let removal = removal_target(job).zip(job.conditions.attendance.as_ref());
+        removal.is_none_or(|(node, attendance)| attendance.check_removal(&self.members(), node).is_ok())
+    }
+
+    /// Returns a request that does not change the config, as it is proposed.
+    fn request(&mut self, request: &Request) -> Result<Request, Error> {
+        match &request.command {
+            Command::Cluster(ClusterChange::Confirm { revision }) => {
+                self.waiting.take_if(|waiting| waiting.change.revision == *revision);
+            }
+            Command::Cluster(ClusterChange::Remove { node_id }) => {
+                if self.members().iter().all(|id| id == node_id) {
+                    let reason = "this is the last node of the cluster: stop it instead".to_owned();
+                    return Err(Error::Refused { code: Code::Conflict, reason });
+                }
+                self.removed.push(*node_id);
+            }
+            Command::Cluster(ClusterChange::DeleteAdminToken { id }) => self.deleted_tokens.push(id.clone()),
+            _ => {}
+        }
+        Ok(request.clone())
+    }
+
+    /// Returns the request for an edit that may be made.
+    fn admit(&mut self, edit: &Edit) -> Result<Request, Error> {
+        if edit.reverts_unconfirmed.is_none() && self.cluster.freeze.is_some() && !self.only_ends_access(edit)
+        {
+            check_freeze(self.cluster)?;
+        }
+        self.check_unconfirmed(edit)?;
+        self.check_expectations(edit)?;
+        let change = Change { base: self.config.revision, ops: edit.ops.clone() };
+        let violations = find_violations(self.admission, &self.config, &change)?;
+        if !violations.is_empty() {
+            return Err(Error::Invalid(violations));
+        }
+        let link = Link { id: random(), after: self.made_by };
+        let before = edit.confirm_within.map(|_| self.config.clone());
+        let outcome = self.config.apply(&change);
+        // An edit that creates and deletes the same object makes a revision that can't be reverted.
+        // Waiting for its confirmation would block all other changes.
+        let has_effect = before.is_some_and(|before| {
+            edit.ops
+                .iter()
+                .map(Op::target)
+                .any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name))
+        });
+        let confirm_within = edit.confirm_within.filter(|_| has_effect);
+        let request = Request {
+            idempotency_key: edit.idempotency_key.clone(),
+            link,
+            action: edit.action.clone(),
+            confirm_within_ms: confirm_within.and_then(|within| u64::try_from(within.as_millis()).ok()),
+            reverts_unconfirmed: edit.reverts_unconfirmed,
+            ..Request::new(&edit.author, Command::Change(change))
+        };
+        if edit.reverts_unconfirmed.is_some() {
+            self.waiting = None;
+        }
+        if let Outcome::Applied(revision) = outcome {
+            self.made_by = link.id;
+            if let Some(within_ms) = request.confirm_within_ms {
+                let (author, at_ms) = (edit.author.clone(), request.at_ms);
+                self.waiting = Some(Waiting::from_now(Unconfirmed { revision, author, at_ms, within_ms }));
+            }
+        }
+        Ok(request)
+    }
+
+    /// True if the edit can only take access away. A revert after a missing confirmation would give the
+    /// access back.
+    fn only_ends_access(&self, edit: &Edit) -> bool {
+        let now_s = now_ms() / 1_000;
+        edit.confirm_within.is_none()
+            && !edit.ops.is_empty()
+            && edit.ops.iter().all(|op| self.config.only_ends_access(op, now_s))
+    }
+
+    fn check_unconfirmed(&self, edit: &Edit) -> Result<(), Error> {
+        let waiting = self.waiting.as_ref().map(|waiting| waiting.change.revision);
+        match edit.reverts_unconfirmed {
+            Some(revision) if waiting != Some(revision) => Err(Error::Conflict {
+                what: format!("revision {revision} does not wait for a confirmation any more"),
+                current: self.config.revision,
+            }),
+            _ => self.waiting.as_ref().map_or(Ok(()), |waiting| unconfirmed::check_edit(waiting, edit)),
+        }
+    }
+
+    /// Checks that the config and its objects are at the expected revisions.
+    fn check_expectations(&self, edit: &Edit) -> Result<(), Error> {
+        let current = self.config.revision;
+        let conflict = |what: String| Err(Error::Conflict { what, current });
+        if let Some(base) = edit.base.filter(|base| *base != current) {
+            return conflict(format!("the change was made for revision {base}"));
+        }
+        for expect in &edit.expect {
+            let (kind, name) = (expect.kind, &expect.name);
+            match (self.config.get(kind, name).map(|stored| stored.changed), expect.changed) {
+                (Some(changed), None) => {
+                    return conflict(format!(
+                        "{kind} {name} already exists, last changed in revision {changed}"
+                    ));
+                }
+                (None, Some(_)) => return conflict(format!("there is no {kind} {name}")),
+                (Some(have), Some(want)) if have != want => {
+                    return conflict(format!(
+                        "{kind} {name} was last changed in revision {have}, not {want}"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

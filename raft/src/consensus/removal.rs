@@ -1,0 +1,201 @@
+//! Checks, commits and awaits the removal of a member. The steps that follow the commit are in
+//! [`crate::consensus::membership`].
+
+use std::{collections::BTreeSet, time::Duration};
+
+use model::{
+    Code, NodeId,
+    cluster::{ClusterChange, ClusterOutcome},
+    event::Action,
+};
+use openraft::{Instant as _, async_runtime::WatchReceiver};
+use tokio::time::Instant;
+
+use crate::{
+    Error,
+    consensus::{Consensus, forward::Forwarded, member_probe, proposer::Conditions},
+    state::types::{Request, Response},
+};
+
+/// How long the remaining members have to answer before a removal is refused.
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a node that leaves asks the others whether they still need it.
+const LEAVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Consensus {
+    /// Removes a member, which may be this node. When this returns, the cluster no longer needs the
+    /// member, and has replaced the secrets that the member knows. Works on any node, and can be
+    /// repeated.
+    ///
+    /// # Errors
+    /// Fails if the removal is refused, or is not complete within `timeout`.
+    pub async fn remove(
+        &self,
+        node_id: NodeId,
+        author: &str,
+        action: Option<Action>,
+        idempotency_key: Option<String>,
+        timeout: Duration,
+    ) -> Result<ClusterOutcome, Error> {
+        let (until, is_itself) = (Instant::now() + timeout, node_id == self.identity().node_id);
+        let is_leaving = || is_itself && self.was_removed_itself();
+        if !is_itself {
+            // A node that lags may not know the member yet.
+            self.read_barrier(timeout).await?;
+        }
+        if !is_leaving() && (is_itself || self.cluster().borrow().nodes.contains_key(&node_id)) {
+            let left = until.saturating_duration_since(Instant::now());
+            match self.act(ClusterChange::Remove { node_id }, author, action, idempotency_key, left).await {
+                Ok(ClusterOutcome::Done) if !is_itself => {}
+                // The leader refuses calls of a removed node, so an error can follow a removal.
+                Err(_) if is_leaving() => {}
+                outcome => return outcome,
+            }
+        }
+        let confirmed = async {
+            if is_itself {
+                self.wait_until_refused().await
+            } else {
+                self.wait_until_removal_applied(node_id).await
+            }
+        };
+        tokio::time::timeout_at(until, confirmed).await.map_err(|_| Error::TimedOut(timeout))?;
+        Ok(ClusterOutcome::Done)
+    }
+
+    /// Waits until another member refuses this node's calls. From then on, the quorum does not need
+    /// this node.
+    async fn wait_until_refused(&self) {
+        while !self.directory().is_removed_itself() && member_probe::ask(self).await.refusals == 0 {
+            tokio::time::sleep(LEAVE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until this node has applied the removal. The leader's word is not enough, because the
+    /// leader may be the stolen node.
+    async fn wait_until_removal_applied(&self, node: NodeId) {
+        let mut cluster = self.cluster();
+        // An error means that this node stops.
+        let _ = cluster
+            .wait_for(|cluster| !cluster.nodes.contains_key(&node) && !cluster.leaving.contains_key(&node))
+            .await;
+    }
+}
+
+/// The voters of the Raft group, and the nodes that have answered a new heartbeat of the leader.
+pub(crate) struct Attendance {
+    voters: BTreeSet<NodeId>,
+    answering: BTreeSet<NodeId>,
+}
+
+impl Attendance {
+    /// Checks that `members` have a quorum without `node`.
+    ///
+    /// # Errors
+    /// Returns the remaining members that don't answer.
+    pub(crate) fn check_removal(&self, members: &[NodeId], node: NodeId) -> Result<(), Vec<NodeId>> {
+        let mut others: Vec<NodeId> = members.iter().copied().filter(|id| *id != node).collect();
+        // If the only voter leaves, the learners take its place.
+        if others.iter().any(|id| self.voters.contains(id)) {
+            others.retain(|id| self.voters.contains(id));
+        }
+        let silent: Vec<NodeId> = others.iter().copied().filter(|id| !self.answering.contains(id)).collect();
+        let loses_voter = members.contains(&node) && self.voters.contains(&node);
+        if !loses_voter || silent.is_empty() || 2 * silent.len() < others.len() {
+            Ok(())
+        } else {
+            Err(silent)
+        }
+    }
+}
+
+/// On the leader: commits `request`, which removes `node`. Then waits until the node has left the
+/// Raft group and the shared secrets are replaced. `caller` is the member that has forwarded the
+/// request.
+pub(crate) async fn commit(
+    consensus: &Consensus,
+    caller: Option<NodeId>,
+    node: NodeId,
+    request: Request,
+    timeout: Duration,
+) -> Result<Response, Forwarded> {
+    let until = Instant::now() + timeout;
+    let attendance = wait_for_majority_without(consensus, node, timeout.min(MAJORITY_TIMEOUT)).await?;
+    // The proposer checks the attendance again, because concurrent removals could cost the quorum.
+    let conditions = Conditions { caller, attendance: Some(attendance) };
+    let left = until.saturating_duration_since(Instant::now());
+    let response = consensus.proposer().request(request, conditions, left).await?;
+    if matches!(response, Response::Cluster(ClusterOutcome::Done)) {
+        let released = tokio::time::timeout_at(until, wait_until_released(consensus, node)).await;
+        // The next leader continues the removal and knows its outcome.
+        released.unwrap_or(Err(Forwarded::Lost))?;
+    }
+    Ok(response)
+}
+
+/// Waits until most voters other than `node` have answered a new heartbeat. Otherwise the removal
+/// of `node` would leave the cluster without a quorum.
+async fn wait_for_majority_without(
+    consensus: &Consensus,
+    node: NodeId,
+    timeout: Duration,
+) -> Result<Attendance, Forwarded> {
+    let (start, mut watched) = (Instant::now(), consensus.raft().metrics());
+    loop {
+        let members: Vec<NodeId> = consensus.cluster().borrow().nodes.keys().copied().collect();
+        let metrics = watched.borrow_watched().clone();
+        if metrics.current_leader != Some(metrics.id) {
+            return Err(Forwarded::NotReady);
+        }
+        let has_answered = |id: &NodeId| {
+            let at = metrics.heartbeat.as_ref().and_then(|all| all.get(&id.0)?.as_ref());
+            id.0 == metrics.id || at.is_some_and(|at| at.elapsed() <= start.elapsed())
+        };
+        let attendance = Attendance {
+            voters: metrics.membership_config.voter_ids().map(NodeId).collect(),
+            answering: members.iter().copied().filter(has_answered).collect(),
+        };
+        let Err(silent) = attendance.check_removal(&members, node) else { return Ok(attendance) };
+        // Within a few heartbeats, silence says nothing about a node.
+        let is_too_short = timeout < consensus.settings().election_min;
+        if start.elapsed() >= timeout && (is_too_short || !consensus.status().quorum) {
+            return Err(Forwarded::NotReady);
+        }
+        if start.elapsed() >= timeout {
+            let silent: Vec<String> = silent.iter().map(NodeId::to_string).collect();
+            let reason = format!(
+                "without node {node}, the cluster would have no quorum. First start or remove the nodes that don't \
+                 answer: {}",
+                silent.join(", ")
+            );
+            return Err(Error::Refused { code: Code::Conflict, reason }.into());
+        }
+        if let Ok(changed) =
+            tokio::time::timeout_at(start + timeout, WatchReceiver::changed(&mut watched)).await
+        {
+            changed.map_err(|_| Forwarded::NotReady)?;
+        }
+    }
+}
+
+/// Waits until a removed node has left the Raft group and the secrets that it knows are replaced.
+async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), Forwarded> {
+    let mut watched = consensus.raft().metrics();
+    let mut cluster = consensus.cluster();
+    loop {
+        {
+            let metrics = watched.borrow_watched();
+            let is_out = metrics.committed_membership_config.membership().get_node(&node.0).is_none();
+            if is_out && !cluster.borrow_and_update().leaving.contains_key(&node) {
+                return Ok(());
+            }
+            if metrics.current_leader != Some(metrics.id) {
+                return Err(Forwarded::Lost);
+            }
+        }
+        tokio::select! {
+            changed = WatchReceiver::changed(&mut watched) => changed.map_err(|_| Forwarded::Lost)?,
+            changed = cluster.changed() => changed.map_err(|_| Forwarded::Lost)?,
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! Answers the Raft calls of other members.
+
+use cluster_proto::{
+    PROTOCOL_MAX, PROTOCOL_MIN,
+    common::{Header, KnownMember},
+    raft::{self as proto, append_reply::Outcome, raft_server::Raft as RaftService},
+};
+use model::NodeId;
+use openraft::{
+    async_runtime::WatchReceiver,
+    errors::{Fatal, RaftError},
+    raft::{
+        AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    },
+    storage::{Snapshot, SnapshotMeta},
+};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    consensus::{Consensus, incoming::Incoming, message_validation},
+    peer::{authorize::PeerId, peers::Identity},
+    runtime::now_ms,
+    state::wire,
+};
+
+/// The service. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Service {
+    pub(crate) consensus: Consensus,
+    pub(crate) incoming: Incoming,
+}
+
+/// Returns the status for a request that can't be decoded.
+pub(crate) fn convert_error(error: cluster_proto::convert::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Checks that a call by this member is meant for this node of this cluster, and that it comes from
+/// the node that its header names.
+pub(crate) fn check(
+    consensus: &Consensus,
+    peer: Option<&PeerId>,
+    header: Option<Header>,
+) -> Result<NodeId, Status> {
+    let PeerId(peer) = *peer.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
+    let header = header.ok_or_else(|| Status::invalid_argument("the request has no header"))?;
+    let Identity { node_id, cluster_id, epoch, .. } = consensus.identity();
+    if header.cluster_id != *cluster_id || header.epoch != *epoch {
+        return Err(Status::failed_precondition(format!(
+            "this node belongs to cluster {cluster_id}, epoch {epoch}; the request is for {}, epoch {}",
+            header.cluster_id, header.epoch
+        )));
+    }
+    if header.to != node_id.0 {
+        return Err(Status::failed_precondition(format!("this is node {node_id}, not {}", header.to)));
+    }
+    if !(PROTOCOL_MIN..=PROTOCOL_MAX).contains(&header.protocol) {
+        return Err(Status::failed_precondition(format!(
+            "this node speaks protocol versions {PROTOCOL_MIN} to {PROTOCOL_MAX}; the request uses {}",
+            header.protocol
+        )));
+    }
+    if peer.0 != header.from {
+        let reason =
+            format!("the request says that it comes from node {}, but node {peer} sent it", header.from);
+        return Err(Status::permission_denied(reason));
+    }
+    Ok(peer)
+}
+
+fn fatal(error: &Fatal<crate::state::types::Types>) -> Status {
+    Status::unavailable(format!("consensus has stopped: {error}"))
+}
+
+fn raft_error(error: &RaftError<crate::state::types::Types>) -> Status {
+    Status::unavailable(format!("consensus has stopped: {error}"))
+}
+
+fn missing(what: &'static str) -> Status {
+    Status::invalid_argument(format!("the request has no {what}"))
+}
+
+impl Service {
+    /// Reads the vote of a candidate or leader.
+    fn read_vote(
+        &self,
+        vote: Option<proto::Vote>,
+        from: NodeId,
+    ) -> Result<crate::state::types::Vote, Status> {
+        let vote = wire::read_vote(vote.ok_or_else(|| missing("vote"))?);
+        let own_term = self.consensus.raft().metrics().borrow_watched().current_term;
+        message_validation::check_vote(&vote, from, own_term).map(|()| vote)
+    }
+
+    fn vote_request(
+        &self,
+        message: &proto::VoteRequest,
+        from: NodeId,
+    ) -> Result<VoteRequest<crate::state::types::Types>, Status> {
+        let vote = self.read_vote(message.vote, from)?;
+        let last_log_id = message.last.map(wire::read_log_id);
+        message_validation::check_log_id(last_log_id.as_ref(), &vote)?;
+        Ok(VoteRequest { vote, last_log_id, leadership_transfer: message.leader_transfer })
+    }
+}
+
+fn vote_reply(reply: openraft::raft::VoteResponse<crate::state::types::Types>) -> Response<proto::VoteReply> {
+    Response::new(proto::VoteReply {
+        vote: Some(wire::vote(&reply.vote)),
+        granted: reply.vote_granted,
+        last: reply.last_log_id.as_ref().map(wire::log_id_message),
+    })
+}
+
+#[tonic::async_trait]
+impl RaftService for Service {
+    async fn append(
+        &self,
+        request: Request<proto::AppendRequest>,
+    ) -> Result<Response<proto::AppendReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let mut message = request.into_inner();
+        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
+        let vote = self.read_vote(message.vote, from)?;
+        let entries = message.entries.into_iter().map(wire::read_entry).collect::<Result<Vec<_>, _>>();
+        let rpc = AppendEntriesRequest {
+            vote,
+            prev_log_id: message.prev.map(wire::read_log_id),
+            entries: entries.map_err(convert_error)?,
+            leader_commit: message.committed.map(wire::read_log_id),
+        };
+        message_validation::check_entries(rpc.prev_log_id.as_ref(), &rpc.entries, &vote)?;
+        message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
+        let reply = self.consensus.raft().append_entries(rpc).await.map_err(|error| raft_error(&error))?;
+        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            self.consensus.heard_from_leader(from);
+        }
+        let outcome = match reply {
+            AppendEntriesResponse::Success => Outcome::Success(true),
+            AppendEntriesResponse::PartialSuccess(Some(id)) => Outcome::Partial(wire::log_id_message(&id)),
+            // No entry was stored. The leader treats this like a conflict and sends earlier
+            // entries.
+            AppendEntriesResponse::PartialSuccess(None) | AppendEntriesResponse::Conflict => {
+                Outcome::Conflict(true)
+            }
+            AppendEntriesResponse::HigherVote(vote) => Outcome::HigherVote(wire::vote(&vote)),
+        };
+        Ok(Response::new(proto::AppendReply { outcome: Some(outcome) }))
+    }
+
+    async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let mut message = request.into_inner();
+        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
+        let reply = self.consensus.raft().vote(self.vote_request(&message, from)?).await;
+        Ok(vote_reply(reply.map_err(|error| raft_error(&error))?))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<proto::VoteRequest>,
+    ) -> Result<Response<proto::VoteReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let mut message = request.into_inner();
+        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
+        let reply = self.consensus.raft().pre_vote(self.vote_request(&message, from)?).await;
+        Ok(vote_reply(reply.map_err(|error| raft_error(&error))?))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<Streaming<proto::SnapshotChunk>>,
+    ) -> Result<Response<proto::SnapshotReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let mut chunks = request.into_inner();
+        let mut chunk = chunks.message().await?.ok_or_else(|| missing("first chunk"))?;
+        let mut head = chunk.head.take().ok_or_else(|| missing("head"))?;
+        let from = check(&self.consensus, peer.as_ref(), head.header.take())?;
+        let vote = self.read_vote(head.vote, from)?;
+        if !vote.committed {
+            return Err(Status::permission_denied("only the leader may send a snapshot"));
+        }
+        // openraft checks the vote too, but only once the whole snapshot is on the disk.
+        let current = self.consensus.raft().metrics().borrow_watched().vote;
+        let is_current = vote >= current;
+        if !is_current {
+            return Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&current)) }));
+        }
+        let membership = head.membership.ok_or_else(|| missing("membership"))?;
+        let meta = SnapshotMeta {
+            last_log_id: head.last.map(wire::read_log_id),
+            last_membership: wire::read_stored_membership(membership).map_err(convert_error)?,
+        };
+        let applied = self.consensus.raft().metrics().borrow_watched().last_applied;
+        message_validation::check_snapshot(meta.last_log_id.as_ref(), applied.as_ref(), &vote)?;
+        message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
+        let snapshots = self.consensus.snapshots();
+        let snapshot = self.incoming.receive(snapshots, head.bytes, chunk, &mut chunks).await?;
+        let reply = self.consensus.raft().install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
+        let reply = reply.map_err(|error| fatal(&error))?;
+        Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<proto::TransferLeaderRequest>,
+    ) -> Result<Response<proto::TransferLeaderReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let mut message = request.into_inner();
+        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
+        let vote = self.read_vote(message.from, from)?;
+        let last = message.last.map(wire::read_log_id);
+        message_validation::check_log_id(last.as_ref(), &vote)?;
+        let rpc = TransferLeaderRequest::new(vote, message.to, last);
+        let reply = self.consensus.raft().handle_transfer_leader(rpc).await.map_err(|error| fatal(&error))?;
+        let (accepted, vote) = match reply {
+            Ok(()) => (true, None),
+            Err(TransferLeaderError::VoteChanged { actual, .. }) => (false, Some(wire::vote(&actual))),
+            Err(TransferLeaderError::LogNotFlushed { .. }) => (false, None),
+        };
+        Ok(Response::new(proto::TransferLeaderReply { vote, accepted }))
+    }
+
+    async fn members(
+        &self,
+        request: Request<proto::MembersRequest>,
+    ) -> Result<Response<proto::MembersReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        let proto::MembersRequest { header, address, feature_level } = request.into_inner();
+        let caller = check(&self.consensus, peer.as_ref(), header)?;
+        self.consensus.addresses().set_own(caller, &address);
+        self.consensus.levels().set(caller, feature_level);
+        // This is read before the members, so the members are at least as new.
+        let applied = self.consensus.status().applied_index.unwrap_or_default();
+        // A node that is removed between these two reads is in both lists, not in neither.
+        let members = self.consensus.known_members();
+        let leaving = self.consensus.cluster().borrow().leaving.clone().into_iter();
+        let leaving =
+            leaving.map(|(id, public_key)| KnownMember { node_id: id.0, public_key, address: String::new() });
+        Ok(Response::new(proto::MembersReply {
+            members,
+            leaving: leaving.collect(),
+            may_lag: !self.consensus.directory().is_state_current(),
+            applied,
+            now_ms: now_ms(),
+            feature_level: self.consensus.levels().own(),
+        }))
+    }
+
+    async fn followers(
+        &self,
+        request: Request<proto::FollowersRequest>,
+    ) -> Result<Response<proto::FollowersReply>, Status> {
+        let peer = request.extensions().get::<PeerId>().copied();
+        check(&self.consensus, peer.as_ref(), request.into_inner().header)?;
+        let reply = self.consensus.followers_reply();
+        reply.map(Response::new).ok_or_else(|| Status::unavailable("this node is not the leader"))
+    }
+}

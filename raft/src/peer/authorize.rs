@@ -1,0 +1,244 @@
+//! Decides for every call on the peer port whether the caller may make it, before any of the
+//! request's body is read. Calls of members are authorized again for each frame of the body.
+
+use std::{
+    convert::Infallible,
+    future::Future,
+    net::IpAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use cluster_proto::{peer::join_server, raft::raft_server};
+use http::{Request, Response};
+use http_body::{Body, Frame};
+use model::NodeId;
+use tonic::{Code, Status, metadata::MetadataValue, service::Routes};
+use tower::{BoxError, Service, ServiceExt};
+
+use crate::peer::{
+    authenticate::Authenticator,
+    budget::{Budgeted, Budgets, Reserved},
+    directory::{PeerCertificate, PeerConnection, Standing},
+    preauth_limit::Allowance,
+};
+
+/// The call that returns the members.
+const MEMBERS_PATH: &str = "/phalanx.raft.Raft/Members";
+
+/// The metadata key that marks a rejection because the caller was removed from the cluster.
+const REMOVED: &str = "phalanx-removed";
+
+/// True if a member refused the call of this node because the cluster has removed it.
+pub(crate) fn says_removed(refusal: &Status) -> bool {
+    refusal.code() == Code::PermissionDenied && refusal.metadata().contains_key(REMOVED)
+}
+
+/// The member that makes a call. Set in the request's extensions once the call is authorized.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerId(pub NodeId);
+
+/// A callback for each call that is rejected because of its caller, and for each connection of a
+/// removed node or with a forged certificate. It gets the caller's address and the reason.
+pub type OnRefusal = Arc<dyn Fn(IpAddr, &str) + Send + Sync>;
+
+/// The services of the peer port. Each call is authorized before it reaches them. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Authorized {
+    authenticator: Authenticator,
+    routes: Routes,
+    budgets: Arc<Budgets>,
+    on_refusal: OnRefusal,
+}
+
+impl Authorized {
+    pub(crate) fn new(authenticator: Authenticator, routes: Routes, on_refusal: OnRefusal) -> Self {
+        // Otherwise axum builds its routing table with the first call to each clone.
+        Self { authenticator, routes: routes.prepare(), budgets: Arc::default(), on_refusal }
+    }
+
+    pub(crate) fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
+    }
+
+    /// Reports a caller that is refused before it has made a call.
+    pub(crate) fn report_refusal(&self, address: IpAddr, reason: &str) {
+        (self.on_refusal)(address, reason);
+    }
+}
+
+impl<B> Service<Request<B>> for Authorized
+where
+    B: Body<Data = bytes::Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    type Response = Response<tonic::body::Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<tonic::body::Body>, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+        let Self { authenticator, routes, budgets, on_refusal } = self.clone();
+        Box::pin(async move {
+            let connection = request.extensions().get::<PeerConnection>();
+            let certificate = connection.and_then(|connection| connection.certificate.as_ref());
+            let address = connection.map(|connection| connection.address.ip());
+            let refuse = move |status: Status| {
+                if let Some(address) = address {
+                    on_refusal(address, status.message());
+                }
+                status
+            };
+            match authorize(&authenticator, request.uri().path(), certificate).await {
+                Ok(Access::Member(caller)) => {
+                    let peer = PeerId(caller.certificate.node_id);
+                    // A new member may have been unknown at its handshake.
+                    if let Some(allowance) = request.extensions().get::<Allowance>() {
+                        allowance.lift();
+                    }
+                    request.extensions_mut().insert(peer);
+                    let reserved = Reserved::default();
+                    let budget = budgets.budget_of(peer.0);
+                    let check = move || match caller
+                        .may_call(authenticator.directory.standing(&caller.certificate))
+                    {
+                        Ok(true) => Ok(()),
+                        Ok(false) => Err(raft_only_refusal(peer.0)),
+                        Err(status) => Err(refuse(status)),
+                    };
+                    let request = request.map(|body| {
+                        tonic::body::Body::new(CheckedBody {
+                            inner: Budgeted::new(body, budget, reserved.clone()),
+                            check,
+                        })
+                    });
+                    let answer = dispatch(routes, request).await;
+                    drop(reserved);
+                    answer
+                }
+                Ok(Access::Join) => dispatch(routes, request.map(tonic::body::Body::new)).await,
+                Ok(Access::RaftOnly(id)) => Ok(raft_only_refusal(id).into_http()),
+                Err(status) => Ok(refuse(status).into_http()),
+            }
+        })
+    }
+}
+
+/// Passes a call to its service. A panic ends only this call, unless it is a call of Raft itself.
+async fn dispatch(
+    routes: Routes,
+    request: Request<tonic::body::Body>,
+) -> Result<Response<tonic::body::Body>, Infallible> {
+    if service_name(request.uri().path()) == raft_server::SERVICE_NAME {
+        return routes.oneshot(request).await;
+    }
+    let uri = request.uri().clone();
+    panics::catch_future(routes.oneshot(request)).await.unwrap_or_else(|panic| {
+        panic.label("path", uri.path()).report(panics::Operation::Admin);
+        Ok(Status::internal("a bug has ended the call: see the log of the called node").into_http())
+    })
+}
+
+fn service_name(path: &str) -> &str {
+    path.trim_start_matches('/').split('/').next().unwrap_or_default()
+}
+
+/// The answer to a node that may only call Raft. This happens in a normal join or removal, so it is
+/// not logged as a refusal.
+fn raft_only_refusal(id: NodeId) -> Status {
+    Status::permission_denied(format!(
+        "node {id} is about to join or leave the cluster and may only make calls of the Raft group"
+    ))
+}
+
+/// What the caller of a service may do.
+enum Access {
+    /// Everyone may ask to join.
+    Join,
+    /// This member may make the call.
+    Member(Caller),
+    /// This node is joining or leaving, and has called another service than Raft.
+    RaftOnly(NodeId),
+}
+
+/// The caller of a service that is only for members.
+struct Caller {
+    certificate: PeerCertificate,
+    calls_raft: bool,
+}
+
+impl Caller {
+    /// Returns `false` if the caller may only call Raft, but calls another service. Fails for
+    /// strangers and removed nodes.
+    fn may_call(&self, standing: Standing) -> Result<bool, Status> {
+        match standing {
+            Standing::Member => Ok(true),
+            Standing::RaftOnly => Ok(self.calls_raft),
+            Standing::Unknown => Err(Status::permission_denied(format!(
+                "none of the members that this node can reach knows node {} with this public key",
+                self.certificate.node_id
+            ))),
+            Standing::Removed(reason) => {
+                let mut refusal = Status::permission_denied(reason);
+                refusal.metadata_mut().insert(REMOVED, MetadataValue::from_static("1"));
+                Err(refusal)
+            }
+            Standing::Stranger(reason) => Err(Status::permission_denied(reason)),
+        }
+    }
+}
+
+/// Decides about a call of `path`. Fails for strangers and removed nodes.
+async fn authorize(
+    authenticator: &Authenticator,
+    path: &str,
+    certificate: Option<&PeerCertificate>,
+) -> Result<Access, Status> {
+    let service = service_name(path);
+    if service == join_server::SERVICE_NAME {
+        return Ok(Access::Join);
+    }
+    let certificate =
+        certificate.ok_or_else(|| Status::unauthenticated("only members may make this call"))?;
+    // Nodes that start at the same time ask each other for the members, and must not wait for each
+    // other.
+    if path != MEMBERS_PATH {
+        authenticator.directory.first_roll_call().await;
+    }
+    let caller =
+        Caller { certificate: certificate.clone(), calls_raft: service == raft_server::SERVICE_NAME };
+    match caller.may_call(authenticator.authenticate(certificate).await)? {
+        true => Ok(Access::Member(caller)),
+        false => Ok(Access::RaftOnly(certificate.node_id)),
+    }
+}
+
+/// A request's body that fails as soon as `check` fails. Otherwise a member could begin a call, and
+/// finish it after its own removal.
+struct CheckedBody<B, F> {
+    inner: B,
+    check: F,
+}
+
+impl<B, F> Body for CheckedBody<B, F>
+where
+    B: Body<Error: Into<BoxError>> + Unpin,
+    F: Fn() -> Result<(), Status> + Unpin,
+{
+    type Data = B::Data;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, BoxError>>> {
+        let frame = ready!(Pin::new(&mut self.inner).poll_frame(cx));
+        // Also check at the end of the body: tonic starts the call only then.
+        (self.check)()?;
+        Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
+    }
+}

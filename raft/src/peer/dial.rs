@@ -1,0 +1,119 @@
+//! Connects to other members with mutual TLS. The server must have the public key that the
+//! replicated state lists for the member.
+
+use std::{io, time::Duration};
+
+use hyper_util::rt::TokioIo;
+use model::NodeId;
+use rustls_pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tonic::{body::Body, transport::Endpoint};
+use tower::util::BoxCloneSyncService;
+
+use crate::{
+    Error,
+    peer::{
+        addresses::{Addresses, connect_to_any},
+        directory::{Directory, PeerCertificate},
+        handshakes::Direction,
+        peers::server_name,
+    },
+};
+
+/// Time limit for connecting to a member, including the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// If a member does not answer a ping for this long, the connection is closed, and the next call
+/// connects again.
+const KEEPALIVE: Duration = Duration::from_secs(5);
+
+/// Carries calls to a member. Cheap to clone.
+pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, CallError>;
+
+/// A call that failed without a response.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CallError(#[source] pub Box<dyn std::error::Error + Send + Sync>);
+
+/// Creates channels to members.
+pub(crate) trait Dial: Send + Sync + 'static {
+    /// The channel to this member, which should be at this address. It connects with the first
+    /// call, and again after a failure.
+    fn dial(&self, to: NodeId, address: &str) -> Result<Channel, Error>;
+}
+
+/// Dials the members of a cluster over TCP and TLS.
+pub(crate) struct TlsDial {
+    cluster_id: String,
+    tls: TlsConnector,
+    directory: Directory,
+    addresses: Addresses,
+}
+
+impl TlsDial {
+    pub(crate) fn new(
+        cluster_id: &str,
+        client: &rustls::ClientConfig,
+        directory: Directory,
+        addresses: Addresses,
+    ) -> Self {
+        let mut config = client.clone();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let tls = TlsConnector::from(std::sync::Arc::new(config));
+        Self { cluster_id: cluster_id.to_owned(), tls, directory, addresses }
+    }
+}
+
+/// Checks that the server is the node that was dialled.
+fn check_server(
+    stream: &TlsStream<TcpStream>,
+    node: NodeId,
+    cluster_id: &str,
+    directory: &Directory,
+) -> io::Result<()> {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let shown = certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
+    let known = directory.public_key(node);
+    if known.is_some() && shown.map(|shown| shown.public_key) == known {
+        return Ok(());
+    }
+    let reason = format!("the server does not have the public key that the cluster knows of node {node}");
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+}
+
+impl Dial for TlsDial {
+    fn dial(&self, to: NodeId, address: &str) -> Result<Channel, Error> {
+        let bad = |error: &dyn std::fmt::Display| Error::Refused {
+            code: model::Code::Invalid,
+            reason: format!("node {to} can't be dialled at {address:?}: {error}"),
+        };
+        let name = ServerName::try_from(server_name(to, &self.cluster_id)).map_err(|error| bad(&error))?;
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .map_err(|error| bad(&error))?
+            .http2_keep_alive_interval(KEEPALIVE)
+            .keep_alive_timeout(KEEPALIVE)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(1 << 20)
+            .initial_connection_window_size(4 << 20);
+        let (tls, dialled) = (self.tls.clone(), address.to_owned());
+        let (cluster_id, directory) = (self.cluster_id.clone(), self.directory.clone());
+        let addresses = self.addresses.clone();
+        let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+            let (tls, name, cluster_id) = (tls.clone(), name.clone(), cluster_id.clone());
+            let (directory, addresses) = (directory.clone(), addresses.candidates(to, &dialled));
+            async move {
+                let connect = async |address: String| {
+                    let tcp = TcpStream::connect(&address).await?;
+                    tcp.set_nodelay(true)?;
+                    directory.ips.note(to, Direction::Outgoing, tcp.peer_addr()?.ip());
+                    let stream = tls.connect(name.clone(), tcp).await?;
+                    check_server(&stream, to, &cluster_id, &directory).map(|()| stream)
+                };
+                let connecting = connect_to_any(addresses, connect);
+                let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+                stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(TokioIo::new)
+            }
+        }));
+        Ok(Channel::new(tower::ServiceExt::map_err(channel, |error| CallError(error.into()))))
+    }
+}

@@ -1,0 +1,540 @@
+//! Maps nodes to their public keys.
+//!
+//! Members recognise each other by their public keys, which are part of the replicated state. A
+//! certificate that the cluster's CA has signed proves nothing here, because anyone with a copy of
+//! the CA's key can sign one.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use aws_lc_rs::digest;
+use model::{NodeId, cluster::Cluster};
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::CertificateDer;
+use tokio::{sync::watch, time::Instant};
+use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
+
+use crate::{
+    peer::{handshakes::MemberIps, peers},
+    storage::Storage,
+};
+
+/// How long the applied state counts as the newest after a majority has confirmed it. Members ask
+/// for this every second.
+const CURRENT_FOR: Duration = Duration::from_secs(15);
+/// The most new members that the applied state does not contain yet. Nodes join one after the
+/// other, so there are few.
+const NEW_MAX: usize = 8;
+/// The most members that a node learns from others as long as it has no state of its own.
+const FIRST_MAX: usize = 1_000;
+
+/// Public keys of nodes: the SHA-256 digest of each SubjectPublicKeyInfo (DER), 64 hexadecimal
+/// digits.
+pub type PublicKeys = BTreeMap<NodeId, String>;
+
+/// A connection to the peer port. Every request carries it in its extensions.
+#[derive(Debug, Clone)]
+pub struct PeerConnection {
+    /// The remote address of the connection.
+    pub address: SocketAddr,
+    /// The certificate that the peer showed, if any. The peer has proved that it holds the
+    /// certificate's key.
+    pub certificate: Option<PeerCertificate>,
+}
+
+/// The identity that a certificate claims. Anyone can create such a certificate, so only its public
+/// key proves the identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerCertificate {
+    /// The node that the certificate names.
+    pub node_id: NodeId,
+    /// See [`PublicKeys`].
+    pub public_key: String,
+}
+
+impl PeerCertificate {
+    /// Reads a certificate; `None` if it names no node of this cluster.
+    pub(crate) fn read(der: &CertificateDer<'_>, cluster_id: &str) -> Option<Self> {
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        let names = certificate.subject_alternative_name().ok()??;
+        let node_id = names.value.general_names.iter().find_map(|name| match name {
+            GeneralName::DNSName(name) => peers::node_of(name, cluster_id),
+            _ => None,
+        })?;
+        // The key is read with the parser of rustls, not with x509-parser, because the TLS
+        // handshake has verified exactly this key.
+        let public_key = ParsedCertificate::try_from(der).ok()?.subject_public_key_info();
+        let digest = digest::digest(&digest::SHA256, &public_key);
+        let public_key = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        Some(Self { node_id, public_key })
+    }
+}
+
+/// The status of the holder of a certificate, as far as this node knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// A member.
+    Member,
+    /// A removed member that the Raft group still contains, or a new member that other members have
+    /// announced and that the applied state does not contain yet. Only Raft needs them.
+    RaftOnly,
+    /// The state that is applied on this node is too old to decide.
+    Unknown,
+    /// The holder is no longer a member, or never was one, for this reason.
+    Removed(String),
+    /// The holder only claims to be a member, for this reason.
+    Stranger(String),
+}
+
+/// The list of members that one member has returned to a member probe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MemberReport {
+    pub(crate) from: NodeId,
+    /// The last log entry that the member has applied. The member knows all nodes that were
+    /// admitted up to this entry.
+    pub(crate) applied: u64,
+    /// True if no majority has confirmed the member's state lately.
+    pub(crate) may_lag: bool,
+    pub(crate) members: PublicKeys,
+    /// Removed nodes that the Raft group may still need.
+    pub(crate) leaving: PublicKeys,
+}
+
+impl MemberReport {
+    /// The public key of a node that is a member or leaving.
+    pub(crate) fn public_key(&self, node: NodeId) -> Option<&String> {
+        self.members.get(&node).or_else(|| self.leaving.get(&node))
+    }
+}
+
+/// Looks up nodes by their public keys. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Directory {
+    cluster: watch::Receiver<Arc<Cluster>>,
+    applied: watch::Receiver<Option<u64>>,
+    hearsay: Arc<Mutex<PeerReports>>,
+    /// True after the first roll call. Subscribers are woken after each roll call.
+    was_asked: watch::Sender<bool>,
+    /// Where the members were last seen. These addresses identify nobody.
+    pub(crate) ips: MemberIps,
+}
+
+/// Reports of other members about changes that the applied state does not contain yet.
+#[derive(Default)]
+struct PeerReports {
+    new: BTreeMap<NodeId, Announced>,
+    /// The nodes that were removed, including those in `gone`.
+    removed: BTreeSet<NodeId>,
+    /// The nodes whose removal is complete.
+    gone: BTreeSet<NodeId>,
+    /// True if most of the members that answered say that this node itself was removed.
+    is_removed_itself: bool,
+    /// When a majority last confirmed that the state applied here is the newest.
+    confirmed_at: Option<Instant>,
+}
+
+/// A member that the applied state does not contain yet.
+struct Announced {
+    public_key: String,
+    /// The members that have announced it. A malicious member can invent others, so an announcement
+    /// ends when all its announcers were removed.
+    announcers: Vec<NodeId>,
+}
+
+/// True if `node` has completely left the cluster, or was never admitted. `applied` is the index of
+/// the last entry in `cluster`. A node's id is the index of the log entry that admitted it.
+pub(crate) fn is_gone(cluster: &Cluster, applied: Option<u64>, node: NodeId) -> bool {
+    let is_listed = cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
+    cluster.founding.is_some() && !is_listed && Some(node.0) <= applied
+}
+
+/// True if most answers don't list `node`. Its own answer does not count, nor do members that have
+/// not applied its admission.
+fn is_missing_for_most(
+    answers: &[MemberReport],
+    node: NodeId,
+    is_listed: fn(&MemberReport, NodeId) -> bool,
+) -> bool {
+    let votes = answers.iter().filter(|answer| answer.from != node && answer.applied >= node.0);
+    let (listed, missing): (Vec<_>, Vec<_>) = votes.partition(|answer| is_listed(answer, node));
+    missing.len() > listed.len()
+}
+
+/// Returns the announcement of a new node if most answers name it, because a single member could
+/// invent it. Members that may lag behind its admission don't count. Otherwise two nodes that
+/// return together would keep each other from accepting a new leader.
+fn announced_by_most(answers: &[&MemberReport], node: NodeId, public_key: &String) -> Option<Announced> {
+    let (yes, no): (Vec<&MemberReport>, Vec<&MemberReport>) =
+        answers.iter().partition(|answer| answer.public_key(node) == Some(public_key));
+    let objections = no.iter().filter(|answer| !answer.may_lag || answer.applied >= node.0).count();
+    let announcers = yes.iter().map(|answer| answer.from).collect();
+    (yes.len() > objections).then(|| Announced { public_key: public_key.clone(), announcers })
+}
+
+impl PeerReports {
+    /// Returns the public key of an announced member, unless all its announcers were removed.
+    fn announced_key(&self, node: NodeId, cluster: &Cluster, applied: Option<u64>) -> Option<String> {
+        let Announced { public_key, announcers } = self.new.get(&node)?;
+        announcers.iter().any(|announcer| !is_gone(cluster, applied, *announcer)).then(|| public_key.clone())
+    }
+
+    /// True if a majority has just confirmed the applied state, so that it outweighs what others
+    /// say about removals.
+    fn is_state_current(&self) -> bool {
+        self.confirmed_at.is_some_and(|at| at.elapsed() < CURRENT_FOR)
+    }
+}
+
+impl Directory {
+    /// Returns a directory that follows the applied state in `storage`. `announced` are the members
+    /// that the cluster named when this node joined.
+    pub(crate) fn following(storage: &Storage, announced: PublicKeys) -> Self {
+        Self::new(storage.cluster(), storage.state_machine.applied(), announced)
+    }
+
+    fn new(
+        cluster: watch::Receiver<Arc<Cluster>>,
+        applied: watch::Receiver<Option<u64>>,
+        announced: PublicKeys,
+    ) -> Self {
+        let new = announced
+            .into_iter()
+            .map(|(node, public_key)| (node, Announced { public_key, announcers: vec![node] }));
+        let hearsay = PeerReports { new: new.collect(), ..PeerReports::default() };
+        Self {
+            cluster,
+            applied,
+            hearsay: Arc::new(Mutex::new(hearsay)),
+            was_asked: watch::Sender::new(false),
+            ips: MemberIps::default(),
+        }
+    }
+
+    pub(crate) fn standing(&self, certificate: &PeerCertificate) -> Standing {
+        let PeerCertificate { node_id, public_key } = certificate;
+        let cluster = self.cluster.borrow();
+        let applied = *self.applied.borrow();
+        let hearsay = self.hearsay();
+        let is_reported = |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !hearsay.is_state_current();
+        let (known, standing) = if is_reported(&hearsay.gone) {
+            return Standing::Removed(format!("the other members say that node {node_id} was removed"));
+        } else if let Some(node) = cluster.nodes.get(node_id) {
+            (
+                node.public_key.clone(),
+                if is_reported(&hearsay.removed) { Standing::RaftOnly } else { Standing::Member },
+            )
+        } else if let Some(key) = cluster.leaving.get(node_id) {
+            (key.clone(), Standing::RaftOnly)
+        } else if is_gone(&cluster, applied, *node_id) {
+            let reason =
+                format!("node {node_id} is not a member of the cluster: it was removed or never joined");
+            return Standing::Removed(reason);
+        } else if let Some(key) = hearsay.announced_key(*node_id, &cluster, applied) {
+            (key, Standing::RaftOnly)
+        } else {
+            return Standing::Unknown;
+        };
+        if known == *public_key {
+            return standing;
+        }
+        Standing::Stranger(format!(
+            "the certificate names node {node_id}, but its public key is not that node's"
+        ))
+    }
+
+    /// Returns once the holder of the certificate may no longer call this node, or `None` if this
+    /// node stops first.
+    pub(crate) async fn wait_for_removal(&self, certificate: &PeerCertificate) -> Option<()> {
+        let (mut cluster, mut roll_calls) = (self.cluster.clone(), self.was_asked.subscribe());
+        while matches!(self.standing(certificate), Standing::Member | Standing::RaftOnly) {
+            tokio::select! {
+                changed = cluster.changed() => changed.ok()?,
+                changed = roll_calls.changed() => changed.ok()?,
+            }
+        }
+        Some(())
+    }
+
+    /// The public key of a node that this one may call.
+    pub(crate) fn public_key(&self, node: NodeId) -> Option<String> {
+        let cluster = self.cluster.borrow();
+        let applied = *self.applied.borrow();
+        let known = cluster.nodes.get(&node).map(|node| &node.public_key);
+        known
+            .or_else(|| cluster.leaving.get(&node))
+            .cloned()
+            .or_else(|| self.hearsay().announced_key(node, &cluster, applied))
+    }
+
+    /// The members that others have announced, and that the applied state does not contain yet.
+    pub(crate) fn announced(&self) -> Vec<NodeId> {
+        self.hearsay().new.keys().copied().collect()
+    }
+
+    /// Updates the list of joined and removed nodes from the answers of the other members, if most
+    /// of them agree. `refusals` is the number of members that gave no answer because this node
+    /// itself was removed.
+    pub(crate) fn update(&self, answers: &[MemberReport], refusals: usize) {
+        let cluster = self.cluster.borrow();
+        let missing_from = |is_listed: fn(&MemberReport, NodeId) -> bool| -> BTreeSet<NodeId> {
+            cluster
+                .nodes
+                .keys()
+                .chain(cluster.leaving.keys())
+                .copied()
+                .filter(|node| is_missing_for_most(answers, *node, is_listed))
+                .collect()
+        };
+        let removed = missing_from(|answer, node| answer.members.contains_key(&node));
+        let gone = missing_from(|answer, node| answer.public_key(node).is_some());
+        // A removed node could invent its successor.
+        let trusted: Vec<&MemberReport> =
+            answers.iter().filter(|answer| !gone.contains(&answer.from)).collect();
+        let named = trusted.iter().flat_map(|answer| answer.members.iter().chain(&answer.leaving));
+        let unknown = named
+            .filter(|(node, _)| !cluster.nodes.contains_key(node) && !cluster.leaving.contains_key(node));
+        let new: BTreeMap<_, _> = unknown
+            .filter_map(|(node, key)| Some((*node, announced_by_most(&trusted, *node, key)?)))
+            .collect();
+        let new_max = if cluster.founding.is_some() { NEW_MAX } else { FIRST_MAX };
+        let new = new.into_iter().take(new_max).collect();
+        let mut hearsay = self.hearsay();
+        (hearsay.removed, hearsay.gone) = (removed, gone);
+        // Without an answer, nothing new is known.
+        if answers.len() + refusals > 0 {
+            hearsay.is_removed_itself = refusals > answers.len();
+        }
+        // Without an answer, what the cluster said when this node joined still counts.
+        if !answers.is_empty() {
+            hearsay.new = new;
+        }
+        drop(hearsay);
+        self.was_asked.send_replace(true);
+    }
+
+    /// Returns once the other members were asked for the first time since this node has started.
+    pub(crate) async fn first_roll_call(&self) {
+        if !*self.was_asked.borrow() {
+            // An error means that the node is stopping.
+            let _ = self.was_asked.subscribe().wait_for(|was_asked| *was_asked).await;
+        }
+    }
+
+    /// Records that a majority has just confirmed that the applied state is the newest. For a
+    /// while, a single member can't make this node believe that others were removed. Announced
+    /// members are forgotten, because this state contains the real ones.
+    pub(crate) fn confirm_state(&self) {
+        let mut hearsay = self.hearsay();
+        hearsay.confirmed_at = Some(Instant::now());
+        hearsay.new.clear();
+    }
+
+    /// True if a majority has confirmed the applied state lately.
+    pub(crate) fn is_state_current(&self) -> bool {
+        self.hearsay().is_state_current()
+    }
+
+    /// True if the other members say that this node itself was removed from the cluster.
+    pub(crate) fn is_removed_itself(&self) -> bool {
+        let hearsay = self.hearsay();
+        hearsay.is_removed_itself && !hearsay.is_state_current()
+    }
+
+    fn hearsay(&self) -> MutexGuard<'_, PeerReports> {
+        self.hearsay.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use model::cluster::{Founding, Node, Secret};
+
+    use super::*;
+
+    fn certificate(node: u64, key: &str) -> PeerCertificate {
+        PeerCertificate { node_id: NodeId(node), public_key: key.into() }
+    }
+
+    fn node(key: &str) -> Node {
+        Node {
+            name: String::new(),
+            address: key.into(),
+            admin: String::new(),
+            public_key: key.into(),
+            version: String::new(),
+            joined_at_ms: 0,
+        }
+    }
+
+    /// Node 1 is a member, node 3 is leaving, and entries up to 10 are applied.
+    fn directory(announced: PublicKeys) -> Directory {
+        let founding = Founding {
+            cluster_id: "c".into(),
+            epoch: 1,
+            ca_certificate: String::new(),
+            ca_key: Secret(String::new()),
+            pepper: Secret(String::new()),
+            pepper_number: 0,
+        };
+        let cluster = Cluster {
+            founding: Some(founding),
+            nodes: BTreeMap::from([(NodeId(1), node("one"))]),
+            leaving: BTreeMap::from([(NodeId(3), "three".into())]),
+            ..Cluster::default()
+        };
+        let (_, cluster) = watch::channel(Arc::new(cluster));
+        let (_, applied) = watch::channel(Some(10));
+        Directory::new(cluster, applied, announced)
+    }
+
+    #[test]
+    fn only_the_key_that_the_cluster_knows_makes_a_member() {
+        let directory = directory(PublicKeys::new());
+        assert_eq!(directory.standing(&certificate(1, "one")), Standing::Member);
+        assert_eq!(directory.standing(&certificate(3, "three")), Standing::RaftOnly);
+        for (node, key) in [(1, "new"), (1, "three"), (3, "one"), (2, "two"), (10, "one")] {
+            let standing = directory.standing(&certificate(node, key));
+            let is_refused = matches!(standing, Standing::Stranger(_) | Standing::Removed(_));
+            assert!(is_refused, "node {node} with key {key}: {standing:?}");
+        }
+    }
+
+    fn answer(from: u64, applied: u64, members: &[(u64, &str)]) -> MemberReport {
+        let members = members.iter().map(|(node, key)| (NodeId(*node), (*key).to_owned()));
+        MemberReport {
+            from: NodeId(from),
+            applied,
+            may_lag: false,
+            members: members.collect(),
+            leaving: PublicKeys::new(),
+        }
+    }
+
+    #[test]
+    fn most_of_the_other_members_decide_who_was_removed() {
+        let directory = directory(PublicKeys::new());
+        let is_member = || directory.standing(&certificate(1, "one")) == Standing::Member;
+        let (with, without) = ([(1, "one"), (4, "four")], [(4, "four")]);
+        directory.update(&[answer(4, 20, &without), answer(5, 20, &without), answer(6, 20, &with)], 0);
+        assert!(!is_member());
+        directory.update(&[answer(4, 20, &without), answer(5, 20, &with)], 0);
+        assert!(is_member(), "one member alone can't exclude another");
+        directory.update(&[answer(1, 20, &with), answer(4, 20, &without)], 0);
+        assert!(!is_member(), "answers of a node about itself don't count");
+        directory.update(&[answer(4, 0, &without)], 0);
+        assert!(is_member(), "that member has not applied the entry that admitted the node");
+    }
+
+    #[test]
+    fn a_node_admitted_after_the_applied_state_needs_to_be_announced() {
+        let directory = directory(PublicKeys::new());
+        assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::Unknown);
+        directory.update(&[answer(1, 11, &[(11, "eleven"), (2, "two")])], 0);
+        assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::RaftOnly);
+        assert!(matches!(directory.standing(&certificate(11, "new")), Standing::Stranger(_)));
+        // The applied state knows better about a node that was admitted before it.
+        assert!(matches!(directory.standing(&certificate(2, "two")), Standing::Removed(_)));
+    }
+
+    #[test]
+    fn a_node_that_has_missed_the_end_of_a_removal_learns_it_from_the_others() {
+        let directory = directory(PublicKeys::new());
+        directory.update(&[answer(1, 20, &[(1, "one")])], 0);
+        assert!(matches!(directory.standing(&certificate(3, "three")), Standing::Removed(_)));
+    }
+
+    /// A refusal would tell the leaving node that it may stop.
+    #[test]
+    fn nodes_that_others_list_as_leaving_may_still_call_raft() {
+        let directory = directory(PublicKeys::new());
+        let leaving = PublicKeys::from([(NodeId(1), "one".into()), (NodeId(11), "eleven".into())]);
+        directory.update(&[MemberReport { leaving, ..answer(3, 20, &[]) }], 0);
+        assert_eq!(directory.standing(&certificate(1, "one")), Standing::RaftOnly);
+        assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::RaftOnly);
+        directory.update(&[answer(4, 20, &[])], 0);
+        assert!(matches!(directory.standing(&certificate(1, "one")), Standing::Removed(_)));
+    }
+
+    #[test]
+    fn a_member_that_lags_can_t_outvote_the_announcement_of_a_later_node() {
+        let directory = directory(PublicKeys::new());
+        let announcer = answer(1, 20, &[(1, "one"), (15, "new")]);
+        let lagging = |applied, members| MemberReport { may_lag: true, ..answer(4, applied, members) };
+        for (other, standing) in [
+            (lagging(14, &[(1, "one")]), Standing::RaftOnly),
+            (lagging(15, &[(1, "one")]), Standing::Unknown),
+            (answer(4, 14, &[(1, "one")]), Standing::Unknown),
+            // The announcer was removed.
+            (lagging(14, &[]), Standing::Unknown),
+        ] {
+            directory.update(&[announcer.clone(), other.clone()], 0);
+            assert_eq!(directory.standing(&certificate(15, "new")), standing, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_single_member_can_t_invent_others() {
+        let directory = directory(PublicKeys::new());
+        let invented: Vec<(u64, &str)> = (0..100).map(|n| ((1 << 40) + n, "invented")).collect();
+        let (liar, honest) = (answer(4, 1 << 62, &invented), answer(5, 20, &[(5, "five")]));
+        directory.update(&[liar.clone(), honest], 0);
+        assert_eq!(directory.standing(&certificate(1 << 40, "invented")), Standing::Unknown);
+        directory.update(&[liar], 0);
+        assert_eq!(directory.hearsay().new.len(), NEW_MAX);
+    }
+
+    #[test]
+    fn an_announced_member_is_forgotten_when_its_announcer_is_removed_or_the_state_is_confirmed() {
+        let mut directory = directory(PublicKeys::new());
+        let (sender, cluster) = watch::channel(directory.cluster.borrow().clone());
+        directory.cluster = cluster;
+        let invented = certificate(1 << 40, "invented");
+        for inventor in [3, 1] {
+            directory.update(&[answer(inventor, 20, &[(1, "one"), (1 << 40, "invented")])], 0);
+            directory.update(&[], 0);
+            assert_eq!(directory.standing(&invented), Standing::RaftOnly);
+            let mut removal = Box::pin(directory.wait_for_removal(&invented));
+            assert_eq!((&mut removal).now_or_never(), None);
+            if inventor == 3 {
+                sender.send_modify(|cluster| Arc::make_mut(cluster).leaving.clear());
+            } else {
+                directory.confirm_state();
+                directory.update(&[], 0);
+            }
+            assert_eq!(directory.standing(&invented), Standing::Unknown);
+            assert_eq!(removal.now_or_never(), Some(Some(())), "its connections are closed");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn while_the_state_is_current_others_can_t_exclude_a_member() {
+        let directory = directory(PublicKeys::new());
+        directory.update(&[answer(4, 20, &[])], 2);
+        let is_excluded = || {
+            let is_member = directory.standing(&certificate(1, "one")) == Standing::Member;
+            (!is_member, directory.is_removed_itself())
+        };
+        assert_eq!(is_excluded(), (true, true));
+        directory.confirm_state();
+        assert_eq!(is_excluded(), (false, false));
+        tokio::time::advance(CURRENT_FOR).await;
+        assert_eq!(is_excluded(), (true, true));
+    }
+
+    #[test]
+    fn a_node_that_most_members_refuse_was_removed() {
+        let directory = directory(PublicKeys::new());
+        let answers = [answer(4, 20, &[]), answer(5, 20, &[])];
+        for (count, refusals, is_removed) in
+            [(0, 0, false), (1, 1, false), (0, 1, true), (0, 0, true), (1, 2, true), (2, 1, false)]
+        {
+            directory.update(&answers[..count], refusals);
+            assert_eq!(directory.is_removed_itself(), is_removed, "{count} answers, {refusals} refusals");
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! The peer port: TLS, then HTTP/2.
+//!
+//! Anyone can connect to this port, because a node that joins has no certificate yet. Connections
+//! of callers that are not members are limited in number, duration and bytes read, and never
+//! displace those of members. [`crate::peer::authorize`] decides which calls a caller may make.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    os::fd::AsRawFd,
+    sync::Arc,
+    time::Duration,
+};
+
+use http::Request;
+use hyper::server::conn::http2;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use model::NodeId;
+use panics::Operation;
+use tokio::{
+    io::{Join, join},
+    net::{
+        TcpListener, TcpStream,
+        tcp::{OwnedReadHalf, OwnedWriteHalf},
+    },
+    task::{JoinError, JoinSet},
+    time::{sleep, timeout},
+};
+use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
+
+use crate::{
+    Error,
+    peer::{
+        authorize::Authorized,
+        connection_limiter::{Places, network_of},
+        directory::{PeerCertificate, PeerConnection, Standing},
+        handshakes::{Direction, HandshakePlaces},
+        peers::PeerTls,
+        preauth_limit::{Allowance, LimitedReader},
+    },
+};
+
+/// The time limit for the TLS handshake and for asking the other members about an unknown node.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Displaced connections that may still be open when the process runs out of file descriptors.
+const DISPLACED_MAX: i32 = 20;
+/// The most connections of one member: one in use, and dead ones that were not noticed yet.
+const MEMBER_CONNECTIONS_MAX: usize = 8;
+/// The most connections of callers that are not members. `cargo xtask bench security` measures
+/// their memory.
+const STRANGER_CONNECTIONS_MAX: usize = 24;
+/// The longest that a connection of a stranger may last. Joining takes up to 15 s.
+const STRANGER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the calls of a removed node may take to finish, such as the call that removes it.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long calls in progress may take to finish at shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection after its handshake.
+struct Accepted {
+    stream: TlsStream<Join<LimitedReader<OwnedReadHalf>, OwnedWriteHalf>>,
+    allowance: Allowance,
+    connection: PeerConnection,
+    /// The member on the other side, if it is one.
+    member: Option<NodeId>,
+}
+
+/// Serves the peer port until `shutdown`. File descriptors from `descriptors_end` on are reserved
+/// for storage.
+pub(crate) async fn serve(
+    listener: TcpListener,
+    tls: &PeerTls,
+    services: Authorized,
+    descriptors_end: i32,
+    shutdown: CancellationToken,
+) -> Result<(), Error> {
+    let mut config = (*tls.server).clone();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let mut handshakes = JoinSet::<io::Result<Accepted>>::new();
+    let member_ips = &services.authenticator().directory.ips;
+    let mut handshake_places = HandshakePlaces::new(member_ips.clone());
+    let mut connections = JoinSet::<()>::new();
+    let mut member_places = Places::<NodeId>::new(usize::MAX, MEMBER_CONNECTIONS_MAX);
+    let mut stranger_places = Places::<IpAddr>::new(STRANGER_CONNECTIONS_MAX, STRANGER_CONNECTIONS_MAX);
+    loop {
+        tokio::select! {
+            // New connections come last. Otherwise ended tasks would pile up in a flood, and the
+            // finished handshakes of members would wait behind them.
+            biased;
+            () = shutdown.cancelled() => break,
+            Some(ended) = connections.join_next_with_id() => {
+                member_places.remove(task_id(&ended));
+                stranger_places.remove(task_id(&ended));
+            }
+            Some(ended) = handshakes.join_next_with_id() => {
+                handshake_places.remove(task_id(&ended));
+                let Ok((_, accepted)) = ended else { continue };
+                match accepted {
+                    Ok(accepted) => {
+                        let (member, address) = (accepted.member, accepted.connection.address);
+                        let serving = serve_connection(accepted, services.clone(), shutdown.clone());
+                        let task = connections.spawn(panics::contain(Operation::Connection, serving));
+                        match member {
+                            Some(member) => {
+                                member_ips.note(member, Direction::Incoming, address.ip());
+                                member_places.add(member, task);
+                            }
+                            None => stranger_places.add(network_of(address.ip()), task),
+                        }
+                    }
+                    Err(error) => tracing::debug!(%error, "a connection to the peer port failed in its handshake"),
+                }
+            }
+            accepted = listener.accept() => match accepted {
+                Ok((tcp, address)) => {
+                    // The number of a new descriptor shows how many are open. Storage needs the
+                    // rest.
+                    if tcp.as_raw_fd() >= descriptors_end {
+                        handshake_places.displace();
+                        stranger_places.displace();
+                        // The displaced connections are closed a little later.
+                        if tcp.as_raw_fd() >= descriptors_end.saturating_add(DISPLACED_MAX) {
+                            continue;
+                        }
+                    }
+                    let task = handshakes.spawn(accept(tcp, address, acceptor.clone(), services.clone()));
+                    handshake_places.add(address.ip(), task);
+                }
+                Err(error) => {
+                    // Most likely the process has too many open files: some may be closed before
+                    // the next attempt.
+                    tracing::warn!(%error, "a connection to the peer port was not accepted");
+                    sleep(Duration::from_millis(50)).await;
+                }
+            },
+        }
+    }
+    drop(handshakes);
+    let finished = async { while connections.join_next().await.is_some() {} };
+    // Calls that have not finished by then are aborted.
+    let _ = timeout(STOP_TIMEOUT, finished).await;
+    Ok(())
+}
+
+fn task_id<T>(ended: &Result<(tokio::task::Id, T), JoinError>) -> tokio::task::Id {
+    match ended {
+        Ok((id, _)) => *id,
+        Err(error) => error.id(),
+    }
+}
+
+/// Does the TLS handshake, and finds out whether the peer is a member.
+async fn accept(
+    tcp: TcpStream,
+    address: SocketAddr,
+    tls: TlsAcceptor,
+    services: Authorized,
+) -> io::Result<Accepted> {
+    tcp.set_nodelay(true)?;
+    let authenticator = services.authenticator();
+    let (allowance, (reader, writer)) = (Allowance::default(), tcp.into_split());
+    let accepting = async {
+        let stream = tls.accept(join(allowance.limit(reader), writer)).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let cluster_id = &authenticator.cluster_id;
+        let certificate = certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
+        let member = match &certificate {
+            Some(certificate) => match authenticator.authenticate(certificate).await {
+                Standing::Member | Standing::RaftOnly => Some(certificate.node_id),
+                Standing::Removed(reason) | Standing::Stranger(reason) => {
+                    services.report_refusal(address.ip(), &reason);
+                    None
+                }
+                // This may be a new member.
+                Standing::Unknown => None,
+            },
+            None => None,
+        };
+        Ok(Accepted { stream, allowance, connection: PeerConnection { address, certificate }, member })
+    };
+    let caught =
+        timeout(HANDSHAKE_TIMEOUT, panics::catch_future(accepting)).await.map_err(io::Error::other)?;
+    caught.unwrap_or_else(|panic| {
+        panic.report(Operation::Connection);
+        Err(io::Error::other("the handshake has panicked"))
+    })
+}
+
+async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: CancellationToken) {
+    let Accepted { stream, allowance, connection, member } = accepted;
+    let mut server = http2::Builder::new(TokioExecutor::new());
+    server
+        .timer(TokioTimer::new())
+        .keep_alive_interval(Duration::from_secs(10))
+        .keep_alive_timeout(Duration::from_secs(10));
+    let limit = if member.is_some() {
+        allowance.lift();
+        server
+            .initial_stream_window_size(1 << 20)
+            .initial_connection_window_size(4 << 20)
+            .max_header_list_size(16 << 10)
+            .max_concurrent_streams(200);
+        Duration::MAX
+    } else {
+        // HTTP/2 starts with windows of 64 KiB: this is the least that a connection can have.
+        server
+            .initial_stream_window_size(16 << 10)
+            .initial_connection_window_size(65_535)
+            // A repeated header costs the sender one byte, and this node about a hundred.
+            .max_header_list_size(1 << 10)
+            .max_concurrent_streams(4);
+        STRANGER_TIMEOUT
+    };
+    let directory = services.authenticator().directory.clone();
+    let certificate = member.and(connection.certificate.clone());
+    let service = tower::service_fn(move |mut request: Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(connection.clone());
+        request.extensions_mut().insert(allowance.clone());
+        services.clone().oneshot(request)
+    });
+    let serving = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));
+    tokio::pin!(serving);
+    tokio::select! {
+        // An error means that the connection broke: the caller sees that, too.
+        _ = timeout(limit, &mut serving) => return,
+        () = shutdown.cancelled() => {}
+        // The connection has the limits of a member, so a removed node must not keep it.
+        Some(()) = async { directory.wait_for_removal(certificate.as_ref()?).await } => {}
+    }
+    serving.as_mut().graceful_shutdown();
+    let _ = timeout(CLOSE_TIMEOUT, serving).await;
+}

@@ -1,0 +1,191 @@
+//! Reads and writes the records of the state.
+
+use std::sync::Arc;
+
+use cluster_proto::command;
+use model::{Config, Kind, Name, Op, Revision, config::StoredObject};
+
+use super::{
+    APPLIED, CLUSTER, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
+    cluster::{cluster_parts, insert_cluster_part, secrets},
+    json, key, kind_of_byte, object_key, part_key, read_json,
+};
+use crate::{
+    error::BadRecord,
+    state::{
+        record::{self, AppliedRecord, ObjectRecord, OutcomeRecord, Step},
+        wire,
+    },
+};
+
+/// Returns the parts of a document that are not in the record of its object, with their numbers.
+fn further_parts(kind: Kind, doc: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    // All other objects fit into one record.
+    let doc = if kind.has_files() { doc } else { &[] };
+    doc.chunks(PART_BYTES).enumerate().skip(1)
+}
+
+impl State {
+    /// Adds the steps that store an object of a new config, or delete it.
+    pub(super) fn add_object_steps(&self, op: &Op, before: &Config, steps: &mut Vec<Step>) {
+        let (kind, name) = op.target();
+        let object = object_key(kind, name);
+        let stored = self.config.get(kind, name);
+        if kind.has_files() {
+            let part_at = |number| key(PART, self.generation, &part_key(&object, number));
+            let old = before.get(kind, name);
+            let old = old.iter().flat_map(|old| further_parts(kind, &old.doc));
+            steps.extend(old.map(|(number, _)| Step::Delete(part_at(number))));
+            for (number, part) in stored.iter().flat_map(|stored| further_parts(kind, &stored.doc)) {
+                let at = part_at(number);
+                steps.push(Step::Put(at.clone(), record::seal(&at, part)));
+            }
+        }
+        let at = key(OBJECT, self.generation, &object);
+        steps.push(match stored {
+            Some(stored) => Step::Put(at.clone(), record::seal_message(&at, &object_record(kind, &stored))),
+            None => Step::Delete(at),
+        });
+    }
+
+    /// Returns the whole document of an object that was read.
+    fn take_document(&mut self, object: &[u8], record: &ObjectRecord) -> Result<Vec<u8>, BadRecord> {
+        let mut doc = record.doc.clone();
+        let mut number = 1;
+        while (doc.len() as u64) < record.bytes {
+            let part = self.parts.remove(&part_key(object, number));
+            doc.extend(
+                part.ok_or_else(|| BadRecord::Payload("a part of a large object is missing".to_owned()))?,
+            );
+            number += 1;
+        }
+        Ok(doc)
+    }
+
+    /// The step that stores the index of the last applied entry.
+    pub(crate) fn applied_step(&self) -> Step {
+        let record = AppliedRecord {
+            last: self.applied.as_ref().map(Into::into),
+            membership: Some(wire::stored_membership(&self.membership)),
+            revision: self.config.revision.0,
+            generation: self.generation,
+            made_by: self.made_by,
+        };
+        Step::Put(APPLIED.to_vec(), record::seal_message(APPLIED, &record))
+    }
+
+    /// Creates a state from its applied record, without the other records.
+    pub(crate) fn begin(applied: AppliedRecord) -> Result<Self, BadRecord> {
+        let membership = wire::read_stored_membership(applied.membership.unwrap_or_default())
+            .map_err(|error| BadRecord::Payload(error.to_string()))?;
+        let mut state = Self {
+            applied: applied.last.map(Into::into),
+            membership,
+            generation: applied.generation,
+            made_by: applied.made_by,
+            ..Self::default()
+        };
+        state.config.revision = Revision(applied.revision);
+        Ok(state)
+    }
+
+    /// Adds one record to the state. `rest` is the part of its key after the generation.
+    pub(crate) fn load(&mut self, space: u8, rest: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
+        use prost::Message;
+        let bad = |error: &dyn std::fmt::Display| BadRecord::Payload(error.to_string());
+        match space {
+            OBJECT => {
+                let (kind, name) = rest.split_first().ok_or(journal::BadRecord::Short)?;
+                let kind = kind_of_byte(*kind)?;
+                let name = std::str::from_utf8(name).map_err(|error| bad(&error))?;
+                let name = Name::new(name).map_err(|error| bad(&error))?;
+                let object = ObjectRecord::decode(payload).map_err(|error| bad(&error))?;
+                let stored = StoredObject {
+                    created: Revision(object.created),
+                    changed: Revision(object.changed),
+                    doc: self.take_document(rest, &object)?.into(),
+                };
+                self.config.insert(kind, name, stored);
+            }
+            PART => drop(self.parts.insert(rest.to_vec(), payload.to_vec())),
+            CLUSTER => {
+                insert_cluster_part(Arc::make_mut(&mut self.cluster), rest, payload)?;
+                self.config.cluster_secrets = secrets(&self.cluster);
+            }
+            OUTCOME => {
+                let index = rest.try_into().map(u64::from_be_bytes).map_err(|_| journal::BadRecord::Short)?;
+                let outcome = OutcomeRecord::decode(payload).map_err(|error| bad(&error))?;
+                self.outcomes.insert(index, outcome.try_into().map_err(|error| bad(&error))?);
+            }
+            USAGE => {
+                let used = command::QuotaUsage::decode(payload).map_err(|error| bad(&error))?;
+                if rest != used.key.to_be_bytes() {
+                    return Err(bad(&"a usage record has the wrong key"));
+                }
+                self.usage.insert(used.into());
+            }
+            PURGE => {
+                let number =
+                    rest.try_into().map(u64::from_be_bytes).map_err(|_| journal::BadRecord::Short)?;
+                self.purges.insert(number, read_json(payload)?);
+            }
+            HISTORY => self.history.load(rest, payload)?,
+            _ => return Err(bad(&"a record of a kind that this version does not know")),
+        }
+        Ok(())
+    }
+
+    /// Calls `each` with every record of the state: the first byte of its key, the part of its key
+    /// after the generation, and its payload.
+    pub(crate) fn records<E>(
+        &self,
+        mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        use prost::Message;
+        for (part, value) in cluster_parts(&self.cluster) {
+            each(CLUSTER, &part, &value)?;
+        }
+        for kind in Kind::ALL {
+            let unreadable =
+                self.config.unreadable.keys().filter(|(of, _)| *of == kind).map(|(_, name)| name.clone());
+            for name in self.config.names_after(kind, "").chain(unreadable) {
+                let Some(stored) = self.config.get(kind, &name) else { continue };
+                let object = object_key(kind, &name);
+                for (number, part) in further_parts(kind, &stored.doc) {
+                    each(PART, &part_key(&object, number), part)?;
+                }
+                each(OBJECT, &object, &object_record(kind, &stored).encode_to_vec())?;
+            }
+        }
+        for (index, outcome) in self.outcomes.iter() {
+            each(OUTCOME, &index.to_be_bytes(), &OutcomeRecord::from(outcome).encode_to_vec())?;
+        }
+        for used in self.usage.iter() {
+            each(USAGE, &used.key.to_be_bytes(), &command::QuotaUsage::from(&**used).encode_to_vec())?;
+        }
+        for (number, purge) in self.purges.iter() {
+            each(PURGE, &number.to_be_bytes(), &json(purge))?;
+        }
+        for part in self.history.keys() {
+            let payload = self.history.payload(&part).unwrap_or_default();
+            each(HISTORY, &part.to_bytes(), &payload)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the object in a record that has its whole document.
+pub(crate) fn stored_object(record: ObjectRecord) -> StoredObject {
+    let (created, changed) = (Revision(record.created), Revision(record.changed));
+    StoredObject { created, changed, doc: record.doc.into() }
+}
+
+/// Returns the record of an object, with the first part of its document.
+pub(crate) fn object_record(kind: Kind, stored: &StoredObject) -> ObjectRecord {
+    let StoredObject { created, changed, doc } = stored;
+    let (doc, bytes) = match doc.get(..PART_BYTES) {
+        Some(first) if kind.has_files() => (first, doc.len() as u64),
+        _ => (&**doc, 0),
+    };
+    ObjectRecord { created: created.0, changed: changed.0, doc: doc.to_vec(), bytes }
+}

@@ -1,0 +1,237 @@
+//! The history of the config in the replicated state: who has changed what, and the objects as they
+//! were before ([ADR 0049](../../../docs/adr/0049-history-in-the-replicated-state.md)).
+//!
+//! All nodes must keep the same records. So the limits depend only on numbers of records and on
+//! uncompressed bytes, and no clock is used.
+
+mod past;
+mod records;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use imbl::OrdMap;
+use model::{
+    Config, Kind, Name, Op, Revision,
+    config::StoredObject,
+    event::{Action, Event, OBJECTS_MAX, Subject},
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::past::{Difference, Past};
+pub(crate) use self::records::HistoryKey;
+
+/// How many changes of the config can be undone.
+pub const CHANGES_MAX: usize = 1_000;
+/// The most bytes of old versions. The newest change can always be undone.
+const OLD_BYTES_MAX: u64 = 64 << 20;
+/// How many events are kept, besides the events of changes that can be undone.
+pub const EVENTS_MAX: u64 = 10_000;
+/// The memory that an old version takes besides its document and its name, in bytes.
+const OLD_OVERHEAD_BYTES: u64 = 100;
+
+/// A change of the config that is reverted unless somebody confirms it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unconfirmed {
+    /// The revision that the change has made.
+    pub revision: Revision,
+    /// The author of the change.
+    pub author: String,
+    /// When the change was proposed, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The time to confirm it, in milliseconds.
+    pub within_ms: u64,
+}
+
+/// The events, and the old versions of the objects in documents. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct History {
+    head: Head,
+    events: OrdMap<u64, Arc<Event>>,
+    /// The numbers of the events that have made a revision.
+    event_of: OrdMap<Revision, u64>,
+    /// Each object that a revision has changed, as it was before. `None` if it did not exist.
+    old: OrdMap<(Revision, Kind, Name), Option<StoredObject>>,
+    /// The revisions with old versions, and the size of these.
+    changes: OrdMap<Revision, u64>,
+    /// The size of all old versions.
+    bytes: u64,
+}
+
+/// The parts of a history that are in one record.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Head {
+    /// The oldest revision whose config is known.
+    since: Revision,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unconfirmed: Option<Unconfirmed>,
+}
+
+/// The size of an old version for the limit.
+fn size(name: &Name, stored: Option<&StoredObject>) -> u64 {
+    let doc = stored.map_or(0, |stored| stored.doc.len());
+    OLD_OVERHEAD_BYTES + (name.as_str().len() + doc) as u64
+}
+
+/// An action that was applied, for a new event.
+pub(crate) struct Applied<'a> {
+    pub(crate) at_ms: u64,
+    pub(crate) author: &'a str,
+    pub(crate) action: Option<&'a Action>,
+}
+
+impl History {
+    /// The oldest revision whose config is known.
+    pub fn since(&self) -> Revision {
+        self.head.since
+    }
+
+    /// The change that somebody has to confirm.
+    pub fn unconfirmed(&self) -> Option<&Unconfirmed> {
+        self.head.unconfirmed.as_ref()
+    }
+
+    /// All events, the newest first.
+    pub fn events(&self) -> impl Iterator<Item = &Arc<Event>> {
+        self.events.values().rev()
+    }
+
+    /// The event that has made this revision.
+    pub fn event_of(&self, revision: Revision) -> Option<&Arc<Event>> {
+        self.events.get(self.event_of.get(&revision)?)
+    }
+
+    /// True if this revision has changed objects in documents, so that it can be undone.
+    pub fn can_undo(&self, revision: Revision) -> bool {
+        self.changes.contains_key(&revision)
+    }
+
+    /// True if this revision has changed this object.
+    pub fn has_changed(&self, revision: Revision, kind: Kind, name: &Name) -> bool {
+        self.old.contains_key(&(revision, kind, name.clone()))
+    }
+
+    /// Remembers a change of the config, which was `before` and is `after`.
+    pub(crate) fn add_change(
+        &mut self,
+        applied: &Applied<'_>,
+        ops: &[Op],
+        (before, after): (&Config, &Config),
+        touched: &mut Vec<HistoryKey>,
+    ) {
+        let revision = after.revision;
+        let mut changed: BTreeMap<(Kind, &Name), Option<StoredObject>> = BTreeMap::new();
+        for op in ops {
+            let (kind, name) = op.target();
+            let old = before.get(kind, name);
+            if old != after.get(kind, name) {
+                changed.insert((kind, name), old);
+            }
+        }
+        let objects: Vec<Subject> =
+            changed.keys().take(OBJECTS_MAX).map(|(kind, name)| Subject::object(*kind, name)).collect();
+        let objects_total = changed.len();
+        changed.retain(|(kind, _), _| kind.is_in_documents());
+        // The cluster itself also deletes expired keys. This is no action of an admin.
+        if applied.action.is_none() && changed.is_empty() {
+            return;
+        }
+        for ((kind, name), old) in changed {
+            touched.push(HistoryKey::Old(revision, kind, name.clone()));
+            self.insert_old(revision, kind, name.clone(), old);
+        }
+        self.add_event(applied, (objects, objects_total), Some(revision), touched);
+    }
+
+    /// Adds an event, and drops old records. An event without a revision changes no object of the
+    /// config.
+    pub(crate) fn add_event(
+        &mut self,
+        applied: &Applied<'_>,
+        (objects, objects_total): (Vec<Subject>, usize),
+        revision: Option<Revision>,
+        touched: &mut Vec<HistoryKey>,
+    ) {
+        let number = self.events.get_max().map_or(0, |(newest, _)| *newest) + 1;
+        let action = applied.action.cloned();
+        let event = Event {
+            number,
+            at_ms: applied.at_ms,
+            author: applied.author.to_owned(),
+            action: action.unwrap_or_else(|| Action::of_cluster("", String::new())),
+            objects,
+            objects_total,
+            revision,
+        };
+        self.insert_event(event);
+        touched.push(HistoryKey::Event(number));
+        self.drop_changes(number, touched);
+        if let Some(old) = number.checked_sub(EVENTS_MAX) {
+            self.drop_event(old, touched);
+        }
+    }
+
+    /// Sets or clears the change that somebody has to confirm.
+    pub(crate) fn set_unconfirmed(
+        &mut self,
+        unconfirmed: Option<Unconfirmed>,
+        touched: &mut Vec<HistoryKey>,
+    ) {
+        if self.head.unconfirmed != unconfirmed {
+            self.head.unconfirmed = unconfirmed;
+            touched.push(HistoryKey::Head);
+        }
+    }
+
+    fn insert_event(&mut self, event: Event) {
+        if let Some(revision) = event.revision {
+            self.event_of.insert(revision, event.number);
+        }
+        self.events.insert(event.number, Arc::new(event));
+    }
+
+    fn insert_old(&mut self, revision: Revision, kind: Kind, name: Name, old: Option<StoredObject>) {
+        let bytes = size(&name, old.as_ref());
+        *self.changes.entry(revision).or_default() += bytes;
+        self.bytes += bytes;
+        self.old.insert((revision, kind, name), old);
+    }
+
+    /// Drops the oldest changes until the others are within the limits.
+    fn drop_changes(&mut self, newest_event: u64, touched: &mut Vec<HistoryKey>) {
+        while self.changes.len() > CHANGES_MAX || (self.bytes > OLD_BYTES_MAX && self.changes.len() > 1) {
+            let Some((revision, bytes)) = self.changes.get_min().copied() else { return };
+            self.changes.remove(&revision);
+            self.bytes -= bytes;
+            // No later revision is left here, so these are the first ones.
+            while let Some((key, _)) = self.old.get_min().filter(|((at, ..), _)| *at == revision).cloned() {
+                self.old.remove(&key);
+                let (revision, kind, name) = key;
+                touched.push(HistoryKey::Old(revision, kind, name));
+            }
+            self.head.since = revision;
+            touched.push(HistoryKey::Head);
+            if let Some(event) = self.event_of.get(&revision).copied()
+                && event + EVENTS_MAX <= newest_event
+            {
+                self.drop_event(event, touched);
+            }
+        }
+    }
+
+    /// Drops an event, unless its change can be undone.
+    fn drop_event(&mut self, number: u64, touched: &mut Vec<HistoryKey>) {
+        let revision = self.events.get(&number).and_then(|event| event.revision);
+        if revision.is_some_and(|revision| self.can_undo(revision)) {
+            return;
+        }
+        if let Some(revision) = revision {
+            self.event_of.remove(&revision);
+        }
+        if self.events.remove(&number).is_some() {
+            touched.push(HistoryKey::Event(number));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

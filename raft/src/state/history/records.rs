@@ -1,0 +1,106 @@
+//! The records of the history, in the store and in snapshots.
+
+use model::{Kind, Name, Revision};
+use prost::Message;
+
+use super::{Head, History};
+use crate::{
+    error::BadRecord,
+    state::{kind_byte, kind_of_byte, object_record, read_json, record::ObjectRecord, stored_object},
+};
+
+/// The key of a record of the history, after the generation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum HistoryKey {
+    /// The record with the beginning of the history and the unconfirmed change.
+    Head,
+    /// The event with this number.
+    Event(u64),
+    /// The object as it was before this revision.
+    Old(Revision, Kind, Name),
+}
+
+const HEAD: u8 = b'a';
+const EVENT: u8 = b'e';
+const OLD: u8 = b'o';
+
+impl HistoryKey {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        match self {
+            Self::Head => vec![HEAD],
+            Self::Event(number) => [&[EVENT][..], &number.to_be_bytes()].concat(),
+            Self::Old(revision, kind, name) => {
+                [&[OLD][..], &revision.0.to_be_bytes(), &[kind_byte(*kind)], name.as_str().as_bytes()]
+                    .concat()
+            }
+        }
+    }
+
+    fn parse(key: &[u8]) -> Result<Self, BadRecord> {
+        let bad = |error: &dyn std::fmt::Display| BadRecord::Payload(error.to_string());
+        let (sort, rest) = key.split_first().ok_or(journal::BadRecord::Short)?;
+        if (*sort, rest) == (HEAD, &[]) {
+            return Ok(Self::Head);
+        }
+        let (number, rest) = rest.split_first_chunk::<8>().ok_or(journal::BadRecord::Short)?;
+        let number = u64::from_be_bytes(*number);
+        match (*sort, rest) {
+            (EVENT, []) => Ok(Self::Event(number)),
+            (OLD, [kind, name @ ..]) => {
+                let name = std::str::from_utf8(name).map_err(|error| bad(&error))?;
+                let name = Name::new(name).map_err(|error| bad(&error))?;
+                Ok(Self::Old(Revision(number), kind_of_byte(*kind)?, name))
+            }
+            _ => Err(bad(&"a part of the history that this version does not know")),
+        }
+    }
+}
+
+impl History {
+    /// False while the head has its default values, which need no record.
+    fn has_head(&self) -> bool {
+        self.head != Head::default()
+    }
+
+    /// The payload of the record with this key; `None` if there is no such record.
+    pub(crate) fn payload(&self, key: &HistoryKey) -> Option<Vec<u8>> {
+        let json = |value: serde_json::Result<Vec<u8>>| value.expect("the model's types are plain JSON");
+        match key {
+            HistoryKey::Head => self.has_head().then(|| json(serde_json::to_vec(&self.head))),
+            HistoryKey::Event(number) => {
+                self.events.get(number).map(|event| json(serde_json::to_vec(&**event)))
+            }
+            HistoryKey::Old(revision, kind, name) => {
+                let old = self.old.get(&(*revision, *kind, name.clone()))?;
+                // An object that did not exist has an empty record.
+                Some(old.as_ref().map_or_else(Vec::new, |old| object_record(*kind, old).encode_to_vec()))
+            }
+        }
+    }
+
+    /// All keys, in their order in the store.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = HistoryKey> {
+        let head = self.has_head().then_some(HistoryKey::Head).into_iter();
+        let events = self.events.keys().map(|number| HistoryKey::Event(*number));
+        let old =
+            self.old.keys().map(|(revision, kind, name)| HistoryKey::Old(*revision, *kind, name.clone()));
+        head.chain(events).chain(old)
+    }
+
+    /// Adds a record.
+    pub(crate) fn load(&mut self, key: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
+        match HistoryKey::parse(key)? {
+            HistoryKey::Head => self.head = read_json(payload)?,
+            HistoryKey::Event(_) => self.insert_event(read_json(payload)?),
+            HistoryKey::Old(revision, kind, name) if payload.is_empty() => {
+                self.insert_old(revision, kind, name, None);
+            }
+            HistoryKey::Old(revision, kind, name) => {
+                let record = ObjectRecord::decode(payload);
+                let record = record.map_err(|error| BadRecord::Payload(error.to_string()))?;
+                self.insert_old(revision, kind, name, Some(stored_object(record)));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,119 @@
+//! The outcomes of requests with an idempotency key, so that a retry gets the outcome of the first
+//! attempt.
+//!
+//! A fingerprint of the request shows whether two requests with the same key are the same, as in
+//! the IETF draft "The Idempotency-Key HTTP Header Field", section 2.4. A key that is reused for a
+//! different request is rejected. Otherwise the client would get the outcome of the wrong request.
+
+use imbl::{HashMap, OrdMap};
+use model::{Code, Op};
+use prost::Message;
+
+use crate::{
+    Error,
+    state::{
+        record::OutcomeRecord,
+        types::{Command, Response, usage_report},
+    },
+};
+
+/// The most outcomes that are kept. The oldest is removed first.
+pub(crate) const OUTCOMES_MAX: usize = 10_000;
+
+/// The outcome of one request.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct StoredOutcome {
+    pub key: String,
+    /// The fingerprint of the request.
+    pub fingerprint: u32,
+    pub response: Response,
+}
+
+impl From<&StoredOutcome> for OutcomeRecord {
+    fn from(kept: &StoredOutcome) -> Self {
+        let StoredOutcome { key, fingerprint, response } = kept;
+        Self { key: key.clone(), response: Some(response.into()), fingerprint: *fingerprint }
+    }
+}
+
+impl TryFrom<OutcomeRecord> for StoredOutcome {
+    type Error = cluster_proto::convert::Error;
+
+    fn try_from(record: OutcomeRecord) -> Result<Self, Self::Error> {
+        let OutcomeRecord { key, fingerprint, response } = record;
+        Ok(Self { key, fingerprint, response: response.unwrap_or_default().try_into()? })
+    }
+}
+
+/// The newest outcomes, by the index of their log entry. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Outcomes {
+    kept: OrdMap<u64, StoredOutcome>,
+    /// The log index for each idempotency key.
+    index: HashMap<String, u64>,
+}
+
+impl Outcomes {
+    /// Returns the outcome of the request with this key, if it is find. Returns an error if the
+    /// key was used for a different request.
+    pub(crate) fn find(&self, key: &str, fingerprint: u32) -> Option<Result<Response, Error>> {
+        let kept = self.kept.get(self.index.get(key)?)?;
+        Some(if kept.fingerprint == fingerprint { Ok(kept.response.clone()) } else { Err(key_reused()) })
+    }
+
+    pub(crate) fn insert(&mut self, index: u64, kept: StoredOutcome) {
+        self.index.insert(kept.key.clone(), index);
+        self.kept.insert(index, kept);
+    }
+
+    /// Removes the oldest outcome if there are too many. Returns its log index.
+    pub(crate) fn evict(&mut self) -> Option<u64> {
+        if self.kept.len() <= OUTCOMES_MAX {
+            return None;
+        }
+        let (oldest, kept) = self.kept.get_min().cloned()?;
+        self.kept.remove(&oldest);
+        self.index.remove(&kept.key);
+        Some(oldest)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&u64, &StoredOutcome)> {
+        self.kept.iter()
+    }
+}
+
+/// A fingerprint of a command. It does not depend on the revision that the command was checked
+/// against.
+pub(crate) fn fingerprint(command: &Command) -> u32 {
+    match command {
+        Command::Change(change) => fingerprint_of_ops(&change.ops),
+        Command::Cluster(change) => crc32fast::hash(&cluster_proto::convert::cluster_change_bytes(change)),
+        Command::Usage(report) => crc32fast::hash(&usage_report(report).encode_to_vec()),
+    }
+}
+
+/// [`fingerprint`] of a change of these operations.
+pub(crate) fn fingerprint_of_ops(ops: &[Op]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    for op in ops {
+        let (kind, name) = op.target();
+        let doc: &[u8] = if let Op::Put { doc, .. } = op { doc } else { &[] };
+        // No part contains a zero byte, so different parts can't result in the same input.
+        for part in [kind.plural().as_bytes(), name.as_str().as_bytes(), doc] {
+            hasher.update(part);
+            hasher.update(&[0]);
+        }
+        if let Op::SetCreated { created, .. } = op {
+            hasher.update(created.to_string().as_bytes());
+            hasher.update(&[0]);
+        }
+    }
+    hasher.finalize()
+}
+
+pub(crate) fn key_reused() -> Error {
+    Error::Refused {
+        code: Code::Conflict,
+        reason: "this idempotency key was already used for a different request. Nothing was changed. Send the request again with a new key".into(),
+    }
+}

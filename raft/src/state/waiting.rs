@@ -1,0 +1,58 @@
+//! The deadline of a change that waits for its confirmation.
+//!
+//! The time runs on the monotonic clock of each node, from the moment when the node has applied the
+//! change. So a wrong clock does no harm. Only after a restart, the time in the log entry counts.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::{runtime::now_ms, state::history::Unconfirmed};
+
+/// A change that must be confirmed, with its deadline on this node's clock.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Waiting {
+    pub(crate) change: Unconfirmed,
+    pub(crate) until: Instant,
+}
+
+impl Waiting {
+    /// For a change that this node has just applied.
+    pub(crate) fn from_now(change: Unconfirmed) -> Self {
+        let until = Instant::now() + Duration::from_millis(change.within_ms);
+        Self { change, until }
+    }
+
+    /// For a change that an earlier process of this node has applied.
+    pub(crate) fn after_restart(change: &Unconfirmed) -> Self {
+        let passed_ms = now_ms().saturating_sub(change.at_ms);
+        let left = Duration::from_millis(change.within_ms.saturating_sub(passed_ms));
+        Self { change: change.clone(), until: Instant::now() + left }
+    }
+
+    /// The time that is left.
+    pub(crate) fn left(&self) -> Duration {
+        self.until.saturating_duration_since(Instant::now())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(at_ms: u64) -> Unconfirmed {
+        Unconfirmed { revision: model::Revision(7), author: "ana".into(), at_ms, within_ms: 60_000 }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wrong_clock_never_makes_the_time_longer() {
+        let hour_ms = 3_600_000;
+        let left_s = |at_ms| Waiting::after_restart(&change(at_ms)).left().as_secs_f64().round();
+        assert_eq!(left_s(now_ms() - 20_000), 40.0);
+        assert_eq!((left_s(now_ms() + hour_ms), left_s(now_ms() - hour_ms)), (60.0, 0.0));
+        // A running process does not use that clock.
+        let waiting = Waiting::from_now(change(now_ms() - hour_ms));
+        tokio::time::advance(Duration::from_secs(20)).await;
+        assert_eq!(waiting.left(), Duration::from_secs(40));
+    }
+}

@@ -1,0 +1,50 @@
+//! Backups: snapshots of the state for operators to keep.
+
+use std::{io, sync::Arc};
+
+use journal::OpenFile;
+use model::{
+    Revision,
+    secrets::{self, StoredSecrets},
+};
+
+use crate::{
+    Error,
+    state::State,
+    storage::snapshot::{SnapshotFile, Snapshots},
+};
+
+/// How many secrets of each kind [`Backup::secrets`] names.
+const NAMES_MAX: usize = 10;
+
+/// A backup, in a temporary file that is deleted when this is dropped.
+pub struct Backup {
+    /// The revision of the config in the backup.
+    pub revision: Revision,
+    /// The size of the backup.
+    pub bytes: u64,
+    /// The secrets in the backup, with the first 10 names of each kind.
+    pub secrets: Vec<StoredSecrets>,
+    file: Arc<dyn OpenFile>,
+    _file: SnapshotFile,
+}
+
+impl Backup {
+    /// Writes a backup of `state` next to the snapshots. Blocks the thread.
+    pub(crate) fn write(state: &State, snapshots: &Snapshots) -> Result<Self, Error> {
+        let snapshot = snapshots.write_aside(state)?;
+        let failed = |error: io::Error| Error::io(snapshot.path(), &error);
+        let file = snapshot.open().map_err(failed)?;
+        let bytes = file.length().map_err(failed)?;
+        let secrets = secrets::list(&state.config, &state.cluster, NAMES_MAX);
+        Ok(Self { revision: state.config.revision, bytes, secrets, file, _file: snapshot })
+    }
+
+    /// Reads from byte `at` on. Returns the number of bytes read, which is 0 at the end.
+    ///
+    /// # Errors
+    /// The error of the operating system if the file can't be read.
+    pub fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+        self.file.read_at(bytes, at)
+    }
+}

@@ -1,0 +1,203 @@
+//! The high-water mark: a file next to the journal with the lowest position that the journal must
+//! have reached. A journal that ends earlier has lost acknowledged writes.
+//!
+//! Damage at the end of a journal looks like a write that was interrupted by a crash. A Raft node
+//! that starts from a damaged journal could vote twice or lose acknowledged entries, so it must not
+//! start.
+//!
+//! The file has two slots, each with a checksum and a sequence number. A new mark replaces the
+//! older slot and is synced, and then it replaces the other slot too. So a crash during a write
+//! leaves the previous mark, and later damage to one slot leaves the newest one.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use journal::{Files, OpenFile};
+use prost::Message;
+
+use crate::{
+    Error,
+    state::record::{self, LogIdRecord, VoteRecord},
+};
+
+const SLOT_BYTES: usize = 512;
+const KEY: &[u8] = b"high-water";
+
+/// A state of the journal that was durable.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Mark {
+    /// Number of the write that made this mark.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    #[prost(message, optional, tag = "2")]
+    pub vote: Option<VoteRecord>,
+    /// The log's last entry, or the last one purged.
+    #[prost(message, optional, tag = "3")]
+    pub last: Option<LogIdRecord>,
+    /// The last entry applied.
+    #[prost(uint64, optional, tag = "4")]
+    pub applied: Option<u64>,
+    /// While syncs are slow, votes up to this term are given before they are durable. If the
+    /// machine goes down meanwhile, this node no longer votes in these terms (docs/adr/0031).
+    #[prost(uint64, tag = "5")]
+    pub vote_reserved_to: u64,
+}
+
+/// The file.
+pub(crate) struct HighWater {
+    file: Arc<dyn OpenFile>,
+    path: PathBuf,
+    mark: Mark,
+    /// The slot, 0 or 1, in which the mark is durable.
+    durable: usize,
+}
+
+impl HighWater {
+    /// Opens the file. Creates a missing file only if the journal is empty too, as `fresh` says.
+    pub(crate) fn open(files: &dyn Files, path: &Path, fresh: bool) -> Result<Self, Error> {
+        let io = |error| Error::io(path, &error);
+        let exists = files.exists(path);
+        if !exists && !fresh {
+            return Err(Error::damaged(
+                path,
+                "the whole file",
+                "it is missing, but the log next to it is not empty",
+            ));
+        }
+        if !exists {
+            create(files, path).map_err(io)?;
+        }
+        // An earlier process may have been killed before it synced the file.
+        files.sync_folder(folder(path)).map_err(io)?;
+        let file = files.open(path).map_err(io)?;
+        file.sync().map_err(io)?;
+        let mut bytes = vec![0; 2 * SLOT_BYTES];
+        let length = file.read_at(&mut bytes, 0).map_err(io)?;
+        if length < bytes.len() {
+            return Err(Error::damaged(path, format!("byte {length}"), "the file is too short"));
+        }
+        let slots = bytes.chunks(SLOT_BYTES).map(read_slot).enumerate();
+        let marks = slots.filter_map(|(slot, mark)| Some((slot, mark?)));
+        // A crash during a write can leave one slot incomplete, but never both.
+        match marks.max_by_key(|(_, mark)| mark.sequence) {
+            Some((durable, mark)) => Ok(Self { file, path: path.to_owned(), mark, durable }),
+            None => Err(Error::damaged(path, "both slots", "neither checksum matches")),
+        }
+    }
+
+    /// The newest mark.
+    pub(crate) fn mark(&self) -> &Mark {
+        &self.mark
+    }
+
+    /// Makes this the newest mark. Returns when it is durable.
+    pub(crate) fn write(&mut self, mut mark: Mark) -> Result<(), Error> {
+        mark.sequence = self.mark.sequence;
+        if mark == self.mark {
+            return Ok(());
+        }
+        mark.sequence += 1;
+        self.write_both(&slot(&mark)).map_err(|error| Error::io(&self.path, &error))?;
+        self.mark = mark;
+        Ok(())
+    }
+
+    fn write_both(&mut self, slot: &[u8]) -> io::Result<()> {
+        let other = 1 - self.durable;
+        self.file.write_at(slot, (other * SLOT_BYTES) as u64)?;
+        self.file.sync()?;
+        let before = std::mem::replace(&mut self.durable, other);
+        // Not synced: the next mark replaces this slot.
+        self.file.write_at(slot, (before * SLOT_BYTES) as u64)
+    }
+}
+
+/// Creates the file with one valid slot, or not at all.
+fn create(files: &dyn Files, path: &Path) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let mut bytes = slot(&Mark::default());
+    bytes.resize(2 * SLOT_BYTES, 0);
+    let file = files.create(&new)?;
+    file.write_at(&bytes, 0)?;
+    file.sync()?;
+    files.rename(&new, path)
+}
+
+fn folder(path: &Path) -> &Path {
+    path.parent().unwrap_or(Path::new("."))
+}
+
+fn slot(mark: &Mark) -> Vec<u8> {
+    let mut slot = record::seal_message(KEY, mark);
+    let record_bytes = u16::try_from(slot.len()).expect("a mark is some 60 bytes").to_le_bytes();
+    slot.splice(0..0, record_bytes);
+    slot.resize(SLOT_BYTES, 0);
+    slot
+}
+
+fn read_slot(slot: &[u8]) -> Option<Mark> {
+    let (length, rest) = slot.split_first_chunk::<2>()?;
+    let record = rest.get(..usize::from(u16::from_le_bytes(*length)))?;
+    record::open_message(KEY, record).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use journal::SystemFiles;
+
+    use super::*;
+
+    fn mark(index: u64) -> Mark {
+        Mark { last: Some(LogIdRecord { term: 1, index }), ..Mark::default() }
+    }
+
+    #[test]
+    fn an_incomplete_write_leaves_the_previous_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("high-water");
+        let mut file = HighWater::open(&SystemFiles, &path, true).unwrap();
+        for index in 1..=5 {
+            file.write(mark(index)).unwrap();
+        }
+        assert_eq!(HighWater::open(&SystemFiles, &path, false).unwrap().mark().last, mark(5).last);
+        let next = (1 - file.durable) * SLOT_BYTES;
+        file.file.write_at(&slot(&Mark { sequence: 6, ..mark(6) })[..12], next as u64).unwrap();
+        assert_eq!(HighWater::open(&SystemFiles, &path, false).unwrap().mark().last, mark(5).last);
+    }
+
+    #[test]
+    fn damage_to_one_slot_loses_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("high-water");
+        for index in 1..=5 {
+            HighWater::open(&SystemFiles, &path, index == 1).unwrap().write(mark(index)).unwrap();
+            let good = std::fs::read(&path).unwrap();
+            for at in [9, SLOT_BYTES + 9] {
+                let mut bytes = good.clone();
+                bytes[at] ^= 1;
+                std::fs::write(&path, bytes).unwrap();
+                assert_eq!(
+                    HighWater::open(&SystemFiles, &path, false).unwrap().mark().last,
+                    mark(index).last
+                );
+            }
+            std::fs::write(&path, good).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_missing_empty_short_or_damaged_file_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("high-water");
+        assert!(HighWater::open(&SystemFiles, &path, false).is_err());
+        HighWater::open(&SystemFiles, &path, true).unwrap().write(mark(1)).unwrap();
+        let good = std::fs::read(&path).unwrap();
+        for bad in [Vec::new(), good[..700].to_vec(), vec![7; good.len()]] {
+            std::fs::write(&path, bad).unwrap();
+            assert!(matches!(HighWater::open(&SystemFiles, &path, false), Err(Error::Storage { .. })));
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Stores the Raft log and the vote in a [`Chain`] of segment files.
+//!
+//! The journal itself can't know whether records are missing at its end: the high-water mark tells
+//! (`high_water.rs`).
+//!
+//! The log is not in sled, which does not survive writes that reach the disk out of order
+//! (docs/adr/0011).
+
+mod index;
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use ::journal::{Chain, Files, Stored};
+
+use self::index::{Entry, Index};
+pub(crate) use self::record::Record;
+#[cfg(test)]
+pub(crate) use self::record::kind_name;
+use crate::{
+    Error,
+    state::record::{EntryV1, LogIdRecord, VoteRecord},
+};
+
+/// The size in bytes at which the journal starts a new segment.
+pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
+
+/// The log and the vote, on disk.
+pub(crate) struct Journal {
+    folder: PathBuf,
+    inner: Mutex<Inner>,
+}
+
+struct Inner {
+    index: Index,
+    chain: Chain,
+}
+
+impl Journal {
+    /// Reads the journal in this folder, or starts an empty one. Changes nothing on the disk: see
+    /// [`Journal::begin`].
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if entries are missing, or if any segment except the newest is
+    /// incomplete.
+    pub(crate) fn open(files: Arc<dyn Files>, folder: PathBuf, segment_bytes: u64) -> Result<Self, Error> {
+        let mut index = Index::default();
+        let chain = Chain::open(files, folder.clone(), segment_bytes, &mut index)?;
+        if let Some((from, to)) = index.gap() {
+            let place = format!("log entries {from} to {to}");
+            return Err(Error::damaged(&folder, place, "they are missing. Was a segment file deleted?"));
+        }
+        Ok(Self { folder, inner: Mutex::new(Inner { index, chain }) })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// True if nothing was ever written.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().chain.is_empty()
+    }
+
+    /// The file and position at which the journal ends, for an error about missing records.
+    pub(crate) fn end(&self) -> (PathBuf, String) {
+        self.lock().chain.end()
+    }
+
+    /// Prepares the journal for writing. Called after it is certain that no records are missing at
+    /// the end. Until then, nothing on the disk is changed.
+    pub(crate) fn begin(&self) -> Result<(), Error> {
+        let mut inner = self.lock();
+        let Inner { index, chain } = &mut *inner;
+        Ok(chain.begin(|| index.state())?)
+    }
+
+    /// The last vote.
+    pub(crate) fn vote(&self) -> Option<VoteRecord> {
+        self.lock().index.vote.clone()
+    }
+
+    /// The last entry that was purged.
+    pub(crate) fn purged(&self) -> Option<LogIdRecord> {
+        self.lock().index.purged.clone()
+    }
+
+    /// The last entry, or the last one purged.
+    pub(crate) fn last(&self) -> Option<LogIdRecord> {
+        self.lock().index.last()
+    }
+
+    /// Calls `each` with the stored entries from index `from` up to, but not including, `to`, in
+    /// order.
+    pub(crate) fn read(
+        &self,
+        from: u64,
+        to: u64,
+        mut each: impl FnMut(EntryV1) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let stored: Vec<(u64, Stored)> = {
+            let inner = self.lock();
+            let stored = |entry: &Entry| Some((entry.id.index, inner.chain.stored(entry.position)?));
+            inner.index.range(from, to).filter_map(stored).collect()
+        };
+        stored.into_iter().try_for_each(|(index, stored)| each(read_entry(index, &stored)?))
+    }
+
+    /// Appends these records in one write. Readers see them when this returns. They are durable
+    /// after the next [`Journal::barrier`].
+    pub(crate) fn write(&self, records: &[Record]) -> Result<(), Error> {
+        let bad = |error| Error::bad_record(&self.folder, "a new record", error);
+        let payloads: Vec<Vec<u8>> =
+            records.iter().map(|record| record.encode().map_err(bad)).collect::<Result<_, _>>()?;
+        let mut inner = self.lock();
+        let Inner { index, chain } = &mut *inner;
+        let positions = chain.append(&payloads, || index.state())?;
+        for (record, position) in records.iter().zip(positions) {
+            index.play(record, position).map_err(bad)?;
+        }
+        Ok(())
+    }
+
+    /// Returns after all earlier writes are durable.
+    pub(crate) fn barrier(&self) -> Result<(), Error> {
+        let Some(pending) = self.lock().chain.pending_sync()? else { return Ok(()) };
+        // Without the lock, so that others can write meanwhile.
+        let synced = pending.sync();
+        Ok(self.lock().chain.finish_sync(&pending, synced)?)
+    }
+
+    /// Removes segments that contain only purged entries. The purge itself must be durable already.
+    pub(crate) fn forget_purged(&self) -> Result<(), Error> {
+        let mut inner = self.lock();
+        let Inner { index, chain } = &mut *inner;
+        Ok(chain.remove_oldest(|segment| index.is_purged(segment))?)
+    }
+
+    /// The folder of the segment files.
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
+    }
+}
+
+fn read_entry(index: u64, stored: &Stored) -> Result<EntryV1, Error> {
+    let decode = |payload: &[u8]| match Record::decode(payload) {
+        Ok(Record::Entry(entry)) => Ok(entry),
+        Ok(_) => Err("there is no entry at this position any more".to_owned()),
+        Err(error) => Err(error.to_string()),
+    };
+    stored.read(decode).map_err(|error| match error {
+        ::journal::Error::Damaged { file, place, reason } => {
+            Error::damaged(file, format!("log entry {index} at {place}"), reason)
+        }
+        other => other.into(),
+    })
+}

@@ -1,0 +1,104 @@
+//! The state of the journal in memory: the vote, the last purged entry, and the position of each
+//! log entry.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use ::journal::{Position, Replay};
+use prost::Message;
+
+use super::record::{Record, State};
+use crate::{
+    error::BadRecord,
+    state::record::{LogIdRecord, VoteRecord},
+};
+
+/// A log entry in the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Entry {
+    pub(super) id: LogIdRecord,
+    pub(super) position: Position,
+}
+
+/// The vote, the last purged entry, and the position of each log entry.
+#[derive(Debug, Default)]
+pub(super) struct Index {
+    pub(super) vote: Option<VoteRecord>,
+    pub(super) purged: Option<LogIdRecord>,
+    /// All entries that are not purged, ordered by index.
+    entries: VecDeque<Entry>,
+    /// The highest index of an entry in each segment, also of entries that were truncated.
+    highest: BTreeMap<u64, u64>,
+}
+
+impl Replay for Index {
+    fn begin(&mut self, state: &[u8]) -> Result<(), String> {
+        let state = State::decode(state).map_err(|error| error.to_string())?;
+        (self.vote, self.purged) = (state.vote, state.purged);
+        Ok(())
+    }
+
+    fn record(&mut self, payload: &[u8], position: Position) -> Result<(), String> {
+        let record = Record::decode(payload).map_err(|error| error.to_string())?;
+        self.play(&record, position).map_err(|error| error.to_string())
+    }
+}
+
+impl Index {
+    /// Returns the state for the header of a segment, so that older segments can be removed.
+    pub(super) fn state(&self) -> Vec<u8> {
+        State { vote: self.vote.clone(), purged: self.purged.clone() }.encode_to_vec()
+    }
+
+    /// Updates the index for the next record, which is at this position.
+    pub(super) fn play(&mut self, record: &Record, position: Position) -> Result<(), BadRecord> {
+        match record {
+            Record::Entry(entry) => {
+                let id = LogIdRecord { term: entry.term, index: entry.index };
+                if let Some(last) = self.entries.back()
+                    && last.id.index.checked_add(1) != Some(id.index)
+                {
+                    let reason = format!("entry {} follows entry {}", id.index, last.id.index);
+                    return Err(BadRecord::Payload(reason));
+                }
+                let highest = self.highest.entry(position.segment).or_default();
+                *highest = id.index.max(*highest);
+                self.entries.push_back(Entry { id, position });
+            }
+            Record::Vote(vote) => self.vote = Some(vote.clone()),
+            Record::Truncated(last) => {
+                let kept = |entry: &Entry| last.as_ref().is_some_and(|last| entry.id.index <= last.index);
+                while self.entries.pop_back_if(|entry| !kept(entry)).is_some() {}
+            }
+            Record::Purged(upto) => {
+                self.purged = Some(upto.clone());
+                while self.entries.pop_front_if(|entry| entry.id.index <= upto.index).is_some() {}
+            }
+        }
+        Ok(())
+    }
+
+    /// True if a segment contains only purged entries.
+    pub(super) fn is_purged(&self, segment: u64) -> bool {
+        let purged = self.purged.as_ref().map(|purged| purged.index);
+        purged.is_some() && self.highest.get(&segment).copied() <= purged
+    }
+
+    /// The last entry, or the last purged one if there are no entries.
+    pub(super) fn last(&self) -> Option<LogIdRecord> {
+        self.entries.back().map(|entry| entry.id.clone()).or_else(|| self.purged.clone())
+    }
+
+    /// The entries from index `from` up to, but not including, `to`.
+    pub(super) fn range(&self, from: u64, to: u64) -> impl Iterator<Item = &Entry> {
+        let first = self.entries.front().map_or(0, |entry| entry.id.index);
+        let skipped = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
+        self.entries.iter().skip(skipped).take_while(move |entry| entry.id.index < to)
+    }
+
+    /// The range of missing indexes between the last purged entry and the first stored one.
+    pub(super) fn gap(&self) -> Option<(u64, u64)> {
+        let from = self.purged.as_ref().map_or(0, |purged| purged.index.saturating_add(1));
+        let first = self.entries.front()?.id.index;
+        (first > from).then(|| (from, first - 1))
+    }
+}

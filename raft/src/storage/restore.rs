@@ -1,0 +1,139 @@
+//! Founds a new cluster from the remains of an old one: a backup, or the data folder of a member.
+//!
+//! The new cluster keeps the id of the old one and gets the next epoch. Every call between members
+//! carries the epoch, so members of the old cluster are rejected. Log indexes, node ids and
+//! revisions continue far above the old ones, so that none is used twice, even if the old cluster
+//! continued after the backup was made.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Read,
+    path::Path,
+    sync::Arc,
+};
+
+use journal::SystemFiles;
+use model::{
+    NodeId, Revision,
+    cluster::{Cluster, GossipKey, Node},
+    rotating_key,
+    secrets::{self, StoredSecrets},
+};
+use openraft::storage::RaftLogStorage;
+
+use crate::{
+    Error,
+    state::{
+        State,
+        types::{self, Membership, PeerNode, StoredMembership, Vote},
+    },
+    storage::{
+        Storage,
+        snapshot::{self, Snapshots},
+    },
+};
+
+/// How far above the old numbers a new epoch begins. This applies to log indexes, node ids (which
+/// are log indexes) and revisions.
+pub const EPOCH_STRIDE: u64 = 1_000_000_000;
+
+/// The state of an old cluster, read from a backup or a data folder.
+pub struct Remains {
+    state: State,
+    /// The first log index of the new epoch, which is also the id of its first node.
+    index: u64,
+    term: u64,
+}
+
+impl Remains {
+    /// Reads the backup `input` and checks every byte of it. Errors name `file`.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the backup can't be read, is damaged, or is not a backup.
+    pub fn of_backup(file: &Path, input: impl Read) -> Result<Self, Error> {
+        Self::new(file, snapshot::read_backup(file, input)?)
+    }
+
+    /// Reads the data folder of a member, which must not run. The folder is not changed.
+    ///
+    /// The result includes log entries that the member stored but doesn't know to be committed: the
+    /// cluster may have acknowledged them, and nothing acknowledged may be lost.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if a file is damaged, [`Error::Io`] if a file can't be read.
+    pub fn of_member(dir: &Path) -> Result<Self, Error> {
+        Self::new(dir, Storage::salvage(dir)?)
+    }
+
+    fn new(from: &Path, state: State) -> Result<Self, Error> {
+        let bad = |reason: &str| Error::damaged(from, "its content", reason);
+        let applied = state.applied.filter(|_| state.cluster.founding.is_some());
+        let applied = applied.ok_or_else(|| bad("it belongs to a node that was never part of a cluster"))?;
+        let index = applied.index.checked_add(EPOCH_STRIDE);
+        let revision = state.config.revision.0.checked_add(EPOCH_STRIDE);
+        let index = index
+            .filter(|_| revision.is_some())
+            .ok_or_else(|| bad("no log index or revision is left for a new cluster"))?;
+        Ok(Self { index, term: types::term(&applied), state })
+    }
+
+    /// The replicated state of the old cluster besides its config.
+    pub fn cluster(&self) -> &Cluster {
+        &self.state.cluster
+    }
+
+    /// The config's revision in the old cluster.
+    pub fn revision(&self) -> Revision {
+        self.state.config.revision
+    }
+
+    /// The number of objects in the config.
+    pub fn objects(&self) -> usize {
+        model::Kind::ALL.into_iter().map(|kind| self.state.config.count(kind)).sum()
+    }
+
+    /// The stored secrets, with at most `names_max` names of each kind.
+    pub fn secrets(&self, names_max: usize) -> Vec<StoredSecrets> {
+        secrets::list(&self.state.config, &self.state.cluster, names_max)
+    }
+
+    /// The id of the new cluster's first node.
+    pub fn node_id(&self) -> NodeId {
+        NodeId(self.index)
+    }
+
+    /// Writes the state of the new cluster to the folder `dir`, durably. The new cluster has the
+    /// config, CA and admin tokens of the old one, the next epoch, a higher revision, `node` as its
+    /// only member, and a gossip key that the old members don't know. Join tokens are not kept.
+    /// Returns the revision.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the folder can't be written.
+    pub async fn found(self, dir: &Path, node: Node, gossip_key: GossipKey) -> Result<Revision, Error> {
+        let (me, Self { mut state, index, term }) = (self.index, self);
+        state.applied = Some(types::log_id(term, index));
+        let peer = BTreeMap::from([(me, PeerNode { address: node.address.clone() })]);
+        let membership = Membership::new(vec![BTreeSet::from([me])], peer);
+        let membership = membership.map_err(|error| Error::Fatal(error.to_string()))?;
+        state.membership = StoredMembership::new(state.applied, membership);
+        state.config.revision = Revision(state.config.revision.0 + EPOCH_STRIDE);
+        // Some people may have logged out since the backup was made.
+        rotating_key::end_sessions(&mut state.config);
+        let cluster = Arc::make_mut(&mut state.cluster);
+        if let Some(founding) = &mut cluster.founding {
+            founding.epoch += 1;
+        }
+        cluster.nodes = BTreeMap::from([(NodeId(me), node)]);
+        cluster.leaving.clear();
+        cluster.join_tokens.clear();
+        // The freeze was meant for the old cluster, for example while this backup was made.
+        cluster.freeze = None;
+        cluster.gossip_keys = vec![gossip_key];
+        Snapshots::open(Arc::new(SystemFiles), dir.join("snapshots"))?.write(&state)?;
+        let mut storage = Storage::open(dir)?;
+        // The term continues from the old cluster, because the terms in a log never decrease.
+        let voted = storage.log.save_vote(&Vote::new(term, me)).await;
+        voted.map_err(|error| Error::io(dir.join("log"), &error))?;
+        Ok(state.config.revision)
+    }
+}

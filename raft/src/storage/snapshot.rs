@@ -1,0 +1,306 @@
+//! A snapshot: the whole state in one file. Each record has a checksum, and a trailer shows that
+//! the file is complete.
+//!
+//! The file begins with `PHXSNAP1`. Then follow frames of `[length u32][record]` (see `record`).
+//! Their number is their key, so that a missing, repeated or moved frame is detected. The first
+//! frame is the [`AppliedRecord`]. Then follow the records of the state as `[first byte of the key
+//! u8][key length u16][key][payload]`, and the trailer with the number of records.
+
+use std::{
+    io::{BufReader, BufWriter, Read, Write},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use journal::{Files, OpenFile, Sequential};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::{
+    Error,
+    error::BadRecord,
+    state::{
+        State,
+        record::{self, AppliedRecord},
+        types::LogId,
+        wire,
+    },
+};
+
+const MAGIC: &[u8; 8] = b"PHXSNAP1";
+const TRAILER: &[u8] = b"end";
+/// The largest frame, in bytes. No record is larger than the message in which it arrived.
+const FRAME_BYTES_MAX: usize = cluster_proto::MESSAGE_BYTES_MAX;
+/// The largest frame in a backup, in bytes. Objects have at most 64 KiB. Snapshots have a much
+/// higher limit, because only members send them. A backup may come from anywhere, and a frame can
+/// need many times its size in memory.
+const BACKUP_FRAME_BYTES_MAX: usize = 1 << 20;
+/// The prefix of incomplete files.
+const TEMPORARY: &str = "incoming-";
+
+/// The file of a snapshot. A temporary file is deleted when the last handle to it is dropped.
+#[derive(Debug)]
+pub(crate) struct SnapshotFile {
+    files: Arc<dyn Files>,
+    path: PathBuf,
+    temporary: bool,
+    /// Held by an incoming snapshot. The next one can only be received after this file is deleted
+    /// or installed.
+    place: Option<OwnedMutexGuard<()>>,
+}
+
+impl SnapshotFile {
+    /// Holds `place` until the file is deleted or installed.
+    pub(crate) fn with_place(mut self, place: OwnedMutexGuard<()>) -> Self {
+        self.place = Some(place);
+        self
+    }
+
+    /// The path of the file.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Creates the file.
+    pub(crate) fn create(&self) -> std::io::Result<Arc<dyn OpenFile>> {
+        self.files.create(&self.path)
+    }
+
+    /// Opens the existing file.
+    pub(crate) fn open(&self) -> std::io::Result<Arc<dyn OpenFile>> {
+        self.files.open(&self.path)
+    }
+
+    /// Deletes the file.
+    pub(crate) fn remove(&self) -> std::io::Result<()> {
+        self.files.remove(&self.path)
+    }
+
+    /// Reads a whole snapshot and checks every byte of it.
+    pub(crate) fn read(&self) -> Result<State, Error> {
+        self.read_each(|state, space, rest, payload| state.load(space, rest, payload))
+    }
+
+    /// Checks every byte of a snapshot. Returns a state that contains only the position of the
+    /// snapshot and no records.
+    pub(crate) fn check(&self) -> Result<State, Error> {
+        self.read_each(|_, _, _, _| Ok(()))
+    }
+
+    fn read_each(
+        &self,
+        each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
+    ) -> Result<State, Error> {
+        let file = self.open().map_err(|error| Error::io(&self.path, &error))?;
+        read_all(Sequential::new(file), &self.path, FRAME_BYTES_MAX, each)
+    }
+}
+
+/// Reads a backup and checks every byte of it. Errors name `path`.
+pub(crate) fn read_backup(path: &Path, input: impl Read) -> Result<State, Error> {
+    let load = |state: &mut State, space, rest: &[u8], payload: &[u8]| state.load(space, rest, payload);
+    read_all(input, path, BACKUP_FRAME_BYTES_MAX, load)
+}
+
+fn read_all(
+    input: impl Read,
+    path: &Path,
+    frame_bytes_max: usize,
+    each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
+) -> Result<State, Error> {
+    let mut frames = 0_u64;
+    let result = read_frames(&mut BufReader::new(input), &mut frames, frame_bytes_max, each);
+    result.map_err(|error| Error::bad_record(path, format!("frame {frames}"), error))
+}
+
+impl Drop for SnapshotFile {
+    fn drop(&mut self) {
+        if self.temporary {
+            // The file may not exist. Leftover files are removed at the next start.
+            let _ = self.remove();
+        }
+    }
+}
+
+/// The folder with this node's newest snapshot and the temporary files of others. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Snapshots {
+    files: Arc<dyn Files>,
+    folder: PathBuf,
+}
+
+impl Snapshots {
+    /// Opens the folder, and removes files that an earlier process left behind.
+    pub(crate) fn open(files: Arc<dyn Files>, folder: PathBuf) -> Result<Self, Error> {
+        for file in files.list(&folder).map_err(|error| Error::io(&folder, &error))? {
+            if file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(TEMPORARY)) {
+                files.remove(&file).map_err(|error| Error::io(&file, &error))?;
+            }
+        }
+        // An earlier process may have been killed after it renamed the newest snapshot, but before
+        // the name was durable.
+        files.sync_folder(&folder).map_err(|error| Error::io(&folder, &error))?;
+        Ok(Self { files, folder })
+    }
+
+    fn file(&self, name: impl AsRef<Path>, temporary: bool) -> SnapshotFile {
+        SnapshotFile { files: self.files.clone(), path: self.folder.join(name), temporary, place: None }
+    }
+
+    /// The free disk space, in bytes.
+    pub(crate) fn free_space(&self) -> std::io::Result<u64> {
+        self.files.free_space(&self.folder)
+    }
+
+    /// Returns a handle to a new temporary file, which is not created yet.
+    pub(crate) fn temporary(&self) -> SnapshotFile {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        self.file(format!("{TEMPORARY}{}-{number}", std::process::id()), true)
+    }
+
+    /// The newest snapshot of this node.
+    pub(crate) fn current(&self) -> Option<SnapshotFile> {
+        let file = self.file("current", false);
+        self.files.exists(file.path()).then_some(file)
+    }
+
+    /// The last log entry in the newest snapshot of this node. `None` if there is no snapshot, or
+    /// its beginning is damaged.
+    pub(crate) fn last(&self) -> Option<LogId> {
+        let mut input = Sequential::new(self.current()?.open().ok()?);
+        input.read_exact(&mut [0; MAGIC.len()]).ok()?;
+        let applied = read_frame(&mut input, 0, FRAME_BYTES_MAX).ok()?;
+        <AppliedRecord as prost::Message>::decode(&applied[..]).ok()?.last.map(Into::into)
+    }
+
+    /// Writes `state` durably as the newest snapshot of this node.
+    pub(crate) fn write(&self, state: &State) -> Result<SnapshotFile, Error> {
+        self.adopt(self.write_aside(state)?)
+    }
+
+    /// Writes `state` to a temporary file.
+    pub(crate) fn write_aside(&self, state: &State) -> Result<SnapshotFile, Error> {
+        let file = self.temporary();
+        file.create()
+            .and_then(|out| write_frames(out, state))
+            .map_err(|error| Error::io(file.path(), &error))?;
+        Ok(file)
+    }
+
+    /// Makes this file durably the newest snapshot of this node.
+    pub(crate) fn adopt(&self, file: SnapshotFile) -> Result<SnapshotFile, Error> {
+        let current = self.file("current", false);
+        file.open()
+            .and_then(|file| file.sync())
+            .and_then(|()| self.files.rename(file.path(), current.path()))
+            .and_then(|()| self.files.sync_folder(&self.folder))
+            .map_err(|error| Error::io(current.path(), &error))?;
+        Ok(current)
+    }
+}
+
+fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
+    let mut out = Writer { out: BufWriter::new(Sequential::new(file)), frames: 0 };
+    out.out.write_all(MAGIC)?;
+    let applied = AppliedRecord {
+        last: state.applied.as_ref().map(Into::into),
+        membership: Some(wire::stored_membership(&state.membership)),
+        revision: state.config.revision.0,
+        generation: 0,
+        made_by: state.made_by,
+    };
+    out.frame(&prost::Message::encode_to_vec(&applied))?;
+    state.records(|space, rest, payload| {
+        let length = u16::try_from(rest.len()).map_err(std::io::Error::other)?;
+        out.frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())
+    })?;
+    let count = out.frames.to_le_bytes();
+    out.frame(&[TRAILER, &count].concat())?;
+    out.out.flush()
+}
+
+struct Writer {
+    out: BufWriter<Sequential>,
+    frames: u64,
+}
+
+impl Writer {
+    fn frame(&mut self, payload: &[u8]) -> std::io::Result<()> {
+        let record = record::seal(&self.frames.to_le_bytes(), payload);
+        let length = u32::try_from(record.len()).map_err(std::io::Error::other)?;
+        self.out.write_all(&length.to_le_bytes())?;
+        self.out.write_all(&record)?;
+        self.frames += 1;
+        Ok(())
+    }
+}
+
+fn read_frames(
+    input: &mut impl Read,
+    frames: &mut u64,
+    frame_bytes_max: usize,
+    mut each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
+) -> Result<State, BadRecord> {
+    let bad = |what: &str| BadRecord::Payload(what.to_owned());
+    let mut magic = [0; 8];
+    input.read_exact(&mut magic).map_err(unreadable)?;
+    if magic != *MAGIC {
+        return Err(bad("this is not a snapshot, or its format is unknown to this version"));
+    }
+    let first = read_frame(input, *frames, frame_bytes_max)?;
+    let applied =
+        <AppliedRecord as prost::Message>::decode(&first[..]).map_err(|error| bad(&error.to_string()))?;
+    let mut state = State::begin(applied)?;
+    loop {
+        *frames += 1;
+        let frame = read_frame(input, *frames, frame_bytes_max)?;
+        if let Some(count) = frame.strip_prefix(TRAILER) {
+            let whole = count == frames.to_le_bytes() && input.read(&mut [0; 1]).is_ok_and(|read| read == 0);
+            return if whole {
+                Ok(state)
+            } else {
+                Err(bad("the trailer does not match the rest of the file"))
+            };
+        }
+        let (space, frame) = frame.split_first().ok_or(journal::BadRecord::Short)?;
+        let (length, frame) = frame.split_first_chunk::<2>().ok_or(journal::BadRecord::Short)?;
+        let (rest, payload) =
+            frame.split_at_checked(u16::from_le_bytes(*length).into()).ok_or(journal::BadRecord::Short)?;
+        each(&mut state, *space, rest, payload)?;
+    }
+}
+
+fn unreadable(error: std::io::Error) -> BadRecord {
+    match error.kind() {
+        std::io::ErrorKind::UnexpectedEof => journal::BadRecord::Short.into(),
+        _ => BadRecord::Payload(error.to_string()),
+    }
+}
+
+fn read_frame(input: &mut impl Read, number: u64, bytes_max: usize) -> Result<Vec<u8>, BadRecord> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length).map_err(unreadable)?;
+    let length = u32::from_le_bytes(length) as usize;
+    if length > bytes_max {
+        return Err(BadRecord::Payload(format!("a frame of {length} bytes")));
+    }
+    let mut record = vec![0; length];
+    input.read_exact(&mut record).map_err(unreadable)?;
+    record::open(&number.to_le_bytes(), &record).map(<[u8]>::to_vec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_with_large_frames_is_rejected() {
+        let length = u32::try_from(BACKUP_FRAME_BYTES_MAX + 1).unwrap().to_le_bytes();
+        let input = MAGIC.chain(&length[..]).chain(std::io::repeat(0));
+        let error = read_backup(Path::new("backup"), input).unwrap_err().to_string();
+        assert!(error.ends_with("a frame of 1048577 bytes"), "{error}");
+    }
+}

@@ -1,0 +1,341 @@
+//! The state machine for openraft. It writes each batch of log entries atomically to the store, and
+//! then publishes the new state.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use futures::{Stream, StreamExt};
+use model::{Config, Purges, Usage, cluster::Cluster};
+use openraft::{
+    OptionalSend, RaftSnapshotBuilder, SnapshotMeta as RaftSnapshotMeta,
+    storage::{EntryResponder, RaftStateMachine, Snapshot},
+};
+use tokio::sync::watch;
+
+use crate::{
+    Error,
+    runtime::blocking,
+    state::{
+        APPLIED, SPACES, State,
+        history::Unconfirmed,
+        key,
+        record::Step,
+        types::{CommittedLeaderId, LogId, PeerNode, Response, SnapshotMeta, StoredMembership, Types},
+        waiting::Waiting,
+    },
+    storage::{
+        snapshot::{SnapshotFile, Snapshots},
+        store::Store,
+        sync::{Raise, SyncCounts, Syncer},
+    },
+};
+
+/// The most log entries in one batch.
+const BATCH_ENTRIES_MAX: usize = 256;
+/// The most records of a snapshot in one batch.
+const INSTALL_BATCH: usize = 4_096;
+
+/// A handle to the state machine.
+#[derive(Clone)]
+pub(crate) struct StateMachine {
+    store: Arc<dyn Store>,
+    syncer: Syncer,
+    snapshots: Snapshots,
+    state: Arc<Mutex<State>>,
+    /// Locked from reading the state until its snapshot is the node's newest. Otherwise a snapshot
+    /// that was started before an install could replace the newer, installed one.
+    own_snapshot: Arc<tokio::sync::Mutex<()>>,
+    config: watch::Sender<Arc<Config>>,
+    cluster: watch::Sender<Arc<Cluster>>,
+    usage: watch::Sender<Usage>,
+    purges: watch::Sender<Purges>,
+    applied: watch::Sender<Option<u64>>,
+    waiting: watch::Sender<Option<Waiting>>,
+}
+
+type RaftSnapshot = Snapshot<CommittedLeaderId, u64, PeerNode, SnapshotFile>;
+
+fn meta(state: &State) -> SnapshotMeta {
+    RaftSnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() }
+}
+
+impl StateMachine {
+    pub(crate) fn new(store: Arc<dyn Store>, syncer: Syncer, snapshots: Snapshots, state: State) -> Self {
+        let config = watch::Sender::new(Arc::new(state.config.clone()));
+        let cluster = watch::Sender::new(state.cluster.clone());
+        let usage = watch::Sender::new(state.usage.clone());
+        let purges = watch::Sender::new(state.purges.clone());
+        let applied = watch::Sender::new(state.applied.as_ref().map(|id| id.index));
+        let waiting = watch::Sender::new(state.history.unconfirmed().map(Waiting::after_restart));
+        let (state, own_snapshot) = (Arc::new(Mutex::new(state)), Arc::default());
+        Self {
+            store,
+            syncer,
+            snapshots,
+            state,
+            own_snapshot,
+            config,
+            cluster,
+            usage,
+            purges,
+            applied,
+            waiting,
+        }
+    }
+
+    pub(crate) fn config(&self) -> watch::Receiver<Arc<Config>> {
+        self.config.subscribe()
+    }
+
+    pub(crate) fn cluster(&self) -> watch::Receiver<Arc<Cluster>> {
+        self.cluster.subscribe()
+    }
+
+    pub(crate) fn usage(&self) -> watch::Receiver<Usage> {
+        self.usage.subscribe()
+    }
+
+    pub(crate) fn purges(&self) -> watch::Receiver<Purges> {
+        self.purges.subscribe()
+    }
+
+    /// The index of the last entry that is applied and published.
+    pub(crate) fn applied(&self) -> watch::Receiver<Option<u64>> {
+        self.applied.subscribe()
+    }
+
+    /// Returns how many syncs of the disk there were.
+    pub(crate) fn syncs(&self) -> SyncCounts {
+        self.syncer.counts()
+    }
+
+    /// The change that must be confirmed, with the end of its time.
+    pub(crate) fn waiting(&self) -> watch::Receiver<Option<Waiting>> {
+        self.waiting.subscribe()
+    }
+
+    /// Returns this change with the end of its time.
+    pub(crate) fn waiting_for(&self, change: &Unconfirmed) -> Waiting {
+        let waiting = self.waiting.borrow().clone();
+        waiting
+            .filter(|waiting| waiting.change == *change)
+            .unwrap_or_else(|| Waiting::from_now(change.clone()))
+    }
+
+    /// Returns the outcome that is stored under this idempotency key, or an error if the key was
+    /// used for a different request.
+    pub(crate) fn outcome(&self, key: &str, fingerprint: u32) -> Option<Result<Response, Error>> {
+        self.lock().outcome(key, fingerprint)
+    }
+
+    /// The state after the last log entry that is applied on this node.
+    pub(crate) fn state(&self) -> State {
+        self.lock().clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Publishes a state whose records are already in the store.
+    async fn publish(&self, state: State) -> Result<(), Error> {
+        // Clients must not see a revision that could be lost in a power failure.
+        self.syncer.wait(Raise::Applied(state.applied.as_ref().map(|id| id.index))).await?;
+        let (config, cluster) = (Arc::new(state.config.clone()), state.cluster.clone());
+        let (usage, purges) = (state.usage.clone(), state.purges.clone());
+        let applied = state.applied.as_ref().map(|id| id.index);
+        let unconfirmed = state.history.unconfirmed().cloned();
+        *self.lock() = state;
+        self.waiting.send_if_modified(|old| {
+            let differs = old.as_ref().map(|old| &old.change) != unconfirmed.as_ref();
+            if differs {
+                *old = unconfirmed.map(Waiting::from_now);
+            }
+            differs
+        });
+        self.cluster.send_if_modified(|old| replace(old, cluster));
+        self.config.send_if_modified(|old| {
+            let differs = old.revision != config.revision || old.cluster_secrets != config.cluster_secrets;
+            *old = config;
+            differs
+        });
+        self.usage.send_if_modified(|old| {
+            let differs = !old.is_same(&usage);
+            *old = usage;
+            differs
+        });
+        self.purges.send_if_modified(|old| {
+            let differs = old.newest() != purges.newest();
+            *old = purges;
+            differs
+        });
+        self.applied.send_replace(applied);
+        Ok(())
+    }
+
+    /// Deletes the records of all other generations.
+    pub(crate) fn delete_other_generations(store: &dyn Store, generation: u32) -> Result<(), Error> {
+        for space in SPACES {
+            let ranges = [(key(space, 0, b""), key(space, generation, b"")), {
+                let next = generation.checked_add(1).map_or(vec![space + 1], |next| key(space, next, b""));
+                (next, vec![space + 1])
+            }];
+            for (from, to) in ranges {
+                loop {
+                    let pairs = store.scan(&from, &to).take(INSTALL_BATCH);
+                    let steps =
+                        pairs.map(|pair| Ok(Step::Delete(pair?.0))).collect::<Result<Vec<_>, Error>>()?;
+                    if steps.is_empty() {
+                        break;
+                    }
+                    store.apply(steps)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Installs a snapshot: makes it the node's newest, writes its records next to the current
+    /// ones, switches to them in one step, and then deletes the old ones. If the node restarts in
+    /// between, it finds that the snapshot is newer than its store, and uses the snapshot.
+    async fn install(&self, file: SnapshotFile) -> Result<(), Error> {
+        // On a blocking thread, because a large snapshot takes a while.
+        let (file, state) = blocking::run(move || {
+            let state = file.read();
+            (file, state)
+        })
+        .await?;
+        let mut state = state?;
+        let own_snapshot = self.own_snapshot.lock().await;
+        self.snapshots.adopt(file)?;
+        drop(own_snapshot);
+        let old = self.lock().generation;
+        state.generation = old.wrapping_add(1);
+        Self::delete_other_generations(&*self.store, old)?;
+        Self::fill(&*self.store, &state)?;
+        let generation = state.generation;
+        self.publish(state).await?;
+        Self::delete_other_generations(&*self.store, generation)
+    }
+
+    /// Writes the records of a state with its generation, and in the last step makes this
+    /// generation the current one.
+    pub(crate) fn fill(store: &dyn Store, state: &State) -> Result<(), Error> {
+        let mut steps = Vec::with_capacity(INSTALL_BATCH);
+        state.records(|space, rest, payload| {
+            let at = key(space, state.generation, rest);
+            steps.push(Step::Put(at.clone(), crate::state::record::seal(&at, payload)));
+            if steps.len() == INSTALL_BATCH {
+                return store.apply(std::mem::take(&mut steps));
+            }
+            Ok::<_, Error>(())
+        })?;
+        store.apply(steps)?;
+        store.apply(vec![state.applied_step()])
+    }
+
+    /// Reads the state from the store.
+    pub(crate) fn load(store: &dyn Store) -> Result<State, Error> {
+        use crate::state::record::{self, AppliedRecord};
+        let Some(applied) = store.get(APPLIED)? else { return Ok(State::default()) };
+        let bad = |place: &str, error| Error::bad_record(store.file(), place, error);
+        let applied: AppliedRecord =
+            record::open_message(APPLIED, &applied).map_err(|error| bad("the applied record", error))?;
+        let generation = applied.generation;
+        let mut state = State::begin(applied).map_err(|error| bad("the applied record", error))?;
+        for space in SPACES {
+            let end = generation.checked_add(1).map_or(vec![space + 1], |next| key(space, next, b""));
+            for pair in store.scan(&key(space, generation, b""), &end) {
+                let (key, value) = pair?;
+                let place = || format!("record {}", String::from_utf8_lossy(&key[5..]));
+                let payload = record::open(&key, &value).map_err(|error| bad(&place(), error))?;
+                state.load(space, &key[5..], payload).map_err(|error| bad(&place(), error))?;
+            }
+        }
+        Ok(state)
+    }
+}
+
+fn replace<T: PartialEq>(old: &mut T, new: T) -> bool {
+    let differs = *old != new;
+    *old = new;
+    differs
+}
+
+impl RaftSnapshotBuilder<Types> for StateMachine {
+    type SnapshotData = SnapshotFile;
+
+    async fn build_snapshot(&mut self) -> Result<RaftSnapshot, io::Error> {
+        let _own_snapshot = self.own_snapshot.lock().await;
+        let state = self.lock().clone();
+        let snapshots = self.snapshots.clone();
+        let meta = meta(&state);
+        let snapshot = blocking::run(move || snapshots.write(&state)).await??;
+        Ok(Snapshot { meta, snapshot })
+    }
+}
+
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotFile;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let state = self.lock();
+        Ok((state.applied, state.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut entries = entries.ready_chunks(BATCH_ENTRIES_MAX);
+        while let Some(chunk) = entries.next().await {
+            let mut state = self.lock().clone();
+            let mut steps = Vec::new();
+            let mut answers = Vec::with_capacity(chunk.len());
+            for item in chunk {
+                let (entry, responder) = item?;
+                let response = state.apply(&entry, &mut steps);
+                answers.extend(responder.map(|responder| (responder, response)));
+            }
+            steps.push(state.applied_step());
+            self.store.apply(steps)?;
+            self.publish(state).await?;
+            for (responder, response) in answers {
+                responder.send(response);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
+        Ok(self.install(snapshot).await?)
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
+        let Some(file) = self.snapshots.current() else { return Ok(None) };
+        // The snapshot is checked, but not kept in memory. openraft requests it at every start, and
+        // a second copy of the state would double the memory.
+        let (file, checked) = blocking::run(move || {
+            let checked = file.check();
+            (file, checked)
+        })
+        .await?;
+        match checked {
+            Ok(state) => Ok(Some(Snapshot { meta: meta(&state), snapshot: file })),
+            // This node has the complete state, and the log may lack entries that only a snapshot
+            // covers. So it writes a new snapshot.
+            Err(error @ Error::Storage { .. }) => {
+                tracing::error!(%error, "the snapshot of this node is damaged. It is written again from the current state");
+                Ok(Some(self.build_snapshot().await?))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The interface of the key-value store for the applied state. The only real implementation is
+//! sled.
+//!
+//! The store contains nothing that the journal and the snapshot don't contain too. It only makes
+//! restarts faster. So nothing waits until the store is durable, and it is rebuilt if it is damaged
+//! or the machine has restarted (docs/adr/0011).
+
+pub(crate) mod sled;
+
+use std::{path::Path, sync::Arc};
+
+use crate::{Error, state::record::Step};
+
+/// A key and its value.
+pub(crate) type KeyValue = (Vec<u8>, Vec<u8>);
+/// An item of a scan.
+pub(crate) type Pair = Result<KeyValue, Error>;
+
+/// An ordered map of bytes to bytes. Values stay below 64 KiB, because larger ones leak space in
+/// sled.
+pub(crate) trait Store: Send + Sync + 'static {
+    /// Returns the value of a key.
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error>;
+    /// Returns the pairs with keys from `from` up to, but not including, `to`, in order.
+    fn scan(&self, from: &[u8], to: &[u8]) -> Box<dyn Iterator<Item = Pair> + '_>;
+    /// Applies all of these steps or none. Readers see them when this returns. If the process ends
+    /// soon after, the last batches may be lost.
+    fn apply(&self, batch: Vec<Step>) -> Result<(), Error>;
+    /// The path for error messages.
+    fn file(&self) -> &Path;
+}
+
+/// Opens or creates the store of a node.
+pub(crate) trait Stores: Send + Sync {
+    /// Opens the existing store.
+    fn open(&self) -> Result<Arc<dyn Store>, Error>;
+    /// Replaces the existing store by a new, empty one.
+    fn make(&self) -> Result<Arc<dyn Store>, Error>;
+}

@@ -1,0 +1,346 @@
+//! A thread that makes writes durable. One sync serves many writes, and their callbacks run in the
+//! order of the writes.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use tokio::{sync::mpsc, time::Instant};
+
+use crate::{
+    Error,
+    state::record::{LogIdRecord, VoteRecord},
+    storage::{
+        high_water::{HighWater, Mark},
+        journal::Journal,
+    },
+};
+
+/// The most jobs that one barrier serves.
+const JOBS_MAX: usize = 4_096;
+/// If a sync takes longer than this, votes could come too late for the election. So the node
+/// reserves terms (docs/adr/0031).
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// How many terms are reserved at a time: more than an election needs.
+const RESERVED_TERMS: u64 = 16;
+
+/// The change of the high-water mark after a durable write.
+#[derive(Debug, Clone)]
+pub(crate) enum Raise {
+    /// The vote changed to this one.
+    Vote(VoteRecord),
+    /// The log now ends with this entry.
+    Last(LogIdRecord),
+    /// The state machine has applied the log up to this index.
+    Applied(Option<u64>),
+    /// The log was truncated or replaced and now ends with this entry. The mark must record this
+    /// before the log changes.
+    Lower(Option<LogIdRecord>),
+    /// Nothing: the job only waits for the sync.
+    Nothing,
+}
+
+type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
+
+/// How many syncs of the disk there were since the process has started.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SyncCounts {
+    /// All syncs.
+    pub all: u64,
+    /// Syncs that took over 100 ms.
+    pub slow: u64,
+}
+
+#[derive(Default)]
+struct Counters {
+    all: AtomicU64,
+    slow: AtomicU64,
+}
+
+/// A handle to the [`Worker`], which ends when the last handle is dropped and its queue is empty.
+#[derive(Clone)]
+pub(crate) struct Syncer {
+    jobs: mpsc::UnboundedSender<(Raise, Done)>,
+    /// See [`Mark::vote_reserved_to`].
+    vote_reserved_to: Arc<AtomicU64>,
+    counters: Arc<Counters>,
+}
+
+impl Syncer {
+    /// Returns how many syncs there were.
+    pub(crate) fn counts(&self) -> SyncCounts {
+        let Counters { all, slow } = &*self.counters;
+        SyncCounts { slow: slow.load(Ordering::Relaxed), all: all.load(Ordering::Relaxed) }
+    }
+
+    /// Creates a handle and its worker.
+    pub(crate) fn new(journal: Arc<Journal>, high_water: HighWater) -> (Self, Worker) {
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let vote_reserved_to = Arc::new(AtomicU64::new(high_water.mark().vote_reserved_to));
+        let counters = Arc::<Counters>::default();
+        let worker = Worker {
+            counters: counters.clone(),
+            journal,
+            high_water,
+            queue,
+            failed: None,
+            vote_reserved_to: vote_reserved_to.clone(),
+            is_slow: false,
+        };
+        (Self { jobs, vote_reserved_to, counters }, worker)
+    }
+
+    /// Returns when this vote, which is already in the journal, may be sent to the candidate: at
+    /// once if its term is reserved, and otherwise when the vote is durable.
+    pub(crate) async fn vote(&self, vote: VoteRecord) -> Result<(), Error> {
+        if vote.term <= self.vote_reserved_to.load(Ordering::SeqCst) {
+            // If this sync fails, all later ones do, and the node stops.
+            self.submit(Raise::Vote(vote), drop);
+            return Ok(());
+        }
+        self.wait(Raise::Vote(vote)).await
+    }
+
+    /// Calls `done` on the worker's thread once everything that was written before this call is
+    /// durable.
+    pub(crate) fn submit(&self, raise: Raise, done: impl FnOnce(Result<(), Error>) + Send + 'static) {
+        if let Err(mpsc::error::SendError((_, done))) = self.jobs.send((raise, Box::new(done))) {
+            done(Err(Error::Fatal("the storage thread has ended".into())));
+        }
+    }
+
+    /// Waits until everything written before is durable.
+    pub(crate) async fn wait(&self, raise: Raise) -> Result<(), Error> {
+        let (sender, result) = tokio::sync::oneshot::channel();
+        self.submit(raise, move |result| drop(sender.send(result)));
+        result.await.unwrap_or_else(|_| Err(Error::Fatal("the storage thread has ended".into())))
+    }
+}
+
+/// Makes writes durable for all its [`Syncer`]s.
+pub(crate) struct Worker {
+    counters: Arc<Counters>,
+    journal: Arc<Journal>,
+    high_water: HighWater,
+    queue: mpsc::UnboundedReceiver<(Raise, Done)>,
+    /// The error of the first sync that failed. What the disk has lost then is unknown, so nothing
+    /// is acknowledged any more.
+    failed: Option<Error>,
+    /// Shared with the [`Syncer`]s.
+    vote_reserved_to: Arc<AtomicU64>,
+    /// True if the last sync took longer than [`SLOW_SYNC`].
+    is_slow: bool,
+}
+
+impl Worker {
+    /// Starts the worker on a thread of its own.
+    pub(crate) fn start(mut self) -> Result<(), Error> {
+        let file = self.journal.folder().to_owned();
+        let run = move || {
+            while let Some(first) = self.queue.blocking_recv() {
+                self.sync(first, Instant::now())
+            }
+        };
+        let thread = thread::Builder::new().name("storage-sync".into()).spawn(run);
+        thread.map(drop).map_err(|error| Error::io(file, &error))
+    }
+
+    /// Runs the worker as a task of a simulated process, until that process is no longer `alive`.
+    /// Each sync takes as long as `delay` returns.
+    #[cfg(test)]
+    pub(crate) async fn simulate(
+        mut self,
+        alive: Arc<std::sync::atomic::AtomicBool>,
+        delay: impl Fn() -> std::time::Duration,
+    ) {
+        while let Some(first) = self.queue.recv().await {
+            let started = Instant::now();
+            tokio::time::sleep(delay()).await;
+            if !alive.load(std::sync::atomic::Ordering::SeqCst) {
+                return;
+            }
+            self.sync(first, started);
+        }
+    }
+
+    /// Syncs once, for this job and all that wait behind it. The sync began at `started`.
+    fn sync(&mut self, first: (Raise, Done), started: Instant) {
+        let mut mark = self.high_water.mark().clone();
+        let mut done = Vec::new();
+        let mut next = Some(first);
+        while let Some((raise, job)) = next {
+            raise_mark(&mut mark, raise);
+            done.push(job);
+            next = if done.len() < JOBS_MAX { self.queue.try_recv().ok() } else { None };
+        }
+        let result = match &self.failed {
+            Some(error) => Err(error.clone()),
+            None => self.make_durable(mark, started),
+        };
+        self.failed = self.failed.take().or_else(|| result.clone().err());
+        for job in done {
+            job(result.clone());
+        }
+    }
+
+    fn make_durable(&mut self, mut mark: Mark, started: Instant) -> Result<(), Error> {
+        if !self.is_slow {
+            // This must happen before the sync, which must cover every vote that was given in a
+            // reserved term.
+            self.vote_reserved_to.store(0, Ordering::SeqCst);
+            mark.vote_reserved_to = 0;
+        }
+        self.journal.barrier()?;
+        self.is_slow = started.elapsed() > SLOW_SYNC;
+        self.counters.all.fetch_add(1, Ordering::Relaxed);
+        self.counters.slow.fetch_add(u64::from(self.is_slow), Ordering::Relaxed);
+        let term = mark.vote.as_ref().map_or(0, |vote| vote.term);
+        if self.is_slow && mark.vote_reserved_to < term.saturating_add(RESERVED_TERMS / 2) {
+            mark.vote_reserved_to = term.saturating_add(RESERVED_TERMS);
+        }
+        let vote_reserved_to = mark.vote_reserved_to;
+        self.high_water.write(mark)?;
+        self.vote_reserved_to.store(vote_reserved_to, Ordering::SeqCst);
+        Ok(())
+    }
+}
+
+fn raise_mark(mark: &mut Mark, raise: Raise) {
+    match raise {
+        Raise::Vote(vote) => mark.vote = Some(vote),
+        Raise::Last(last) => mark.last = Some(last),
+        Raise::Lower(last) => mark.last = last,
+        Raise::Applied(applied) => mark.applied = applied,
+        Raise::Nothing => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io,
+        path::{Path, PathBuf},
+        sync::atomic::{AtomicBool, Ordering},
+    };
+
+    use ::journal::{Files, OpenFile, SystemFiles};
+
+    use super::*;
+    use crate::storage::journal::{Record, SEGMENT_BYTES};
+
+    /// A disk whose sync fails once, and then seems to work.
+    #[derive(Debug, Default, Clone)]
+    struct FailsOnce {
+        failing: Arc<AtomicBool>,
+    }
+
+    struct File {
+        file: Arc<dyn OpenFile>,
+        disk: FailsOnce,
+    }
+
+    impl OpenFile for File {
+        fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize> {
+            self.file.read_at(bytes, at)
+        }
+
+        fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+            self.file.write_at(bytes, at)
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            match self.disk.failing.swap(false, Ordering::SeqCst) {
+                true => Err(io::ErrorKind::StorageFull.into()),
+                false => self.file.sync(),
+            }
+        }
+
+        fn length(&self) -> io::Result<u64> {
+            self.file.length()
+        }
+    }
+
+    impl Files for FailsOnce {
+        fn create(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+            Ok(Arc::new(File { file: SystemFiles.create(path)?, disk: self.clone() }))
+        }
+
+        fn open(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+            Ok(Arc::new(File { file: SystemFiles.open(path)?, disk: self.clone() }))
+        }
+
+        fn exists(&self, path: &Path) -> bool {
+            SystemFiles.exists(path)
+        }
+
+        fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+            SystemFiles.rename(from, to)
+        }
+
+        fn remove(&self, path: &Path) -> io::Result<()> {
+            SystemFiles.remove(path)
+        }
+
+        fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
+            SystemFiles.list(folder)
+        }
+
+        fn sync_folder(&self, folder: &Path) -> io::Result<()> {
+            SystemFiles.sync_folder(folder)
+        }
+
+        fn free_space(&self, folder: &Path) -> io::Result<u64> {
+            SystemFiles.free_space(folder)
+        }
+    }
+
+    fn start(disk: &FailsOnce, dir: &Path) -> (Arc<Journal>, Syncer) {
+        let journal = Journal::open(Arc::new(disk.clone()), dir.join("log"), SEGMENT_BYTES).unwrap();
+        journal.begin().unwrap();
+        let journal = Arc::new(journal);
+        let high_water = HighWater::open(disk, &dir.join("high-water"), true).unwrap();
+        let (syncer, worker) = Syncer::new(journal.clone(), high_water);
+        worker.start().unwrap();
+        (journal, syncer)
+    }
+
+    fn last(index: u64) -> LogIdRecord {
+        LogIdRecord { term: 1, index }
+    }
+
+    #[tokio::test]
+    async fn after_a_failed_sync_nothing_is_acknowledged_and_the_mark_is_unchanged() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), FailsOnce::default());
+        let (journal, syncer) = start(&disk, dir.path());
+        let purged = |index| journal.write(&[Record::Purged(last(index))]);
+        purged(1).unwrap();
+        syncer.wait(Raise::Last(last(1))).await.unwrap();
+        disk.failing.store(true, Ordering::SeqCst);
+        purged(2).unwrap();
+        assert!(syncer.wait(Raise::Last(last(2))).await.is_err());
+        // The disk works again, but nobody knows what it has lost.
+        assert!(syncer.wait(Raise::Last(last(3))).await.is_err());
+        assert!(purged(3).is_err());
+        let high_water = HighWater::open(&SystemFiles, &dir.path().join("high-water"), false).unwrap();
+        assert_eq!(high_water.mark().last, Some(last(1)));
+    }
+
+    #[tokio::test]
+    async fn callbacks_run_in_the_order_of_their_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_journal, syncer) = start(&FailsOnce::default(), dir.path());
+        let (sender, mut result) = tokio::sync::mpsc::unbounded_channel();
+        for index in 1..=100 {
+            let sender = sender.clone();
+            syncer.submit(Raise::Last(last(index)), move |_| sender.send(index).unwrap());
+        }
+        for index in 1..=100 {
+            assert_eq!(result.recv().await, Some(index));
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests that need several layers of this crate and its private items.
+
+mod crash;
+mod sim;
+mod suite;

@@ -1,0 +1,158 @@
+//! A simulated network between the nodes. Its faults depend only on the seed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use http::{Request, Response};
+use model::NodeId;
+use tonic::body::Body;
+use tower::{ServiceExt, service_fn};
+
+use super::runtime::{ms, percent};
+use crate::{
+    CallError, Channel, Error, PeerCertificate, PeerConnection,
+    peer::{authorize::Authorized, dial::Dial},
+};
+
+/// How long a call without an answer hangs: longer than the timeout of any caller.
+const FOREVER: Duration = Duration::from_secs(3_600);
+
+/// The quality of the network.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Quality {
+    /// The percentage of messages that are lost. The connection of a lost message breaks.
+    pub(crate) loss: u64,
+    /// The longest delay of a message, in milliseconds.
+    pub(crate) delay_ms: u64,
+}
+
+#[derive(Clone)]
+struct Listener {
+    node: NodeId,
+    alive: Arc<AtomicBool>,
+    services: Authorized,
+}
+
+#[derive(Default)]
+struct State {
+    listeners: BTreeMap<String, Listener>,
+    /// Pairs of sender and receiver between which all messages are lost.
+    cut: BTreeSet<(NodeId, NodeId)>,
+    quality: Quality,
+}
+
+/// The simulated network.
+#[derive(Default)]
+pub(crate) struct Net {
+    state: Mutex<State>,
+}
+
+fn failed(what: &str) -> CallError {
+    CallError(Box::new(tonic::Status::unavailable(what)))
+}
+
+impl Net {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Lets a process answer calls to `address` while it is alive.
+    pub(crate) fn listen(&self, address: &str, node: NodeId, alive: Arc<AtomicBool>, services: Authorized) {
+        self.lock().listeners.insert(address.to_owned(), Listener { node, alive, services });
+    }
+
+    /// Removes all listeners. Nodes and network refer to each other, so without this they would
+    /// never be freed.
+    pub(crate) fn close(&self) {
+        self.lock().listeners.clear();
+    }
+
+    /// Drops all messages from the nodes in `from` to the nodes in `to`.
+    pub(crate) fn cut(&self, from: &[NodeId], to: &[NodeId]) {
+        let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
+        self.lock().cut.extend(pairs);
+    }
+
+    /// Ends all partitions.
+    pub(crate) fn heal(&self) {
+        self.lock().cut.clear();
+    }
+
+    /// Sets the quality of the network.
+    pub(crate) fn set_quality(&self, quality: Quality) {
+        self.lock().quality = quality;
+    }
+
+    /// Delays a message. Returns an error if its connection broke.
+    async fn travel(&self, from: NodeId, to: NodeId) -> Result<(), CallError> {
+        let quality = self.lock().quality;
+        tokio::time::sleep(ms(0, quality.delay_ms.max(1))).await;
+        if self.lock().cut.contains(&(from, to)) {
+            tokio::time::sleep(FOREVER).await;
+        }
+        if percent(quality.loss) { Err(failed("the connection broke")) } else { Ok(()) }
+    }
+
+    async fn call(
+        &self,
+        dial: &SimDial,
+        address: &str,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, CallError> {
+        let SimDial { node: from, public_key, alive, .. } = dial;
+        let from = *from;
+        let listener = self.lock().listeners.get(address).cloned();
+        let Some(listener) = listener.filter(|listener| listener.alive.load(Ordering::SeqCst)) else {
+            let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
+            return Err(CallError(Box::new(tonic::ConnectError(Box::new(refused)))));
+        };
+        self.travel(from, listener.node).await?;
+        let dead = |alive: &AtomicBool| !alive.load(Ordering::SeqCst);
+        if dead(alive) || dead(&listener.alive) {
+            return Err(failed("the process ended"));
+        }
+        let certificate = Some(PeerCertificate { node_id: from, public_key: public_key.to_owned() });
+        let address = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
+        request.extensions_mut().insert(PeerConnection { address, certificate });
+        let services = listener.services;
+        // In a task of its own, because a server handles a request even if the client stops
+        // waiting.
+        let answering = tokio::spawn(async move { services.oneshot(request).await });
+        let answer = match answering.await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) => return Err(CallError(error.into())),
+            Err(_) => return Err(failed("the process ended")),
+        };
+        if dead(&listener.alive) {
+            return Err(failed("the process ended"));
+        }
+        self.travel(listener.node, from).await?;
+        Ok(answer)
+    }
+}
+
+/// Connects one process of a node to the others.
+#[derive(Clone)]
+pub(crate) struct SimDial {
+    pub(crate) net: Arc<Net>,
+    pub(crate) node: NodeId,
+    pub(crate) public_key: String,
+    pub(crate) alive: Arc<AtomicBool>,
+}
+
+impl Dial for SimDial {
+    fn dial(&self, _: NodeId, address: &str) -> Result<Channel, Error> {
+        let (dial, address) = (self.clone(), address.to_owned());
+        Ok(Channel::new(service_fn(move |request: Request<Body>| {
+            let (dial, address) = (dial.clone(), address.clone());
+            async move { dial.net.call(&dial, &address, request).await }
+        })))
+    }
+}
