@@ -235,8 +235,8 @@ proptest! {
             request(cluster.clone()).encode_to_vec(),
         ] {
             let mut damaged = message;
-            if let Some(place) = (!damaged.is_empty()).then(|| at.index(damaged.len())) {
-                damaged[place] = byte;
+            if let Some(index) = (!damaged.is_empty()).then(|| at.index(damaged.len())) {
+                damaged[index] = byte;
             }
             decode_all(&damaged);
         }

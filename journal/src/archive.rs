@@ -110,12 +110,12 @@ impl Archive {
         Ok(())
     }
 
-    /// Stores a record with this time in a series, which is named by its position. First deletes old
-    /// records if there is no room. The record is durable when this returns.
+    /// Stores a record with this time in a series, which is named by its position. First deletes
+    /// old records if there is no room. The record is durable when this returns.
     ///
     /// # Errors
-    /// If the disk fails, or the record is larger than a sixteenth of the archive. Later records can
-    /// still be stored.
+    /// If the disk fails, or the record is larger than a sixteenth of the archive. Later records
+    /// can still be stored.
     pub fn append(&mut self, series: usize, time_s: u64, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
         let segment_bytes = (self.bytes_max / SEGMENTS_MIN).min(SEGMENT_BYTES_MAX);
@@ -140,8 +140,8 @@ impl Archive {
         }
     }
 
-    /// Returns the records of a series with times in this range. They can be read while others write
-    /// to the archive.
+    /// Returns the records of a series with times in this range. They can be read while others
+    /// write to the archive.
     ///
     /// # Errors
     /// If a file can't be opened.
@@ -208,8 +208,8 @@ impl Shelf {
             Some(newest) => Some(newest),
             None => self.resume(files)?,
         };
-        // A much older record gets a new segment, because reading skips segments by the time of their
-        // first record. This happens when a wrong clock was corrected.
+        // A much older record gets a new segment, because reading skips segments by the time of
+        // their first record. This happens when a wrong clock was corrected.
         let is_too_old =
             self.segments.last().is_some_and(|last| time_s.saturating_add(self.series.late_s) < last.first_s);
         newest = newest.filter(|newest| {

@@ -45,8 +45,8 @@ pub trait Replay {
 /// An append-only list of records in segment files.
 ///
 /// The first byte of each record is its kind, which must not be 0. Each segment begins with a state
-/// of the user, so that older segments can be removed. The state is an encoded protobuf message that
-/// does not use field 1.
+/// of the user, so that older segments can be removed. The state is an encoded protobuf message
+/// that does not use field 1.
 pub struct Chain {
     files: Arc<dyn Files>,
     folder: PathBuf,
@@ -145,8 +145,8 @@ impl Chain {
         }
     }
 
-    /// Prepares the chain for writing. Called after it is certain that no records are missing at the
-    /// end. Until then, nothing on the disk is changed. `state` is the state of the user.
+    /// Prepares the chain for writing. Called after it is certain that no records are missing at
+    /// the end. Until then, nothing on the disk is changed. `state` is the state of the user.
     ///
     /// # Errors
     /// If the disk fails, or no number is left for a new segment.
@@ -257,8 +257,8 @@ impl Chain {
         Ok(positions)
     }
 
-    /// Returns the writes that are not durable yet. To let others write meanwhile, sync them without
-    /// holding a lock on the chain.
+    /// Returns the writes that are not durable yet. To let others write meanwhile, sync them
+    /// without holding a lock on the chain.
     ///
     /// # Errors
     /// If an earlier write failed.
@@ -283,8 +283,8 @@ impl Chain {
         synced.map_err(|error| Error::io(&pending.path, &error))
     }
 
-    /// Removes the oldest segments, as long as `is_unused` returns true for their number. The newest
-    /// segment always remains.
+    /// Removes the oldest segments, as long as `is_unused` returns true for their number. The
+    /// newest segment always remains.
     ///
     /// # Errors
     /// If a file can't be removed.

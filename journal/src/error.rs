@@ -6,12 +6,12 @@ use std::{io, path::PathBuf};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A file is damaged.
-    #[error("{}: {place}: {reason}", file.display())]
+    #[error("{}: {location}: {reason}", file.display())]
     Damaged {
         /// The file.
         file: PathBuf,
         /// The position in the file.
-        place: String,
+        location: String,
         /// The problem.
         reason: String,
     },
@@ -42,9 +42,9 @@ impl Error {
 
     pub(crate) fn damaged(
         file: impl Into<PathBuf>,
-        place: impl Into<String>,
+        location: impl Into<String>,
         reason: impl Into<String>,
     ) -> Self {
-        Self::Damaged { file: file.into(), place: place.into(), reason: reason.into() }
+        Self::Damaged { file: file.into(), location: location.into(), reason: reason.into() }
     }
 }

@@ -1,7 +1,7 @@
 //! Records with a format byte and a checksum.
 //!
 //! A record is `[format u8][CRC-32 of key, format and payload, u32 little-endian][payload]`. The
-//! checksum includes the key, so a valid record in the wrong place is detected too.
+//! checksum includes the key, so a valid record under the wrong key is detected too.
 
 /// The format that this build writes.
 const FORMAT: u8 = 1;
@@ -17,7 +17,7 @@ pub enum BadRecord {
     /// A newer version wrote it.
     #[error("the record's format is {0}, and this version knows 1: was it written by a newer version?")]
     Format(u8),
-    /// Its bytes have changed, or it belongs to another place.
+    /// Its bytes have changed, or it belongs to another key.
     #[error("the checksum does not match")]
     Checksum,
 }

@@ -1,7 +1,7 @@
 //! A queue of records with a limited size. A record stays until its reader has confirmed it.
 //!
-//! Segments of an earlier process are never written again. So an incomplete record at the end of one
-//! does no harm.
+//! Segments of an earlier process are never written again. So an incomplete record at the end of
+//! one does no harm.
 
 #[cfg(test)]
 mod tests;
@@ -28,22 +28,22 @@ const SEGMENTS_MIN: u64 = 16;
 const OVERHEAD_BYTES: u64 = 64;
 /// The kind of records.
 const RECORD: u8 = 1;
-/// The name of the file with the place after the last confirmed record.
+/// The name of the file with the position after the last confirmed record.
 const CONFIRMED: &str = "confirmed";
 
-/// A byte of a segment.
+/// A byte offset in a segment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct Position {
     segment: u64,
     at: u64,
 }
 
-/// What [`Spool::read`] has found.
+/// The result of [`Spool::read`].
 #[derive(Debug, Default)]
 pub struct Unconfirmed {
     /// The records, the oldest first.
     pub records: Vec<Vec<u8>>,
-    /// Damaged places. The later records of their segments are lost.
+    /// Damaged records. The later records of their segments are lost.
     pub damage: Vec<Error>,
 }
 
@@ -52,14 +52,14 @@ pub struct Spool {
     files: Arc<dyn Files>,
     folder: PathBuf,
     /// The end of each segment, the oldest first.
-    ends: VecDeque<Place>,
+    ends: VecDeque<Position>,
     /// The newest segment, unless it is full or belongs to an earlier process.
     newest: Option<Segment>,
     next_number: u64,
     /// The end of the confirmed records.
-    confirmed: Place,
+    confirmed: Position,
     /// The end of the records that were read last.
-    read: Place,
+    read: Position,
 }
 
 impl Spool {
@@ -72,11 +72,11 @@ impl Spool {
         let mut ends = Vec::new();
         for (segment, path) in there.iter().filter_map(|path| Some((segment::number(path)?, path))) {
             let length = files.open(path).and_then(|file| file.length());
-            ends.push(Place { segment, at: length.map_err(|error| Error::io(path, &error))? });
+            ends.push(Position { segment, at: length.map_err(|error| Error::io(path, &error))? });
         }
         ends.sort_unstable();
-        // Without this place, some records are read a second time.
-        let confirmed = read_place(&*files, &folder.join(CONFIRMED)).unwrap_or_default();
+        // Without this position, some records are read a second time.
+        let confirmed = read_position(&*files, &folder.join(CONFIRMED)).unwrap_or_default();
         let last = ends.last().map_or(0, |end| end.segment).max(confirmed.segment);
         let next_number = last
             .checked_add(1)
@@ -98,8 +98,8 @@ impl Spool {
     }
 
     /// Stores the first of these records, until a segment is full or the spool would have more than
-    /// `bytes_max` bytes. Returns their number, which is 0 if the spool is full. They are durable when
-    /// this returns.
+    /// `bytes_max` bytes. Returns their number, which is 0 if the spool is full. They are durable
+    /// when this returns.
     ///
     /// # Errors
     /// If the disk fails. Then no record counts as stored, and later calls can succeed.
@@ -134,7 +134,7 @@ impl Spool {
         let segment = Segment::create(&*self.files, &self.folder, number, &Head::default())
             .map_err(|error| Error::io(segment::path(&self.folder, number), &error))?;
         self.next_number = number.saturating_add(1);
-        self.ends.push_back(Place { segment: number, at: segment.end });
+        self.ends.push_back(Position { segment: number, at: segment.end });
         Ok(segment)
     }
 
@@ -143,30 +143,31 @@ impl Spool {
     /// # Errors
     /// If the disk fails.
     pub fn read(&mut self, bytes: usize) -> Result<Unconfirmed, Error> {
-        let (mut found, mut found_bytes, mut place) = (Unconfirmed::default(), 0, self.confirmed);
+        let (mut found, mut found_bytes, mut position) = (Unconfirmed::default(), 0, self.confirmed);
         for end in &self.ends {
-            if *end <= place || found_bytes >= bytes {
+            if *end <= position || found_bytes >= bytes {
                 continue;
             }
-            place = place.max(Place { segment: end.segment, at: 0 });
+            position = position.max(Position { segment: end.segment, at: 0 });
             let path = segment::path(&self.folder, end.segment);
             let file = match self.files.open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     found.damage.push(Error::io(&path, &error));
-                    place = *end;
+                    position = *end;
                     continue;
                 }
                 opened => opened.map_err(|error| Error::io(&path, &error))?,
             };
-            while place < *end && found_bytes < bytes {
-                let bytes = read_frame(&*file, place.at, end.at).map_err(|error| Error::io(&path, &error))?;
-                let Ok(Some((payload, length))) = frame::open(place.segment, place.at, &bytes) else {
+            while position < *end && found_bytes < bytes {
+                let bytes =
+                    read_frame(&*file, position.at, end.at).map_err(|error| Error::io(&path, &error))?;
+                let Ok(Some((payload, length))) = frame::open(position.segment, position.at, &bytes) else {
                     let reason = "a record is incomplete or damaged";
-                    found.damage.push(Error::damaged(&path, format!("byte {}", place.at), reason));
-                    place = *end;
+                    found.damage.push(Error::damaged(&path, format!("byte {}", position.at), reason));
+                    position = *end;
                     break;
                 };
-                place.at += length as u64;
+                position.at += length as u64;
                 // The header and kinds of records that newer versions may add are skipped.
                 if let Some((&RECORD, record)) = payload.split_first() {
                     found_bytes += record.len();
@@ -174,12 +175,12 @@ impl Spool {
                 }
             }
         }
-        self.read = place;
+        self.read = position;
         Ok(found)
     }
 
-    /// Confirms the records that were read last, and deletes segments without other records. After a
-    /// loss of power, confirmed records may be read again.
+    /// Confirms the records that were read last, and deletes segments without other records. After
+    /// a loss of power, confirmed records may be read again.
     ///
     /// # Errors
     /// If the disk fails. This process does not read the records again nevertheless.
@@ -200,7 +201,7 @@ impl Spool {
                 _ => self.ends.pop_front(),
             };
         }
-        let (path, Place { segment, at }) = (self.folder.join(CONFIRMED), self.confirmed);
+        let (path, Position { segment, at }) = (self.folder.join(CONFIRMED), self.confirmed);
         let record = record::seal(CONFIRMED.as_bytes(), &[segment.to_le_bytes(), at.to_le_bytes()].concat());
         let stored = self.files.create(&path).and_then(|file| file.write_at(&record, 0));
         stored.map_err(|error| Error::io(&path, &error))
@@ -233,9 +234,9 @@ fn read_frame(file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn read_place(files: &dyn Files, path: &Path) -> Option<Place> {
+fn read_position(files: &dyn Files, path: &Path) -> Option<Position> {
     let mut bytes = [0; 32];
     let length = segment::read_all(&*files.open(path).ok()?, &mut bytes, 0).ok()?;
     let (segment, at) = record::open(CONFIRMED.as_bytes(), &bytes[..length]).ok()?.split_first_chunk()?;
-    Some(Place { segment: u64::from_le_bytes(*segment), at: u64::from_le_bytes(at.try_into().ok()?) })
+    Some(Position { segment: u64::from_le_bytes(*segment), at: u64::from_le_bytes(at.try_into().ok()?) })
 }

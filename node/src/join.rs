@@ -251,7 +251,7 @@ fn answer<'a, R>(
     Ok(async move {
         let mut handshakes = JoinSet::new();
         // A limited number, so that strangers can't keep the leader from connecting.
-        let mut places = raft::Places::new(HANDSHAKES_MAX, HANDSHAKES_MAX);
+        let mut places = raft::ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX);
         loop {
             tokio::select! {
                 // Ended tasks come first. Otherwise they would pile up in a flood.

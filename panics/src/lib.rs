@@ -1,7 +1,7 @@
 //! Lets a panic end one operation instead of the process (ADR 0077).
 //!
-//! Code that can lose an operation and continue runs it in [`catch`], or in one of the functions for
-//! tasks and threads that build on it. After [`install_hook`], every other panic aborts the process.
+//! Code that can lose an operation and continue runs it in [`catch`], or in its wrappers for
+//! tasks and threads. After [`install_hook`], every other panic aborts the process.
 //! So no task or thread ends unnoticed, and consensus and storage never continue after a panic.
 
 mod report;
@@ -22,8 +22,8 @@ thread_local! {
     static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Makes every panic outside of [`catch`] abort the process, after the usual message. A panic inside
-/// prints nothing, because [`Panic::report`] logs it.
+/// Makes every panic outside of [`catch`] abort the process, after the usual message. A panic
+/// inside prints nothing, because [`Panic::report`] logs it.
 pub fn install_hook() {
     let print = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
@@ -43,8 +43,8 @@ pub fn install_hook() {
 
 /// Runs `work`, and returns its panic as an error.
 ///
-/// Destructors run as if `work` had returned early. So permits and counters that are released on drop
-/// stay right, but the data that `work` was changing may be inconsistent.
+/// Destructors run as if `work` had returned early. So permits and counters that are released on
+/// drop stay right, but the data that `work` was changing may be inconsistent.
 #[inline]
 pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     let outer = IS_CATCHING.replace(true);
@@ -53,7 +53,8 @@ pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
     result.map_err(Panic::new)
 }
 
-/// Runs `work`. If it panics, the log line contains `key=value`. This costs nothing without a panic.
+/// Runs `work`. If it panics, the log line contains `key=value`. This costs nothing without a
+/// panic.
 #[inline]
 pub fn with_label<'v, T>(key: &'static str, value: impl Fn() -> &'v str, work: impl FnOnce() -> T) -> T {
     struct OnUnwind<F: Fn()>(F);

@@ -76,8 +76,8 @@ impl<F: Future> Future for Contained<F> {
     }
 }
 
-/// Wraps a task that the node can lose. A panic is reported and ends only the task, also if it happens
-/// while the task is cancelled.
+/// Wraps a task that the node can lose. A panic is reported and ends only the task, also if it
+/// happens while the task is cancelled.
 #[inline]
 pub fn contain<F: Future>(operation: Operation, task: F) -> impl Future<Output = ()> {
     Contained { task: Some(task), operation }
@@ -94,8 +94,8 @@ pub async fn restart<F: Future<Output = ()>>(mut start: impl FnMut() -> F) {
     }
 }
 
-/// Runs a part of an operation that the process can't lose, such as the start of consensus. A panic in
-/// it aborts the process, also inside of [`catch`].
+/// Runs a part of an operation that the process can't lose, such as the start of consensus. A panic
+/// in it aborts the process, also inside of [`catch`].
 pub fn abort_on_panic<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
     poll_fn(move |cx| {
         let outer = IS_CATCHING.replace(false);
@@ -105,8 +105,8 @@ pub fn abort_on_panic<F: Future + Unpin>(mut future: F) -> impl Future<Output = 
     })
 }
 
-/// Like [`tokio::task::spawn_blocking`], but a panic of `work` continues in the task that awaits the
-/// result.
+/// Like [`tokio::task::spawn_blocking`], but a panic of `work` continues in the task that awaits
+/// the result.
 ///
 /// # Errors
 /// Fails if the runtime stops before `work` has begun.

@@ -45,7 +45,7 @@ use self::{incoming::Incoming, levels::Levels, network::Network, proposer::Propo
 use crate::{
     Error,
     peer::{
-        addresses::{Addresses, SUGGESTED_MAX, is_plausible},
+        addresses::{Addresses, SUGGESTED_MAX, is_host_port},
         authenticate::Authenticator,
         authorize::{Authorized, OnRefusal},
         dial::{Channel, Dial, TlsDial},
@@ -161,8 +161,8 @@ impl Consensus {
         let consensus = Self { inner: Arc::new(inner) };
         let mut tasks = consensus.inner.tasks.lock().await;
         tasks.spawn(member_probe::repeat(consensus.clone(), stop.clone()));
-        tasks.spawn(report::keep(consensus.clone(), stop.clone()));
-        tasks.spawn(unconfirmed::keep(consensus.clone(), stop.clone()));
+        tasks.spawn(report::log_changes(consensus.clone(), stop.clone()));
+        tasks.spawn(unconfirmed::revert_expired(consensus.clone(), stop.clone()));
         tasks.spawn(membership::reconcile(consensus.clone(), stop));
         drop(tasks);
         Ok(consensus)
@@ -308,7 +308,7 @@ impl Consensus {
     /// Writes a backup of the state that is applied on this node.
     ///
     /// # Errors
-    /// [`Error::Io`] if the data folder has no space for the backup.
+    /// [`Error::Io`] if the data directory has no space for the backup.
     pub async fn backup(&self) -> Result<Backup, Error> {
         let (state, snapshots) = (self.state(), self.snapshots().clone());
         blocking::run(move || Backup::write(&state, &snapshots)).await?
@@ -366,7 +366,7 @@ impl Consensus {
         if addresses.len() > SUGGESTED_MAX {
             return invalid(format!("give at most {SUGGESTED_MAX} addresses: members pass on the others"));
         }
-        if let Some(bad) = addresses.iter().find(|address| !is_plausible(address)) {
+        if let Some(bad) = addresses.iter().find(|address| !is_host_port(address)) {
             return invalid(format!("{bad:?} is not an address such as 10.0.0.2:7000"));
         }
         self.inner.addresses.suggest(addresses);

@@ -9,12 +9,12 @@ use model::{Code, Revision, Violation, feature::TooOld};
 pub enum Error {
     /// A file is damaged, belongs to something else, or lacks acknowledged data. The node must not
     /// start.
-    #[error("{}: {place}: {reason}", file.display())]
+    #[error("{}: {location}: {reason}", file.display())]
     Storage {
         /// The file.
         file: PathBuf,
         /// The position in the file.
-        place: String,
+        location: String,
         /// The problem.
         reason: String,
     },
@@ -83,26 +83,30 @@ impl Error {
     }
 
     /// Returns the error for a record in `file` that can't be read.
-    pub(crate) fn bad_record(file: impl Into<PathBuf>, place: impl Into<String>, error: BadRecord) -> Self {
+    pub(crate) fn bad_record(
+        file: impl Into<PathBuf>,
+        location: impl Into<String>,
+        error: BadRecord,
+    ) -> Self {
         match error {
             BadRecord::TooOld(error) => Self::TooOld(error),
-            error => Self::damaged(file, place, error.to_string()),
+            error => Self::damaged(file, location, error.to_string()),
         }
     }
 
     pub(crate) fn damaged(
         file: impl Into<PathBuf>,
-        place: impl Into<String>,
+        location: impl Into<String>,
         reason: impl Into<String>,
     ) -> Self {
-        Self::Storage { file: file.into(), place: place.into(), reason: reason.into() }
+        Self::Storage { file: file.into(), location: location.into(), reason: reason.into() }
     }
 }
 
 impl From<journal::Error> for Error {
     fn from(error: journal::Error) -> Self {
         match error {
-            journal::Error::Damaged { file, place, reason } => Self::Storage { file, place, reason },
+            journal::Error::Damaged { file, location, reason } => Self::Storage { file, location, reason },
             journal::Error::Io { file, reason } => Self::Io { file, reason },
             journal::Error::TooLarge { ref file, .. } => {
                 Self::damaged(file, "a new record", error.to_string())

@@ -72,7 +72,7 @@ pub fn message_again(sort: u8, bytes: &[u8]) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Encodes a log entry as it is stored. The kinds are 0 blank, 1 request, 2 membership.
+/// Encodes a log entry in its stored format. The kinds are 0 blank, 1 request, 2 membership.
 ///
 /// # Errors
 /// If it is too large.

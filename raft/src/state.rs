@@ -45,7 +45,7 @@ const PART: u8 = b'l';
 /// first, because its first record says whether this build is too old to read the rest.
 pub(crate) const SPACES: [u8; 7] = [CLUSTER, PART, OBJECT, OUTCOME, USAGE, PURGE, HISTORY];
 
-/// The most bytes of a document in one record: the store can't hold values of 64 KiB.
+/// Maximum number of bytes of a document in one record: the store can't hold values of 64 KiB.
 const PART_BYTES: usize = 48 << 10;
 
 /// The replicated state, which results from applying the log. Cheap to clone.

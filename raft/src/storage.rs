@@ -36,7 +36,7 @@ use crate::{
 /// Replayed entries that share one batch in the store.
 const REPLAY_BATCH: usize = 256;
 
-/// Everything that this node has on disk, in its data folder:
+/// Everything that this node has on disk, in its data directory:
 ///
 /// - `log`: the journal with the log and the vote.
 /// - `snapshots`: the newest snapshot.
@@ -97,7 +97,7 @@ impl Storage {
     }
 
     /// Reads the state that results from the snapshot and the whole log in this folder, committed
-    /// or not. This is for clusters that have lost their majority for good. Writes nothing.
+    /// or not. This is for clusters that have permanently lost their quorum. Writes nothing.
     ///
     /// # Errors
     /// The same as for [`Storage::open`].
@@ -144,9 +144,9 @@ impl Storage {
                 stores.open().and_then(|store| Ok(current.of_store(&*store)?.map(|state| (state, store))));
             known = match opened {
                 // The store is only a copy of the log and the snapshot, which were checked.
-                Err(Error::Storage { file, place, reason }) => {
+                Err(Error::Storage { file, location, reason }) => {
                     let store = file.display();
-                    tracing::error!(%store, place, reason, "the store is damaged. It is rebuilt from the log");
+                    tracing::error!(%store, location, reason, "the store is damaged. It is rebuilt from the log");
                     None
                 }
                 opened => opened?,
@@ -258,8 +258,8 @@ impl Current<'_> {
     }
 }
 
-/// Makes sure that this node does not vote in the reserved terms again. It may have voted in one of
-/// them and lost the vote, because the machine went down or a sync failed.
+/// Makes sure that this node does not vote in the reserved terms again. It may have voted in such a
+/// term and lost the vote, because the machine went down or a sync failed.
 fn abstain_from_reserved_terms(journal: &Journal, mark: &Mark) -> Result<(), Error> {
     let term = mark.vote_reserved_to;
     if term <= journal.vote().map_or(0, |vote| vote.term) {
@@ -284,10 +284,10 @@ fn cover_purged_entries(journal: &Journal, state: &State, snapshots: &Snapshots)
 /// complete.
 fn check_end(journal: &Journal, mark: &Mark) -> Result<(), Error> {
     let behind = |what: String| {
-        let (file, place) = journal.end();
+        let (file, location) = journal.end();
         let reason =
             format!("{what}: it lost writes that this node acknowledged, which high-water beside it shows");
-        Err(Error::damaged(file, place, reason))
+        Err(Error::damaged(file, location, reason))
     };
     if let Some(want) = &mark.vote {
         let have = journal.vote().unwrap_or_default();

@@ -37,8 +37,8 @@ impl Chain {
         let mut segments = BTreeMap::new();
         let ends: Vec<Option<u64>> =
             chain.iter().skip(1).map(|(_, head)| Some(head.previous.as_ref()?.at)).collect();
-        for (place, (mut segment, _)) in chain.into_iter().enumerate() {
-            reader.read(&mut segment, replay, ends.get(place).copied().flatten())?;
+        for (index, (mut segment, _)) in chain.into_iter().enumerate() {
+            reader.read(&mut segment, replay, ends.get(index).copied().flatten())?;
             segments.insert(segment.number, segment);
         }
         let torn = reader.torn;

@@ -133,7 +133,9 @@ fn errors_name_damaged_segments() {
         bytes[at] ^= 0x10;
         fs::write(&damaged, bytes).unwrap();
         match open_in(dir.path()) {
-            Err(Error::Damaged { file, place, .. }) => assert!(file == damaged && place.starts_with("byte ")),
+            Err(Error::Damaged { file, location, .. }) => {
+                assert!(file == damaged && location.starts_with("byte "))
+            }
             other => panic!("byte {at}: {:?}", other.err()),
         }
     }

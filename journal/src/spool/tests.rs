@@ -13,7 +13,7 @@ fn record(number: u32) -> Vec<u8> {
     number.to_le_bytes().repeat(25)
 }
 
-/// Stores records until the spool is full. Returns the number of the first one that did not fit.
+/// Stores records until the spool is full. Returns the number of the first record that did not fit.
 fn fill(spool: &mut Spool, mut next: u32) -> u32 {
     loop {
         match spool.append((next..).map(record), BYTES_MAX).unwrap() {
@@ -43,7 +43,7 @@ fn damage_costs_only_the_rest_of_its_segment() {
     let path = segment::path(Path::new("spool"), 1);
     let bytes = files.bytes(&path);
     files.put(&path, &bytes[..bytes.len() - 1]);
-    files.put(&Path::new("spool").join(CONFIRMED), b"no place");
+    files.put(&Path::new("spool").join(CONFIRMED), b"no position");
     let Unconfirmed { records, damage } = open(&files).read(usize::MAX).unwrap();
     // A segment has three records.
     assert_eq!(records, (0..next).filter(|number| *number != 2).map(record).collect::<Vec<_>>());

@@ -175,7 +175,7 @@ impl Consensus {
         }
         let needed = self.proposer().feature_level(&command());
         let checked = self.levels().check(&needed, &self.cluster().borrow());
-        // An unknown level arrives with the next roll call. The caller retries.
+        // An unknown level arrives with the next member probe. The caller retries.
         checked.map_err(|error| if level.is_some() { Forwarded::Failed(error) } else { Forwarded::NotReady })
     }
 
@@ -240,7 +240,7 @@ impl Consensus {
     }
 }
 
-/// The most items in a report of quota usage.
+/// Maximum number of items in a report of quota usage.
 pub(crate) const USAGE_ITEMS_MAX: usize = 1_000;
 
 /// Returns the request that commits a report of quota usage.

@@ -36,8 +36,8 @@ pub struct Edit {
     pub action: Option<Action>,
     /// The change is reverted after this time, unless somebody confirms it.
     pub confirm_within: Option<Duration>,
-    /// The unconfirmed revision that the edit reverts. The edit fails if that revision does not wait for
-    /// a confirmation any more.
+    /// The unconfirmed revision that the edit reverts. The edit fails if that revision does not
+    /// wait for a confirmation any more.
     pub reverts_unconfirmed: Option<Revision>,
 }
 

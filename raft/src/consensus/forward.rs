@@ -38,7 +38,7 @@ const LOST: &str = "lost";
 /// The failure code while another change must be confirmed.
 const UNCONFIRMED: &str = "unconfirmed";
 
-/// The largest reply, in bytes. Lists of violations in large documents can be long.
+/// Maximum size of a reply, in bytes. Lists of violations in large documents can be long.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
 fn client(channel: &Channel) -> ForwardClient<Channel> {

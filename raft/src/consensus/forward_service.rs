@@ -22,7 +22,7 @@ use crate::{
     state::types::{Command, read_usage_report},
 };
 
-/// The longest timeout that a call may request.
+/// Maximum timeout that a call may request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 fn timeout(ms: u64) -> Duration {

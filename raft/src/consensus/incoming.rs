@@ -21,7 +21,7 @@ use crate::{
     storage::snapshot::{SnapshotFile, Snapshots},
 };
 
-/// The largest snapshot, in bytes, that is accepted.
+/// Maximum size of a received snapshot, in bytes.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 /// A snapshot may have at most this part of the free disk space: its file, and then the store's
 /// copy of it, leave at least half of the space free.
@@ -34,7 +34,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Incoming {
     /// Held by the file of the snapshot that is being received or installed, until the file is
     /// gone.
-    place: Arc<tokio::sync::Mutex<()>>,
+    lock: Arc<tokio::sync::Mutex<()>>,
     /// Stops receiving the latest snapshot.
     latest: Arc<Mutex<CancellationToken>>,
 }
@@ -57,12 +57,12 @@ impl Incoming {
         };
         earlier.cancel();
         let aborted = || Status::aborted("the leader has begun to send a newer snapshot");
-        let place = tokio::select! {
-            place = self.place.clone().lock_owned() => place,
+        let permit = tokio::select! {
+            permit = self.lock.clone().lock_owned() => permit,
             () = replaced.cancelled() => return Err(aborted()),
         };
         check_size(bytes, snapshots.free_space().map_err(|error| not_stored(&error))?)?;
-        let snapshot = snapshots.temporary().with_place(place);
+        let snapshot = snapshots.temporary().with_permit(permit);
         let file = snapshot.create().map_err(|error| not_stored(&error))?;
         let mut received = 0;
         loop {

@@ -11,8 +11,8 @@ use crate::{Error, consensus::forward::Forwarded};
 
 /// How long a call waits for a leader before it fails. An election takes less.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The pause between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(25);
+/// The backoff between two attempts.
+const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 /// The timeout of one attempt.
 const TRY_MAX: Duration = Duration::from_secs(10);
 
@@ -53,7 +53,7 @@ impl Consensus {
                 break ended_error();
             }
             // The node that was called is not the leader, can't commit yet, or is unreachable.
-            tokio::time::sleep(RETRY_PAUSE.min(leader_by.saturating_duration_since(Instant::now()))).await;
+            tokio::time::sleep(RETRY_BACKOFF.min(leader_by.saturating_duration_since(Instant::now()))).await;
         };
         let unknown = sent && matches!(ended, Error::NoQuorum | Error::Fatal(_));
         Err(if unknown { Error::TimedOut(timeout) } else { ended })

@@ -1,7 +1,7 @@
 //! Tracks the feature level that each member supports ([ADR
 //! 0033](../../../docs/adr/0033-new-records-wait-for-every-member.md)).
 //!
-//! Members report their levels to each other at every start and every 10 s. A member that is off
+//! Members report their levels to each other at every start and every 10 s. A member that is down
 //! counts with its last level.
 
 use std::{

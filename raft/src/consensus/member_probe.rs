@@ -1,8 +1,8 @@
-//! Asks the other members for the list of members.
+//! The member probe asks the other members for the list of members.
 //!
-//! A node that was off does not know which nodes were removed or have joined in the meantime. Until
-//! it has received the newest log, it believes the majority of the members that it knows. Otherwise
-//! a removed node could contact it first and act as its leader.
+//! A node that was down does not know which nodes were removed or have joined in the meantime.
+//! Until it has received the newest log, it trusts the majority of the members that it knows.
+//! Otherwise a removed node could contact it first and act as its leader.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -26,9 +26,9 @@ use crate::{
 
 /// How long to wait for the answer of a member.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time between two roll calls.
+/// The time between two member probes.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// The time between two roll calls while this node knows no leader.
+/// The time between two member probes while this node knows no leader.
 const INTERVAL_WITHOUT_LEADER: Duration = Duration::from_secs(1);
 
 /// How far the clocks of other members are ahead of this node's, in milliseconds.
@@ -38,8 +38,8 @@ fn public_keys(nodes: Vec<KnownMember>) -> PublicKeys {
     nodes.into_iter().map(|node| (NodeId(node.node_id), node.public_key)).collect()
 }
 
-/// The result of a roll call.
-pub(crate) struct RollCall {
+/// The result of a member probe.
+pub(crate) struct ProbeResult {
     /// The members that have answered.
     pub(crate) answered: Vec<NodeId>,
     /// The number of members that have refused the call because this node was removed.
@@ -73,7 +73,7 @@ pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
 
 /// Asks all other members that this node knows for the list of members, and sends them this node's
 /// address. Updates the directory if most of them agree.
-pub(crate) async fn ask(consensus: &Consensus) -> RollCall {
+pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     let me = consensus.identity();
     let cluster = consensus.cluster().borrow().clone();
     let listed = cluster.nodes.iter().filter(|(id, _)| **id != me.node_id);
@@ -126,5 +126,5 @@ pub(crate) async fn ask(consensus: &Consensus) -> RollCall {
     consensus.levels().retain(is_known);
     consensus.set_clock_offsets(clocks);
     consensus.directory().update(&answers, refusals);
-    RollCall { answered: answers.into_iter().map(|answer| answer.from).collect(), refusals }
+    ProbeResult { answered: answers.into_iter().map(|answer| answer.from).collect(), refusals }
 }

@@ -8,23 +8,23 @@ use tonic::Status;
 
 use crate::state::types::{Entry, LogId, Vote, term};
 
-/// The most terms that a message may be ahead of this node. This covers half a year of missed
-/// elections, one per second.
+/// Maximum number of terms by which a message may be ahead of this node. This covers half a year of
+/// missed elections, one per second.
 const TERMS_AHEAD_MAX: u64 = 1 << 24;
 /// Log indexes must be lower than this, so that they can't overflow.
 const INDEX_MAX: u64 = 1 << 62;
 
-fn implausible(what: &str) -> Status {
+fn invalid(what: &str) -> Status {
     Status::invalid_argument(format!("no correct member sends this: {what}"))
 }
 
 /// Checks a vote that `from` sends as a candidate or leader, given the term of this node.
 pub(crate) fn check_vote(vote: &Vote, from: NodeId, own_term: u64) -> Result<(), Status> {
     if vote.leader_id.voted_for != from.0 {
-        return Err(implausible("the vote of another node"));
+        return Err(invalid("the vote of another node"));
     }
     if vote.leader_id.term > own_term.saturating_add(TERMS_AHEAD_MAX) {
-        return Err(implausible("a term that is too far ahead"));
+        return Err(invalid("a term that is too far ahead"));
     }
     Ok(())
 }
@@ -32,8 +32,8 @@ pub(crate) fn check_vote(vote: &Vote, from: NodeId, own_term: u64) -> Result<(),
 /// Checks the id of a log entry that the sender of `vote` knows.
 pub(crate) fn check_log_id(id: Option<&LogId>, vote: &Vote) -> Result<(), Status> {
     match id {
-        Some(id) if id.index >= INDEX_MAX => Err(implausible("a log index that is too large")),
-        Some(id) if term(id) > vote.leader_id.term => Err(implausible("a log entry of a later term")),
+        Some(id) if id.index >= INDEX_MAX => Err(invalid("a log index that is too large")),
+        Some(id) if term(id) > vote.leader_id.term => Err(invalid("a log entry of a later term")),
         _ => Ok(()),
     }
 }
@@ -49,7 +49,7 @@ pub(crate) fn check_snapshot(
         && last > applied
         && last.index <= applied.index
     {
-        return Err(implausible("a snapshot that contradicts what is applied"));
+        return Err(invalid("a snapshot that contradicts what is applied"));
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ pub(crate) fn check_entries(previous: Option<&LogId>, entries: &[Entry], vote: &
             None => id.index == 0,
         };
         if !continues {
-            return Err(implausible("log entries that don't follow each other"));
+            return Err(invalid("log entries that don't follow each other"));
         }
         last = Some(id);
     }

@@ -29,18 +29,18 @@ use crate::{
     storage::snapshot::SnapshotFile,
 };
 
-/// The most bytes of log entries in one call. Further entries are sent with the next call.
+/// Maximum number of bytes of log entries in one call. Further entries are sent with the next call.
 const APPEND_BYTES_MAX: usize = 16 << 20;
-/// The shortest timeout for the reply to a heartbeat.
+/// Minimum timeout for the reply to a heartbeat.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
-/// The shortest timeout for the reply to log entries. It is enough for a few syncs of a disk that
+/// Minimum timeout for the reply to log entries. It is enough for a few syncs of a disk that
 /// needs seconds for each. The keepalive detects a broken connection sooner.
 const DISK_TIMEOUT: Duration = Duration::from_secs(15);
-/// The largest reply, in bytes. Replies contain only a few numbers.
+/// Maximum size of a reply, in bytes. Replies contain only a few numbers.
 const REPLY_BYTES_MAX: usize = 64 << 10;
 /// The size of the pieces in which a snapshot is sent.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The most chunks that are read from the disk before the network has sent them.
+/// Maximum number of chunks that are read from the disk before the network has sent them.
 const CHUNKS_AHEAD: usize = 4;
 
 /// Creates a [`Link`] for each member.

@@ -31,9 +31,9 @@ use crate::{
     storage::state_machine::StateMachine,
 };
 
-/// The most jobs in the queue.
+/// Maximum number of jobs in the queue.
 const QUEUE_MAX: usize = 1_024;
-/// The most jobs that are proposed together.
+/// Maximum number of jobs that are proposed together.
 const BATCH_MAX: usize = 256;
 
 enum Proposal {
@@ -52,7 +52,7 @@ impl Proposal {
     }
 }
 
-/// Facts that must still hold when a job gets its place in the log.
+/// Conditions that must still hold when a job is appended to the log.
 #[derive(Default)]
 pub(crate) struct Conditions {
     /// The node that has forwarded the job must be a member. `None` for the leader's own jobs.

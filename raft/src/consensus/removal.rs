@@ -71,7 +71,7 @@ impl Consensus {
         }
     }
 
-    /// Waits until this node has applied the removal. The leader's word is not enough, because the
+    /// Waits until this node has applied the removal. The leader's reply is not enough, because the
     /// leader may be the stolen node.
     async fn wait_until_removal_applied(&self, node: NodeId) {
         let mut cluster = self.cluster();
@@ -95,7 +95,7 @@ impl Attendance {
     /// Returns the remaining members that don't answer.
     pub(crate) fn check_removal(&self, members: &[NodeId], node: NodeId) -> Result<(), Vec<NodeId>> {
         let mut others: Vec<NodeId> = members.iter().copied().filter(|id| *id != node).collect();
-        // If the only voter leaves, the learners take its place.
+        // If the only voter leaves, the learners replace it.
         if others.iter().any(|id| self.voters.contains(id)) {
             others.retain(|id| self.voters.contains(id));
         }

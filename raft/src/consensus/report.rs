@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
 /// Logs each change once, until `stop` is cancelled.
-pub(super) async fn keep(consensus: Consensus, stop: CancellationToken) {
+pub(super) async fn log_changes(consensus: Consensus, stop: CancellationToken) {
     let reporting = async {
         let (mut leader, mut watched) = (None, BTreeMap::new());
         loop {
@@ -46,7 +46,7 @@ struct Watched {
 
 /// On the leader: reports members that have become silent or answer again.
 fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, Watched>) {
-    // Only the leader has followers, so another node forgets what it has reported.
+    // Only the leader has followers. On other nodes, this clears the watched members.
     let followers = consensus.own_followers().unwrap_or_default();
     watched.retain(|node, _| followers.contains_key(node));
     let cluster = consensus.cluster();

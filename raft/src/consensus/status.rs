@@ -43,13 +43,14 @@ pub struct Status {
     /// How long ago this node last heard from a leader. `None` if it never did, zero on the leader
     /// itself.
     pub leader_contact: Option<Duration>,
-    /// How long ago the leader last heard from a majority, or another node from a leader. `None` if this
-    /// node never did.
+    /// How long ago the leader last heard from a majority, or another node from a leader. `None` if
+    /// this node never did.
     pub quorum_contact: Option<Duration>,
 }
 
 impl Status {
-    /// How many more voters may fail while changes are accepted, given those that are reached now.
+    /// Returns how many more voters may fail before the quorum is lost. `is_reached` says which
+    /// voters are reachable now.
     pub fn tolerates(&self, is_reached: impl Fn(NodeId) -> bool) -> usize {
         let spare = |voters: &BTreeSet<NodeId>| {
             let reached = voters.iter().filter(|voter| is_reached(**voter)).count();

@@ -13,15 +13,15 @@ use crate::{
 
 /// The author of a revert.
 const AUTHOR: &str = "cluster";
-/// The pause before another attempt, for example because this node is not the leader yet.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The pause after an error that will probably last.
-const FAILURE_PAUSE: Duration = Duration::from_secs(10);
+/// The backoff before another attempt, for example because this node is not the leader yet.
+const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+/// The backoff after an error that will probably last.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// The time limit for one attempt.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Checks that an edit may be made while a change waits. Operators can still revoke keys, tokens and
-/// sessions. Everything else would make it uncertain that the old config still fits.
+/// Checks that an edit may be made while a change waits. Operators can still revoke keys, tokens
+/// and sessions. Everything else would make it uncertain that the old config still fits.
 pub(crate) fn check_edit(waiting: &Waiting, edit: &Edit) -> Result<(), Error> {
     let Unconfirmed { revision, author, .. } = &waiting.change;
     let is_revocation = |op: &Op| match op {
@@ -41,12 +41,12 @@ pub(crate) fn check_edit(waiting: &Waiting, edit: &Edit) -> Result<(), Error> {
     )))
 }
 
-/// On the leader, reverts a change whose time is over, until `stop` is cancelled.
-pub(crate) async fn keep(consensus: Consensus, stop: CancellationToken) {
+/// On the leader, reverts a change whose deadline has passed, until `stop` is cancelled.
+pub(crate) async fn revert_expired(consensus: Consensus, stop: CancellationToken) {
     let mut waiting = consensus.waiting();
     loop {
         let now = waiting.borrow_and_update().clone();
-        let is_over = async {
+        let expiry = async {
             match &now {
                 Some(waiting) => tokio::time::sleep_until(waiting.until).await,
                 None => std::future::pending().await,
@@ -59,22 +59,22 @@ pub(crate) async fn keep(consensus: Consensus, stop: CancellationToken) {
                 Ok(()) => continue,
                 Err(_) => return,
             },
-            () = is_over => {}
+            () = expiry => {}
         }
         let Some(Waiting { change, .. }) = now else { continue };
-        let pause = match consensus.status().role {
+        let backoff = match consensus.status().role {
             Role::Leader => revert(&consensus, &change).await,
-            Role::Voter | Role::Learner => RETRY_PAUSE,
+            Role::Voter | Role::Learner => RETRY_BACKOFF,
         };
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(backoff) => {}
         }
     }
 }
 
-/// Reverts a change that nobody has confirmed. Returns the pause until the next attempt, if one is
-/// necessary.
+/// Reverts a change that nobody has confirmed. Returns the backoff until the next attempt, if one
+/// is necessary.
 async fn revert(consensus: &Consensus, change: &Unconfirmed) -> Duration {
     let Unconfirmed { revision, within_ms, .. } = change;
     let within = model::duration::format(Duration::from_millis(*within_ms));
@@ -92,24 +92,24 @@ async fn revert(consensus: &Consensus, change: &Unconfirmed) -> Duration {
     match consensus.proposer().change(edit, Conditions::default(), TIMEOUT).await {
         Ok(_) => {
             tracing::warn!(%revision, message, "reverted a change");
-            RETRY_PAUSE
+            RETRY_BACKOFF
         }
         Err(Forwarded::Failed(error)) => report(change, &error),
-        Err(Forwarded::NotReady | Forwarded::Lost) => RETRY_PAUSE,
+        Err(Forwarded::NotReady | Forwarded::Lost) => RETRY_BACKOFF,
     }
 }
 
 fn report(change: &Unconfirmed, error: &Error) -> Duration {
     // Somebody has just confirmed the change.
     if matches!(error, Error::Conflict { .. }) {
-        return RETRY_PAUSE;
+        return RETRY_BACKOFF;
     }
     let revision = change.revision;
     tracing::error!(
         %revision, %error,
         "a change that nobody has confirmed can't be reverted. Run `gwctl confirm` and correct the config"
     );
-    FAILURE_PAUSE
+    FAILURE_BACKOFF
 }
 
 #[cfg(test)]

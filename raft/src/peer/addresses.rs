@@ -16,10 +16,10 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use model::NodeId;
 use tokio::time::Instant;
 
-/// The longest address: a DNS name has at most 253 characters.
+/// Maximum length of an address: a DNS name has at most 253 characters.
 const ADDRESS_BYTES_MAX: usize = 300;
-/// The most addresses that an operator may suggest: a connection tries all of them within its time
-/// limit.
+/// Maximum number of addresses that an operator may suggest: a connection tries all of them within
+/// its time limit.
 pub(crate) const SUGGESTED_MAX: usize = 6;
 /// How often the listed addresses of other members are tried too for an unreachable member. It is
 /// called many times per second.
@@ -58,21 +58,21 @@ impl Addresses {
         self.listed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes over the addresses in the replicated list of members.
+    /// Stores the addresses in the replicated list of members.
     pub(crate) fn set_listed(&self, addresses: Vec<String>) {
         *self.listed() = addresses;
     }
 
     /// Stores the address that a member reports for itself.
     pub(crate) fn set_own(&self, node: NodeId, address: &str) {
-        if is_plausible(address) {
+        if is_host_port(address) {
             self.heard().entry(node).or_default().own = Some(address.to_owned());
         }
     }
 
     /// Stores the address that a member reports for another one.
     pub(crate) fn set_passed_on(&self, node: NodeId, address: &str) {
-        if is_plausible(address) {
+        if is_host_port(address) {
             self.heard().entry(node).or_default().passed_on = Some(address.to_owned());
         }
     }
@@ -116,8 +116,8 @@ impl Addresses {
     }
 }
 
-/// True for a `host:port` that is worth a try.
-pub(crate) fn is_plausible(address: &str) -> bool {
+/// True if `address` has the form `host:port` and is not too long.
+pub(crate) fn is_host_port(address: &str) -> bool {
     let port =
         address.rsplit_once(':').and_then(|(host, port)| port.parse().ok().filter(|_| !host.is_empty()));
     address.len() <= ADDRESS_BYTES_MAX && port.is_some_and(|port: u16| port != 0)

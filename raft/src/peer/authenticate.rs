@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use tokio::{sync::Mutex, time::Instant};
 
-use crate::peer::directory::{Directory, PeerCertificate, Standing};
+use crate::peer::directory::{Directory, PeerCertificate, PeerStatus};
 
 /// The minimum time between two probes for unknown callers. Anyone can claim to be a new member.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,16 +24,16 @@ pub(crate) struct Authenticator {
 impl Authenticator {
     /// Returns the status of the certificate's holder. Probes the other members if the holder is
     /// unknown, because a node that was down for a while may not know the current leader.
-    pub(crate) async fn authenticate(&self, certificate: &PeerCertificate) -> Standing {
-        let standing = self.directory.standing(certificate);
-        if standing != Standing::Unknown {
-            return standing;
+    pub(crate) async fn authenticate(&self, certificate: &PeerCertificate) -> PeerStatus {
+        let status = self.directory.status(certificate);
+        if status != PeerStatus::Unknown {
+            return status;
         }
         let mut probed_at = self.probed_at.clone().lock_owned().await;
         // Another call may have probed the members in the meantime.
-        let standing = self.directory.standing(certificate);
-        if standing != Standing::Unknown || probed_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL) {
-            return standing;
+        let status = self.directory.status(certificate);
+        if status != PeerStatus::Unknown || probed_at.is_some_and(|at| at.elapsed() < PROBE_INTERVAL) {
+            return status;
         }
         // The probe runs in its own task. Otherwise a caller could cancel each probe and start the
         // next one at once.
@@ -44,6 +44,6 @@ impl Authenticator {
         });
         // The task only fails if the node stops.
         let _ = probing.await;
-        self.directory.standing(certificate)
+        self.directory.status(certificate)
     }
 }

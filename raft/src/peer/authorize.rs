@@ -20,8 +20,8 @@ use tower::{BoxError, Service, ServiceExt};
 use crate::peer::{
     authenticate::Authenticator,
     budget::{Budgeted, Budgets, Reserved},
-    directory::{PeerCertificate, PeerConnection, Standing},
-    preauth_limit::Allowance,
+    directory::{PeerCertificate, PeerConnection, PeerStatus},
+    preauth_limit::PreauthLimit,
 };
 
 /// The call that returns the members.
@@ -97,19 +97,18 @@ where
                 Ok(Access::Member(caller)) => {
                     let peer = PeerId(caller.certificate.node_id);
                     // A new member may have been unknown at its handshake.
-                    if let Some(allowance) = request.extensions().get::<Allowance>() {
-                        allowance.lift();
+                    if let Some(preauth_limit) = request.extensions().get::<PreauthLimit>() {
+                        preauth_limit.lift();
                     }
                     request.extensions_mut().insert(peer);
                     let reserved = Reserved::default();
                     let budget = budgets.budget_of(peer.0);
-                    let check = move || match caller
-                        .may_call(authenticator.directory.standing(&caller.certificate))
-                    {
-                        Ok(true) => Ok(()),
-                        Ok(false) => Err(raft_only_refusal(peer.0)),
-                        Err(status) => Err(refuse(status)),
-                    };
+                    let check =
+                        move || match caller.may_call(authenticator.directory.status(&caller.certificate)) {
+                            Ok(true) => Ok(()),
+                            Ok(false) => Err(raft_only_refusal(peer.0)),
+                            Err(status) => Err(refuse(status)),
+                        };
                     let request = request.map(|body| {
                         tonic::body::Body::new(CheckedBody {
                             inner: Budgeted::new(body, budget, reserved.clone()),
@@ -173,26 +172,26 @@ struct Caller {
 
 impl Caller {
     /// Returns `false` if the caller may only call Raft, but calls another service. Fails for
-    /// strangers and removed nodes.
-    fn may_call(&self, standing: Standing) -> Result<bool, Status> {
-        match standing {
-            Standing::Member => Ok(true),
-            Standing::RaftOnly => Ok(self.calls_raft),
-            Standing::Unknown => Err(Status::permission_denied(format!(
+    /// unauthenticated callers and removed nodes.
+    fn may_call(&self, status: PeerStatus) -> Result<bool, Status> {
+        match status {
+            PeerStatus::Member => Ok(true),
+            PeerStatus::RaftOnly => Ok(self.calls_raft),
+            PeerStatus::Unknown => Err(Status::permission_denied(format!(
                 "none of the members that this node can reach knows node {} with this public key",
                 self.certificate.node_id
             ))),
-            Standing::Removed(reason) => {
+            PeerStatus::Removed(reason) => {
                 let mut refusal = Status::permission_denied(reason);
                 refusal.metadata_mut().insert(REMOVED, MetadataValue::from_static("1"));
                 Err(refusal)
             }
-            Standing::Stranger(reason) => Err(Status::permission_denied(reason)),
+            PeerStatus::Impostor(reason) => Err(Status::permission_denied(reason)),
         }
     }
 }
 
-/// Decides about a call of `path`. Fails for strangers and removed nodes.
+/// Decides about a call of `path`. Fails for unauthenticated callers and removed nodes.
 async fn authorize(
     authenticator: &Authenticator,
     path: &str,
@@ -207,7 +206,7 @@ async fn authorize(
     // Nodes that start at the same time ask each other for the members, and must not wait for each
     // other.
     if path != MEMBERS_PATH {
-        authenticator.directory.first_roll_call().await;
+        authenticator.directory.first_probe().await;
     }
     let caller =
         Caller { certificate: certificate.clone(), calls_raft: service == raft_server::SERVICE_NAME };

@@ -61,7 +61,7 @@ impl Reserved {
 
 /// The position in a stream of gRPC messages. A message begins with a header of five bytes; the
 /// last four are its length.
-enum Place {
+enum Position {
     /// In a header. Contains the header's bytes that were read so far.
     Header(Vec<u8>),
     /// In a message. Contains the number of bytes until its end.
@@ -73,7 +73,7 @@ pub(crate) struct Budgeted<B> {
     inner: Pin<Box<B>>,
     budget: PollSemaphore,
     reserved: Reserved,
-    place: Place,
+    position: Position,
     /// Received bytes that are not passed on yet.
     pending: Bytes,
     /// The number of bytes in `pending` that may be passed on.
@@ -86,7 +86,7 @@ impl<B> Budgeted<B> {
             inner: Box::pin(inner),
             budget: PollSemaphore::new(budget),
             reserved,
-            place: Place::Header(Vec::new()),
+            position: Position::Header(Vec::new()),
             pending: Bytes::new(),
             passed: 0,
         }
@@ -95,16 +95,16 @@ impl<B> Budgeted<B> {
     /// Scans the received bytes, and reserves memory for each message that begins in them.
     fn poll_reserve(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let rest @ 1.. = self.pending.len() - self.passed {
-            match &mut self.place {
-                Place::Message(left) => {
+            match &mut self.position {
+                Position::Message(left) => {
                     let taken = rest.min(*left);
                     self.passed += taken;
                     *left -= taken;
                     if *left == 0 {
-                        self.place = Place::Header(Vec::new());
+                        self.position = Position::Header(Vec::new());
                     }
                 }
-                Place::Header(header) => {
+                Position::Header(header) => {
                     if header.len() < 5 {
                         header.push(self.pending[self.passed]);
                         self.passed += 1;
@@ -121,7 +121,8 @@ impl<B> Budgeted<B> {
                     let units = u32::try_from(units).unwrap_or(u32::MAX);
                     let permit = ready!(self.budget.poll_acquire_many(cx, units));
                     self.reserved.set(permit);
-                    self.place = if length == 0 { Place::Header(Vec::new()) } else { Place::Message(length) };
+                    self.position =
+                        if length == 0 { Position::Header(Vec::new()) } else { Position::Message(length) };
                 }
             }
         }

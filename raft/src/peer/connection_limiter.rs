@@ -1,4 +1,4 @@
-//! A limited number of places for tasks that many owners start.
+//! Limits the connections of a listener, in total and for each owner.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,17 +10,17 @@ use tokio::task::{AbortHandle, Id};
 /// The part of an IPv6 address that identifies its network.
 const IPV6_NETWORK: u128 = !0 << 64;
 
-/// The running tasks of many owners. A new task always gets a place: if there is none left, the
-/// oldest task of the owner with the most tasks is aborted. So an owner with too many tasks only
-/// harms itself.
-pub struct Places<K> {
+/// Tracks the tasks that serve connections, by owner. A new task is always admitted: at the limit,
+/// the oldest task of the busiest owner is aborted. So an owner with too many tasks only harms
+/// itself.
+pub struct ConnectionLimiter<K> {
     max: usize,
     max_of_one: usize,
     /// The oldest first.
     tasks: VecDeque<(K, AbortHandle)>,
 }
 
-impl<K: Ord + Copy> Places<K> {
+impl<K: Ord + Copy> ConnectionLimiter<K> {
     /// At most `max` tasks, and at most `max_of_one` of each owner.
     pub fn new(max: usize, max_of_one: usize) -> Self {
         Self { max, max_of_one, tasks: VecDeque::new() }
@@ -41,7 +41,7 @@ impl<K: Ord + Copy> Places<K> {
         self.tasks.iter().filter(|(other, _)| *other == owner).count()
     }
 
-    /// Aborts the oldest task of the owner with the most tasks.
+    /// Aborts the oldest task of the busiest owner.
     pub fn displace(&mut self) {
         let mut counts = BTreeMap::<K, usize>::new();
         for (owner, _) in &self.tasks {
@@ -62,7 +62,7 @@ impl<K: Ord + Copy> Places<K> {
         }
     }
 
-    /// Frees the place of a task that has ended.
+    /// Frees the slot of a task that has ended.
     pub fn remove(&mut self, ended: Id) {
         self.tasks.retain(|(_, task)| task.id() != ended);
     }
@@ -89,15 +89,15 @@ mod tests {
 
     /// Adds a task of each of these owners, and returns the owners whose tasks were aborted, in
     /// order.
-    async fn aborted(places: &mut Places<char>, owners: &str) -> String {
+    async fn aborted(limiter: &mut ConnectionLimiter<char>, owners: &str) -> String {
         let mut tasks = JoinSet::new();
         let mut names = Vec::new();
         for owner in owners.chars() {
             let task = tasks.spawn(pending::<()>());
             names.push((task.id(), owner));
-            places.add(owner, task);
+            limiter.add(owner, task);
         }
-        let kept: Vec<Id> = places.tasks.iter().map(|(_, task)| task.id()).collect();
+        let kept: Vec<Id> = limiter.tasks.iter().map(|(_, task)| task.id()).collect();
         let mut ended = String::new();
         for (id, owner) in names.iter().filter(|(id, _)| !kept.contains(id)) {
             let error = tasks.join_next_with_id().await.unwrap().unwrap_err();
@@ -108,11 +108,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_owner_with_many_tasks_displaces_only_its_own() {
-        assert_eq!(aborted(&mut Places::new(4, 4), "abaaaa").await, "aa");
-        assert_eq!(aborted(&mut Places::new(4, 4), "aaaab").await, "a");
-        assert_eq!(aborted(&mut Places::new(10, 2), "abaaab").await, "aa");
-        assert_eq!(aborted(&mut Places::new(3, 3), "abc").await, "");
+    async fn an_owner_with_many_tasks_dislimiter_only_its_own() {
+        assert_eq!(aborted(&mut ConnectionLimiter::new(4, 4), "abaaaa").await, "aa");
+        assert_eq!(aborted(&mut ConnectionLimiter::new(4, 4), "aaaab").await, "a");
+        assert_eq!(aborted(&mut ConnectionLimiter::new(10, 2), "abaaab").await, "aa");
+        assert_eq!(aborted(&mut ConnectionLimiter::new(3, 3), "abc").await, "");
     }
 
     #[test]
@@ -125,11 +125,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_task_that_ended_frees_its_place() {
-        let (mut places, mut tasks) = (Places::new(1, 1), JoinSet::new());
-        places.add('a', tasks.spawn(async {}));
+    async fn a_task_that_ended_frees_its_slot() {
+        let (mut limiter, mut tasks) = (ConnectionLimiter::new(1, 1), JoinSet::new());
+        limiter.add('a', tasks.spawn(async {}));
         let (ended, ()) = tasks.join_next_with_id().await.unwrap().unwrap();
-        places.remove(ended);
-        assert!(places.tasks.is_empty());
+        limiter.remove(ended);
+        assert!(limiter.tasks.is_empty());
     }
 }

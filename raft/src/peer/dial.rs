@@ -105,7 +105,7 @@ impl Dial for TlsDial {
                 let connect = async |address: String| {
                     let tcp = TcpStream::connect(&address).await?;
                     tcp.set_nodelay(true)?;
-                    directory.ips.note(to, Direction::Outgoing, tcp.peer_addr()?.ip());
+                    directory.ips.record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
                     let stream = tls.connect(name.clone(), tcp).await?;
                     check_server(&stream, to, &cluster_id, &directory).map(|()| stream)
                 };

@@ -26,10 +26,10 @@ use crate::{
 /// How long the applied state counts as the newest after a majority has confirmed it. Members ask
 /// for this every second.
 const CURRENT_FOR: Duration = Duration::from_secs(15);
-/// The most new members that the applied state does not contain yet. Nodes join one after the
-/// other, so there are few.
+/// Maximum number of new members that the applied state does not contain yet. Nodes join one after
+/// the other, so there are few.
 const NEW_MAX: usize = 8;
-/// The most members that a node learns from others as long as it has no state of its own.
+/// Maximum number of members that a node learns from others as long as it has no state of its own.
 const FIRST_MAX: usize = 1_000;
 
 /// Public keys of nodes: the SHA-256 digest of each SubjectPublicKeyInfo (DER), 64 hexadecimal
@@ -76,7 +76,7 @@ impl PeerCertificate {
 
 /// The status of the holder of a certificate, as far as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum PeerStatus {
     /// A member.
     Member,
     /// A removed member that the Raft group still contains, or a new member that other members have
@@ -87,7 +87,7 @@ pub(crate) enum Standing {
     /// The holder is no longer a member, or never was one, for this reason.
     Removed(String),
     /// The holder only claims to be a member, for this reason.
-    Stranger(String),
+    Impostor(String),
 }
 
 /// The list of members that one member has returned to a member probe.
@@ -116,9 +116,9 @@ impl MemberReport {
 pub(crate) struct Directory {
     cluster: watch::Receiver<Arc<Cluster>>,
     applied: watch::Receiver<Option<u64>>,
-    hearsay: Arc<Mutex<PeerReports>>,
-    /// True after the first roll call. Subscribers are woken after each roll call.
-    was_asked: watch::Sender<bool>,
+    reports: Arc<Mutex<PeerReports>>,
+    /// True after the first member probe. Subscribers are woken after each probe.
+    was_probed: watch::Sender<bool>,
     /// Where the members were last seen. These addresses identify nobody.
     pub(crate) ips: MemberIps,
 }
@@ -141,7 +141,7 @@ struct PeerReports {
 struct Announced {
     public_key: String,
     /// The members that have announced it. A malicious member can invent others, so an announcement
-    /// ends when all its announcers were removed.
+    /// expires when all its announcers were removed.
     announcers: Vec<NodeId>,
 }
 
@@ -204,44 +204,44 @@ impl Directory {
         let new = announced
             .into_iter()
             .map(|(node, public_key)| (node, Announced { public_key, announcers: vec![node] }));
-        let hearsay = PeerReports { new: new.collect(), ..PeerReports::default() };
+        let reports = PeerReports { new: new.collect(), ..PeerReports::default() };
         Self {
             cluster,
             applied,
-            hearsay: Arc::new(Mutex::new(hearsay)),
-            was_asked: watch::Sender::new(false),
+            reports: Arc::new(Mutex::new(reports)),
+            was_probed: watch::Sender::new(false),
             ips: MemberIps::default(),
         }
     }
 
-    pub(crate) fn standing(&self, certificate: &PeerCertificate) -> Standing {
+    pub(crate) fn status(&self, certificate: &PeerCertificate) -> PeerStatus {
         let PeerCertificate { node_id, public_key } = certificate;
         let cluster = self.cluster.borrow();
         let applied = *self.applied.borrow();
-        let hearsay = self.hearsay();
-        let is_reported = |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !hearsay.is_state_current();
-        let (known, standing) = if is_reported(&hearsay.gone) {
-            return Standing::Removed(format!("the other members say that node {node_id} was removed"));
+        let reports = self.reports();
+        let is_reported = |nodes: &BTreeSet<NodeId>| nodes.contains(node_id) && !reports.is_state_current();
+        let (known, status) = if is_reported(&reports.gone) {
+            return PeerStatus::Removed(format!("the other members say that node {node_id} was removed"));
         } else if let Some(node) = cluster.nodes.get(node_id) {
             (
                 node.public_key.clone(),
-                if is_reported(&hearsay.removed) { Standing::RaftOnly } else { Standing::Member },
+                if is_reported(&reports.removed) { PeerStatus::RaftOnly } else { PeerStatus::Member },
             )
         } else if let Some(key) = cluster.leaving.get(node_id) {
-            (key.clone(), Standing::RaftOnly)
+            (key.clone(), PeerStatus::RaftOnly)
         } else if is_gone(&cluster, applied, *node_id) {
             let reason =
                 format!("node {node_id} is not a member of the cluster: it was removed or never joined");
-            return Standing::Removed(reason);
-        } else if let Some(key) = hearsay.announced_key(*node_id, &cluster, applied) {
-            (key, Standing::RaftOnly)
+            return PeerStatus::Removed(reason);
+        } else if let Some(key) = reports.announced_key(*node_id, &cluster, applied) {
+            (key, PeerStatus::RaftOnly)
         } else {
-            return Standing::Unknown;
+            return PeerStatus::Unknown;
         };
         if known == *public_key {
-            return standing;
+            return status;
         }
-        Standing::Stranger(format!(
+        PeerStatus::Impostor(format!(
             "the certificate names node {node_id}, but its public key is not that node's"
         ))
     }
@@ -249,11 +249,11 @@ impl Directory {
     /// Returns once the holder of the certificate may no longer call this node, or `None` if this
     /// node stops first.
     pub(crate) async fn wait_for_removal(&self, certificate: &PeerCertificate) -> Option<()> {
-        let (mut cluster, mut roll_calls) = (self.cluster.clone(), self.was_asked.subscribe());
-        while matches!(self.standing(certificate), Standing::Member | Standing::RaftOnly) {
+        let (mut cluster, mut probes) = (self.cluster.clone(), self.was_probed.subscribe());
+        while matches!(self.status(certificate), PeerStatus::Member | PeerStatus::RaftOnly) {
             tokio::select! {
                 changed = cluster.changed() => changed.ok()?,
-                changed = roll_calls.changed() => changed.ok()?,
+                changed = probes.changed() => changed.ok()?,
             }
         }
         Some(())
@@ -267,12 +267,12 @@ impl Directory {
         known
             .or_else(|| cluster.leaving.get(&node))
             .cloned()
-            .or_else(|| self.hearsay().announced_key(node, &cluster, applied))
+            .or_else(|| self.reports().announced_key(node, &cluster, applied))
     }
 
     /// The members that others have announced, and that the applied state does not contain yet.
     pub(crate) fn announced(&self) -> Vec<NodeId> {
-        self.hearsay().new.keys().copied().collect()
+        self.reports().new.keys().copied().collect()
     }
 
     /// Updates the list of joined and removed nodes from the answers of the other members, if most
@@ -302,25 +302,25 @@ impl Directory {
             .collect();
         let new_max = if cluster.founding.is_some() { NEW_MAX } else { FIRST_MAX };
         let new = new.into_iter().take(new_max).collect();
-        let mut hearsay = self.hearsay();
-        (hearsay.removed, hearsay.gone) = (removed, gone);
+        let mut reports = self.reports();
+        (reports.removed, reports.gone) = (removed, gone);
         // Without an answer, nothing new is known.
         if answers.len() + refusals > 0 {
-            hearsay.is_removed_itself = refusals > answers.len();
+            reports.is_removed_itself = refusals > answers.len();
         }
         // Without an answer, what the cluster said when this node joined still counts.
         if !answers.is_empty() {
-            hearsay.new = new;
+            reports.new = new;
         }
-        drop(hearsay);
-        self.was_asked.send_replace(true);
+        drop(reports);
+        self.was_probed.send_replace(true);
     }
 
     /// Returns once the other members were asked for the first time since this node has started.
-    pub(crate) async fn first_roll_call(&self) {
-        if !*self.was_asked.borrow() {
+    pub(crate) async fn first_probe(&self) {
+        if !*self.was_probed.borrow() {
             // An error means that the node is stopping.
-            let _ = self.was_asked.subscribe().wait_for(|was_asked| *was_asked).await;
+            let _ = self.was_probed.subscribe().wait_for(|was_probed| *was_probed).await;
         }
     }
 
@@ -328,24 +328,24 @@ impl Directory {
     /// while, a single member can't make this node believe that others were removed. Announced
     /// members are forgotten, because this state contains the real ones.
     pub(crate) fn confirm_state(&self) {
-        let mut hearsay = self.hearsay();
-        hearsay.confirmed_at = Some(Instant::now());
-        hearsay.new.clear();
+        let mut reports = self.reports();
+        reports.confirmed_at = Some(Instant::now());
+        reports.new.clear();
     }
 
     /// True if a majority has confirmed the applied state lately.
     pub(crate) fn is_state_current(&self) -> bool {
-        self.hearsay().is_state_current()
+        self.reports().is_state_current()
     }
 
     /// True if the other members say that this node itself was removed from the cluster.
     pub(crate) fn is_removed_itself(&self) -> bool {
-        let hearsay = self.hearsay();
-        hearsay.is_removed_itself && !hearsay.is_state_current()
+        let reports = self.reports();
+        reports.is_removed_itself && !reports.is_state_current()
     }
 
-    fn hearsay(&self) -> MutexGuard<'_, PeerReports> {
-        self.hearsay.lock().unwrap_or_else(PoisonError::into_inner)
+    fn reports(&self) -> MutexGuard<'_, PeerReports> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -395,12 +395,12 @@ mod tests {
     #[test]
     fn only_the_key_that_the_cluster_knows_makes_a_member() {
         let directory = directory(PublicKeys::new());
-        assert_eq!(directory.standing(&certificate(1, "one")), Standing::Member);
-        assert_eq!(directory.standing(&certificate(3, "three")), Standing::RaftOnly);
+        assert_eq!(directory.status(&certificate(1, "one")), PeerStatus::Member);
+        assert_eq!(directory.status(&certificate(3, "three")), PeerStatus::RaftOnly);
         for (node, key) in [(1, "new"), (1, "three"), (3, "one"), (2, "two"), (10, "one")] {
-            let standing = directory.standing(&certificate(node, key));
-            let is_refused = matches!(standing, Standing::Stranger(_) | Standing::Removed(_));
-            assert!(is_refused, "node {node} with key {key}: {standing:?}");
+            let status = directory.status(&certificate(node, key));
+            let is_refused = matches!(status, PeerStatus::Impostor(_) | PeerStatus::Removed(_));
+            assert!(is_refused, "node {node} with key {key}: {status:?}");
         }
     }
 
@@ -418,7 +418,7 @@ mod tests {
     #[test]
     fn most_of_the_other_members_decide_who_was_removed() {
         let directory = directory(PublicKeys::new());
-        let is_member = || directory.standing(&certificate(1, "one")) == Standing::Member;
+        let is_member = || directory.status(&certificate(1, "one")) == PeerStatus::Member;
         let (with, without) = ([(1, "one"), (4, "four")], [(4, "four")]);
         directory.update(&[answer(4, 20, &without), answer(5, 20, &without), answer(6, 20, &with)], 0);
         assert!(!is_member());
@@ -433,19 +433,19 @@ mod tests {
     #[test]
     fn a_node_admitted_after_the_applied_state_needs_to_be_announced() {
         let directory = directory(PublicKeys::new());
-        assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::Unknown);
+        assert_eq!(directory.status(&certificate(11, "eleven")), PeerStatus::Unknown);
         directory.update(&[answer(1, 11, &[(11, "eleven"), (2, "two")])], 0);
-        assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::RaftOnly);
-        assert!(matches!(directory.standing(&certificate(11, "new")), Standing::Stranger(_)));
+        assert_eq!(directory.status(&certificate(11, "eleven")), PeerStatus::RaftOnly);
+        assert!(matches!(directory.status(&certificate(11, "new")), PeerStatus::Impostor(_)));
         // The applied state knows better about a node that was admitted before it.
-        assert!(matches!(directory.standing(&certificate(2, "two")), Standing::Removed(_)));
+        assert!(matches!(directory.status(&certificate(2, "two")), PeerStatus::Removed(_)));
     }
 
     #[test]
     fn a_node_that_has_missed_the_end_of_a_removal_learns_it_from_the_others() {
         let directory = directory(PublicKeys::new());
         directory.update(&[answer(1, 20, &[(1, "one")])], 0);
-        assert!(matches!(directory.standing(&certificate(3, "three")), Standing::Removed(_)));
+        assert!(matches!(directory.status(&certificate(3, "three")), PeerStatus::Removed(_)));
     }
 
     /// A refusal would tell the leaving node that it may stop.
@@ -454,10 +454,10 @@ mod tests {
         let directory = directory(PublicKeys::new());
         let leaving = PublicKeys::from([(NodeId(1), "one".into()), (NodeId(11), "eleven".into())]);
         directory.update(&[MemberReport { leaving, ..answer(3, 20, &[]) }], 0);
-        assert_eq!(directory.standing(&certificate(1, "one")), Standing::RaftOnly);
-        assert_eq!(directory.standing(&certificate(11, "eleven")), Standing::RaftOnly);
+        assert_eq!(directory.status(&certificate(1, "one")), PeerStatus::RaftOnly);
+        assert_eq!(directory.status(&certificate(11, "eleven")), PeerStatus::RaftOnly);
         directory.update(&[answer(4, 20, &[])], 0);
-        assert!(matches!(directory.standing(&certificate(1, "one")), Standing::Removed(_)));
+        assert!(matches!(directory.status(&certificate(1, "one")), PeerStatus::Removed(_)));
     }
 
     #[test]
@@ -465,15 +465,15 @@ mod tests {
         let directory = directory(PublicKeys::new());
         let announcer = answer(1, 20, &[(1, "one"), (15, "new")]);
         let lagging = |applied, members| MemberReport { may_lag: true, ..answer(4, applied, members) };
-        for (other, standing) in [
-            (lagging(14, &[(1, "one")]), Standing::RaftOnly),
-            (lagging(15, &[(1, "one")]), Standing::Unknown),
-            (answer(4, 14, &[(1, "one")]), Standing::Unknown),
+        for (other, status) in [
+            (lagging(14, &[(1, "one")]), PeerStatus::RaftOnly),
+            (lagging(15, &[(1, "one")]), PeerStatus::Unknown),
+            (answer(4, 14, &[(1, "one")]), PeerStatus::Unknown),
             // The announcer was removed.
-            (lagging(14, &[]), Standing::Unknown),
+            (lagging(14, &[]), PeerStatus::Unknown),
         ] {
             directory.update(&[announcer.clone(), other.clone()], 0);
-            assert_eq!(directory.standing(&certificate(15, "new")), standing, "{other:?}");
+            assert_eq!(directory.status(&certificate(15, "new")), status, "{other:?}");
         }
     }
 
@@ -483,9 +483,9 @@ mod tests {
         let invented: Vec<(u64, &str)> = (0..100).map(|n| ((1 << 40) + n, "invented")).collect();
         let (liar, honest) = (answer(4, 1 << 62, &invented), answer(5, 20, &[(5, "five")]));
         directory.update(&[liar.clone(), honest], 0);
-        assert_eq!(directory.standing(&certificate(1 << 40, "invented")), Standing::Unknown);
+        assert_eq!(directory.status(&certificate(1 << 40, "invented")), PeerStatus::Unknown);
         directory.update(&[liar], 0);
-        assert_eq!(directory.hearsay().new.len(), NEW_MAX);
+        assert_eq!(directory.reports().new.len(), NEW_MAX);
     }
 
     #[test]
@@ -497,7 +497,7 @@ mod tests {
         for inventor in [3, 1] {
             directory.update(&[answer(inventor, 20, &[(1, "one"), (1 << 40, "invented")])], 0);
             directory.update(&[], 0);
-            assert_eq!(directory.standing(&invented), Standing::RaftOnly);
+            assert_eq!(directory.status(&invented), PeerStatus::RaftOnly);
             let mut removal = Box::pin(directory.wait_for_removal(&invented));
             assert_eq!((&mut removal).now_or_never(), None);
             if inventor == 3 {
@@ -506,7 +506,7 @@ mod tests {
                 directory.confirm_state();
                 directory.update(&[], 0);
             }
-            assert_eq!(directory.standing(&invented), Standing::Unknown);
+            assert_eq!(directory.status(&invented), PeerStatus::Unknown);
             assert_eq!(removal.now_or_never(), Some(Some(())), "its connections are closed");
         }
     }
@@ -516,7 +516,7 @@ mod tests {
         let directory = directory(PublicKeys::new());
         directory.update(&[answer(4, 20, &[])], 2);
         let is_excluded = || {
-            let is_member = directory.standing(&certificate(1, "one")) == Standing::Member;
+            let is_member = directory.status(&certificate(1, "one")) == PeerStatus::Member;
             (!is_member, directory.is_removed_itself())
         };
         assert_eq!(is_excluded(), (true, true));

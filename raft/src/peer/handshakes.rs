@@ -10,12 +10,12 @@ use std::{
 use model::NodeId;
 use tokio::task::{AbortHandle, Id};
 
-use crate::peer::connection_limiter::{Places, network_of};
+use crate::peer::connection_limiter::{ConnectionLimiter, network_of};
 
-/// The most handshakes in the places that all addresses share. `cargo xtask bench security`
+/// The number of handshake slots that all addresses share. `cargo xtask bench security`
 /// measures their memory.
 const SHARED_MAX: usize = 96;
-/// The additional places for each address of a member.
+/// The additional slots for each address of a member.
 const RESERVED_MAX: usize = 2;
 
 /// Says which side has opened a connection.
@@ -31,7 +31,7 @@ pub(crate) enum Direction {
 pub(crate) struct MemberIps(Arc<Mutex<BTreeMap<(NodeId, Direction), IpAddr>>>);
 
 impl MemberIps {
-    pub(crate) fn note(&self, member: NodeId, direction: Direction, address: IpAddr) {
+    pub(crate) fn record(&self, member: NodeId, direction: Direction, address: IpAddr) {
         let mut addresses = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         addresses.insert((member, direction), address.to_canonical());
     }
@@ -42,24 +42,24 @@ impl MemberIps {
     }
 }
 
-/// The places of the handshakes in progress.
-pub(crate) struct HandshakePlaces {
-    shared: Places<IpAddr>,
-    reserved: Places<IpAddr>,
+/// The slots of the handshakes in progress.
+pub(crate) struct HandshakeLimiter {
+    shared: ConnectionLimiter<IpAddr>,
+    reserved: ConnectionLimiter<IpAddr>,
     members: MemberIps,
 }
 
-impl HandshakePlaces {
+impl HandshakeLimiter {
     pub(crate) fn new(members: MemberIps) -> Self {
         Self {
-            shared: Places::new(SHARED_MAX, SHARED_MAX),
-            reserved: Places::new(usize::MAX, RESERVED_MAX),
+            shared: ConnectionLimiter::new(SHARED_MAX, SHARED_MAX),
+            reserved: ConnectionLimiter::new(usize::MAX, RESERVED_MAX),
             members,
         }
     }
 
-    /// Adds a handshake. Strangers can have the address of a member, for example behind NAT. So a
-    /// handshake in a reserved place is never displaced. If none is free, a shared place is used.
+    /// Adds a handshake. An attacker can have the address of a member, for example behind NAT. So a
+    /// handshake in a reserved slot is never displaced. If none is free, a shared slot is used.
     pub(crate) fn add(&mut self, address: IpAddr, task: AbortHandle) {
         if self.members.contains(address) && self.reserved.count_of(address) < RESERVED_MAX {
             self.reserved.add(address, task);
@@ -68,12 +68,12 @@ impl HandshakePlaces {
         }
     }
 
-    /// Aborts a handshake in a shared place.
+    /// Aborts a handshake in a shared slot.
     pub(crate) fn displace(&mut self) {
         self.shared.displace();
     }
 
-    /// Frees the place of a handshake that has ended.
+    /// Frees the slot of a handshake that has ended.
     pub(crate) fn remove(&mut self, ended: Id) {
         self.shared.remove(ended);
         self.reserved.remove(ended);

@@ -17,23 +17,24 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// The most bytes that are read from a stranger. With the longest names, joining needs about 5 KiB
-/// and the handshake of a member about 4 KiB.
-const STRANGER_BYTES_MAX: u64 = 6 << 10;
+/// Maximum number of bytes that are read from an unauthenticated caller. With the longest names,
+/// joining needs about 5 KiB and the handshake of a member about 4 KiB.
+const PREAUTH_BYTES_MAX: u64 = 6 << 10;
 /// How long a connection stays open after its last allowed byte. Meanwhile, calls whose headers
-/// were read get their refusal, or show that the caller is a member. This can take a roll call.
+/// were read get their refusal, or show that the caller is a member. This can take a member probe.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// The permission of a connection to send bytes. Clones belong to the same connection.
+/// The read limit of a connection until its caller is authenticated. Clones belong to the same
+/// connection.
 #[derive(Clone, Default)]
-pub(crate) struct Allowance {
+pub(crate) struct PreauthLimit {
     lifted: CancellationToken,
 }
 
-impl Allowance {
-    /// Returns a reader that fails after [`STRANGER_BYTES_MAX`], unless the limit is lifted.
-    pub(crate) fn limit<R: AsyncRead>(&self, reader: R) -> LimitedReader<R> {
-        LimitedReader { reader: reader.take(STRANGER_BYTES_MAX), allowance: self.clone(), grace: None }
+impl PreauthLimit {
+    /// Returns a reader that fails after [`PREAUTH_BYTES_MAX`], unless the limit is lifted.
+    pub(crate) fn wrap<R: AsyncRead>(&self, reader: R) -> LimitedReader<R> {
+        LimitedReader { reader: reader.take(PREAUTH_BYTES_MAX), limit: self.clone(), grace: None }
     }
 
     /// Lifts the limit, because the caller is a member.
@@ -42,10 +43,10 @@ impl Allowance {
     }
 }
 
-/// The reading half of a connection, with the limit of an [`Allowance`].
+/// The reading half of a connection, with the limit of a [`PreauthLimit`].
 pub(crate) struct LimitedReader<R> {
     reader: Take<R>,
-    allowance: Allowance,
+    limit: PreauthLimit,
     /// Set when the allowed bytes are used up.
     grace: Option<Pin<Box<Timeout<WaitForCancellationFutureOwned>>>>,
 }
@@ -56,11 +57,11 @@ impl<R: AsyncRead + Unpin> AsyncRead for LimitedReader<R> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self { reader, allowance, grace } = self.get_mut();
+        let Self { reader, limit, grace } = self.get_mut();
         if reader.limit() == 0 {
-            let lifted = || Box::pin(timeout(GRACE, allowance.lifted.clone().cancelled_owned()));
+            let lifted = || Box::pin(timeout(GRACE, limit.lifted.clone().cancelled_owned()));
             if ready!(grace.get_or_insert_with(lifted).as_mut().poll(context)).is_err() {
-                let reason = format!("a caller that is not a member may send {STRANGER_BYTES_MAX} bytes");
+                let reason = format!("a caller that is not a member may send {PREAUTH_BYTES_MAX} bytes");
                 return Poll::Ready(Err(io::Error::other(reason)));
             }
             reader.set_limit(u64::MAX);
@@ -77,20 +78,20 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_stranger_is_read_up_to_the_limit() {
-        let (mut reader, mut read) = (Allowance::default().limit(repeat(0).take(1 << 20)), Vec::new());
+    async fn an_unauthenticated_caller_is_read_up_to_the_limit() {
+        let (mut reader, mut read) = (PreauthLimit::default().wrap(repeat(0).take(1 << 20)), Vec::new());
         assert!(reader.read_to_end(&mut read).await.is_err());
-        assert_eq!(read.len() as u64, STRANGER_BYTES_MAX);
+        assert_eq!(read.len() as u64, PREAUTH_BYTES_MAX);
         assert!(reader.read_u8().await.is_err());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_reader_that_waits_at_the_limit_continues_for_a_member() {
-        let allowance = Allowance::default();
-        let (mut reader, mut sink) = (allowance.limit(repeat(0).take(1 << 20)), sink());
+        let limit = PreauthLimit::default();
+        let (mut reader, mut sink) = (limit.wrap(repeat(0).take(1 << 20)), sink());
         let mut reading = Box::pin(copy(&mut reader, &mut sink));
         assert!((&mut reading).now_or_never().is_none());
-        allowance.lift();
+        limit.lift();
         assert_eq!(reading.await.unwrap(), 1 << 20);
     }
 }

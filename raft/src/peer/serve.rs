@@ -2,7 +2,8 @@
 //!
 //! Anyone can connect to this port, because a node that joins has no certificate yet. Connections
 //! of callers that are not members are limited in number, duration and bytes read, and never
-//! displace those of members. [`crate::peer::authorize`] decides which calls a caller may make.
+//! displace the connections of members. [`crate::peer::authorize`] decides which calls a caller may
+//! make.
 
 use std::{
     io,
@@ -37,11 +38,11 @@ use crate::{
     Error,
     peer::{
         authorize::Authorized,
-        connection_limiter::{Places, network_of},
-        directory::{PeerCertificate, PeerConnection, Standing},
-        handshakes::{Direction, HandshakePlaces},
+        connection_limiter::{ConnectionLimiter, network_of},
+        directory::{PeerCertificate, PeerConnection, PeerStatus},
+        handshakes::{Direction, HandshakeLimiter},
         peers::PeerTls,
-        preauth_limit::{Allowance, LimitedReader},
+        preauth_limit::{LimitedReader, PreauthLimit},
     },
 };
 
@@ -49,13 +50,14 @@ use crate::{
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Displaced connections that may still be open when the process runs out of file descriptors.
 const DISPLACED_MAX: i32 = 20;
-/// The most connections of one member: one in use, and dead ones that were not noticed yet.
+/// Maximum number of connections of one member. One is in use, and the others may be dead without
+/// this node knowing it.
 const MEMBER_CONNECTIONS_MAX: usize = 8;
-/// The most connections of callers that are not members. `cargo xtask bench security` measures
+/// Maximum number of connections of unauthenticated callers. `cargo xtask bench security` measures
 /// their memory.
-const STRANGER_CONNECTIONS_MAX: usize = 24;
-/// The longest that a connection of a stranger may last. Joining takes up to 15 s.
-const STRANGER_TIMEOUT: Duration = Duration::from_secs(30);
+const PREAUTH_CONNECTIONS_MAX: usize = 24;
+/// Maximum duration of an unauthenticated connection. Joining takes up to 15 s.
+const PREAUTH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the calls of a removed node may take to finish, such as the call that removes it.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls in progress may take to finish at shutdown.
@@ -64,7 +66,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection after its handshake.
 struct Accepted {
     stream: TlsStream<Join<LimitedReader<OwnedReadHalf>, OwnedWriteHalf>>,
-    allowance: Allowance,
+    preauth_limit: PreauthLimit,
     connection: PeerConnection,
     /// The member on the other side, if it is one.
     member: Option<NodeId>,
@@ -84,10 +86,11 @@ pub(crate) async fn serve(
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let mut handshakes = JoinSet::<io::Result<Accepted>>::new();
     let member_ips = &services.authenticator().directory.ips;
-    let mut handshake_places = HandshakePlaces::new(member_ips.clone());
+    let mut handshake_limiter = HandshakeLimiter::new(member_ips.clone());
     let mut connections = JoinSet::<()>::new();
-    let mut member_places = Places::<NodeId>::new(usize::MAX, MEMBER_CONNECTIONS_MAX);
-    let mut stranger_places = Places::<IpAddr>::new(STRANGER_CONNECTIONS_MAX, STRANGER_CONNECTIONS_MAX);
+    let mut member_limiter = ConnectionLimiter::<NodeId>::new(usize::MAX, MEMBER_CONNECTIONS_MAX);
+    let mut preauth_limiter =
+        ConnectionLimiter::<IpAddr>::new(PREAUTH_CONNECTIONS_MAX, PREAUTH_CONNECTIONS_MAX);
     loop {
         tokio::select! {
             // New connections come last. Otherwise ended tasks would pile up in a flood, and the
@@ -95,11 +98,11 @@ pub(crate) async fn serve(
             biased;
             () = shutdown.cancelled() => break,
             Some(ended) = connections.join_next_with_id() => {
-                member_places.remove(task_id(&ended));
-                stranger_places.remove(task_id(&ended));
+                member_limiter.remove(task_id(&ended));
+                preauth_limiter.remove(task_id(&ended));
             }
             Some(ended) = handshakes.join_next_with_id() => {
-                handshake_places.remove(task_id(&ended));
+                handshake_limiter.remove(task_id(&ended));
                 let Ok((_, accepted)) = ended else { continue };
                 match accepted {
                     Ok(accepted) => {
@@ -108,10 +111,10 @@ pub(crate) async fn serve(
                         let task = connections.spawn(panics::contain(Operation::Connection, serving));
                         match member {
                             Some(member) => {
-                                member_ips.note(member, Direction::Incoming, address.ip());
-                                member_places.add(member, task);
+                                member_ips.record(member, Direction::Incoming, address.ip());
+                                member_limiter.add(member, task);
                             }
-                            None => stranger_places.add(network_of(address.ip()), task),
+                            None => preauth_limiter.add(network_of(address.ip()), task),
                         }
                     }
                     Err(error) => tracing::debug!(%error, "a connection to the peer port failed in its handshake"),
@@ -122,15 +125,15 @@ pub(crate) async fn serve(
                     // The number of a new descriptor shows how many are open. Storage needs the
                     // rest.
                     if tcp.as_raw_fd() >= descriptors_end {
-                        handshake_places.displace();
-                        stranger_places.displace();
+                        handshake_limiter.displace();
+                        preauth_limiter.displace();
                         // The displaced connections are closed a little later.
                         if tcp.as_raw_fd() >= descriptors_end.saturating_add(DISPLACED_MAX) {
                             continue;
                         }
                     }
                     let task = handshakes.spawn(accept(tcp, address, acceptor.clone(), services.clone()));
-                    handshake_places.add(address.ip(), task);
+                    handshake_limiter.add(address.ip(), task);
                 }
                 Err(error) => {
                     // Most likely the process has too many open files: some may be closed before
@@ -164,25 +167,25 @@ async fn accept(
 ) -> io::Result<Accepted> {
     tcp.set_nodelay(true)?;
     let authenticator = services.authenticator();
-    let (allowance, (reader, writer)) = (Allowance::default(), tcp.into_split());
+    let (preauth_limit, (reader, writer)) = (PreauthLimit::default(), tcp.into_split());
     let accepting = async {
-        let stream = tls.accept(join(allowance.limit(reader), writer)).await?;
+        let stream = tls.accept(join(preauth_limit.wrap(reader), writer)).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let cluster_id = &authenticator.cluster_id;
         let certificate = certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
         let member = match &certificate {
             Some(certificate) => match authenticator.authenticate(certificate).await {
-                Standing::Member | Standing::RaftOnly => Some(certificate.node_id),
-                Standing::Removed(reason) | Standing::Stranger(reason) => {
+                PeerStatus::Member | PeerStatus::RaftOnly => Some(certificate.node_id),
+                PeerStatus::Removed(reason) | PeerStatus::Impostor(reason) => {
                     services.report_refusal(address.ip(), &reason);
                     None
                 }
                 // This may be a new member.
-                Standing::Unknown => None,
+                PeerStatus::Unknown => None,
             },
             None => None,
         };
-        Ok(Accepted { stream, allowance, connection: PeerConnection { address, certificate }, member })
+        Ok(Accepted { stream, preauth_limit, connection: PeerConnection { address, certificate }, member })
     };
     let caught =
         timeout(HANDSHAKE_TIMEOUT, panics::catch_future(accepting)).await.map_err(io::Error::other)?;
@@ -193,14 +196,14 @@ async fn accept(
 }
 
 async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: CancellationToken) {
-    let Accepted { stream, allowance, connection, member } = accepted;
+    let Accepted { stream, preauth_limit, connection, member } = accepted;
     let mut server = http2::Builder::new(TokioExecutor::new());
     server
         .timer(TokioTimer::new())
         .keep_alive_interval(Duration::from_secs(10))
         .keep_alive_timeout(Duration::from_secs(10));
     let limit = if member.is_some() {
-        allowance.lift();
+        preauth_limit.lift();
         server
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
@@ -215,13 +218,13 @@ async fn serve_connection(accepted: Accepted, services: Authorized, shutdown: Ca
             // A repeated header costs the sender one byte, and this node about a hundred.
             .max_header_list_size(1 << 10)
             .max_concurrent_streams(4);
-        STRANGER_TIMEOUT
+        PREAUTH_TIMEOUT
     };
     let directory = services.authenticator().directory.clone();
     let certificate = member.and(connection.certificate.clone());
     let service = tower::service_fn(move |mut request: Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(connection.clone());
-        request.extensions_mut().insert(allowance.clone());
+        request.extensions_mut().insert(preauth_limit.clone());
         services.clone().oneshot(request)
     });
     let serving = server.serve_connection(TokioIo::new(stream), TowerToHyperService::new(service));

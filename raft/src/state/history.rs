@@ -1,5 +1,5 @@
-//! The history of the config in the replicated state: who has changed what, and the objects as they
-//! were before ([ADR 0049](../../../docs/adr/0049-history-in-the-replicated-state.md)).
+//! The history of the config in the replicated state: the author and objects of each change, and the
+//! previous versions of these objects ([ADR 0049](../../../docs/adr/0049-history-in-the-replicated-state.md)).
 //!
 //! All nodes must keep the same records. So the limits depend only on numbers of records and on
 //! uncompressed bytes, and no clock is used.
@@ -22,7 +22,7 @@ pub(crate) use self::records::HistoryKey;
 
 /// How many changes of the config can be undone.
 pub const CHANGES_MAX: usize = 1_000;
-/// The most bytes of old versions. The newest change can always be undone.
+/// Maximum number of bytes of old versions. The newest change can always be undone.
 const OLD_BYTES_MAX: u64 = 64 << 20;
 /// How many events are kept, besides the events of changes that can be undone.
 pub const EVENTS_MAX: u64 = 10_000;
@@ -49,7 +49,7 @@ pub struct History {
     events: OrdMap<u64, Arc<Event>>,
     /// The numbers of the events that have made a revision.
     event_of: OrdMap<Revision, u64>,
-    /// Each object that a revision has changed, as it was before. `None` if it did not exist.
+    /// The previous version of each object that a revision has changed. `None` if it did not exist.
     old: OrdMap<(Revision, Kind, Name), Option<StoredObject>>,
     /// The revisions with old versions, and the size of these.
     changes: OrdMap<Revision, u64>,

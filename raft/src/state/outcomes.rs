@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// The most outcomes that are kept. The oldest is removed first.
+/// Maximum number of outcomes that are kept. The oldest is removed first.
 pub(crate) const OUTCOMES_MAX: usize = 10_000;
 
 /// The outcome of one request.

@@ -1,7 +1,7 @@
 //! The messages in records on disk. The crate `journal` adds a format byte and a checksum.
 //!
-//! Payloads are protobuf, so versions can add and remove fields. Only the envelope of log entries is
-//! frozen (docs/adr/0001).
+//! Payloads are protobuf, so versions can add and remove fields. Only the envelope of log entries
+//! is frozen (docs/adr/0001).
 
 pub(crate) use journal::seal;
 use prost::Message;
@@ -39,7 +39,7 @@ pub(crate) fn open_message<M: Message + Default>(key: &[u8], record: &[u8]) -> R
 pub(crate) struct EntryV1 {
     pub term: u64,
     pub index: u64,
-    /// One of the `KIND_` constants.
+    /// A `KIND_` constant.
     pub kind: u8,
     #[serde(with = "serde_bytes")]
     pub body: Vec<u8>,

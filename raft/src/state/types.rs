@@ -88,7 +88,8 @@ pub struct Request {
     pub link: Link,
     /// The action of the admin that has sent the request. `None` if the cluster acts itself.
     pub action: Option<Action>,
-    /// The time in which a change must be confirmed, in milliseconds. Otherwise the leader reverts it.
+    /// The time in which a change must be confirmed, in milliseconds. Otherwise the leader reverts
+    /// it.
     pub confirm_within_ms: Option<u64>,
     /// The unconfirmed revision that a change reverts.
     pub reverts_unconfirmed: Option<Revision>,

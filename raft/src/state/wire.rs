@@ -168,8 +168,8 @@ mod tests {
         #[test]
         fn damaged_entries_do_not_panic(one in any_entry(), at in any::<prop::sample::Index>(), byte in any::<u8>()) {
             let mut bytes = entry(&one).encode_to_vec();
-            let place = at.index(bytes.len());
-            bytes[place] = byte;
+            let index = at.index(bytes.len());
+            bytes[index] = byte;
             if let Ok(message) = proto::Entry::decode(&*bytes) {
                 let _ = read_entry(message);
             }

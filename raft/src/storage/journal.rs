@@ -52,8 +52,8 @@ impl Journal {
         let mut index = Index::default();
         let chain = Chain::open(files, folder.clone(), segment_bytes, &mut index)?;
         if let Some((from, to)) = index.gap() {
-            let place = format!("log entries {from} to {to}");
-            return Err(Error::damaged(&folder, place, "they are missing. Was a segment file deleted?"));
+            let location = format!("log entries {from} to {to}");
+            return Err(Error::damaged(&folder, location, "they are missing. Was a segment file deleted?"));
         }
         Ok(Self { folder, inner: Mutex::new(Inner { index, chain }) })
     }
@@ -154,8 +154,8 @@ fn read_entry(index: u64, stored: &Stored) -> Result<EntryV1, Error> {
         Err(error) => Err(error.to_string()),
     };
     stored.read(decode).map_err(|error| match error {
-        ::journal::Error::Damaged { file, place, reason } => {
-            Error::damaged(file, format!("log entry {index} at {place}"), reason)
+        ::journal::Error::Damaged { file, location, reason } => {
+            Error::damaged(file, format!("log entry {index} at {location}"), reason)
         }
         other => other.into(),
     })

@@ -118,9 +118,9 @@ pub(crate) fn read(
     mut each: impl FnMut(Entry) -> Result<(), Error>,
 ) -> Result<(), Error> {
     journal.read(from, to, |envelope| {
-        let place = format!("log entry {}", envelope.index);
+        let location = format!("log entry {}", envelope.index);
         let entry = open(envelope);
-        each(entry.map_err(|error| Error::bad_record(journal.folder(), place, error))?)
+        each(entry.map_err(|error| Error::bad_record(journal.folder(), location, error))?)
     })
 }
 

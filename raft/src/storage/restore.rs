@@ -1,4 +1,5 @@
-//! Founds a new cluster from the remains of an old one: a backup, or the data folder of a member.
+//! Founds a new cluster from the remains of an old one: a backup, or the data directory of a
+//! member.
 //!
 //! The new cluster keeps the id of the old one and gets the next epoch. Every call between members
 //! carries the epoch, so members of the old cluster are rejected. Log indexes, node ids and
@@ -37,7 +38,7 @@ use crate::{
 /// are log indexes) and revisions.
 pub const EPOCH_STRIDE: u64 = 1_000_000_000;
 
-/// The state of an old cluster, read from a backup or a data folder.
+/// The state of an old cluster, read from a backup or a data directory.
 pub struct Remains {
     state: State,
     /// The first log index of the new epoch, which is also the id of its first node.
@@ -54,7 +55,7 @@ impl Remains {
         Self::new(file, snapshot::read_backup(file, input)?)
     }
 
-    /// Reads the data folder of a member, which must not run. The folder is not changed.
+    /// Reads the data directory of a member, which must not run. The folder is not changed.
     ///
     /// The result includes log entries that the member stored but doesn't know to be committed: the
     /// cluster may have acknowledged them, and nothing acknowledged may be lost.

@@ -48,13 +48,13 @@ pub(crate) struct SnapshotFile {
     temporary: bool,
     /// Held by an incoming snapshot. The next one can only be received after this file is deleted
     /// or installed.
-    place: Option<OwnedMutexGuard<()>>,
+    permit: Option<OwnedMutexGuard<()>>,
 }
 
 impl SnapshotFile {
-    /// Holds `place` until the file is deleted or installed.
-    pub(crate) fn with_place(mut self, place: OwnedMutexGuard<()>) -> Self {
-        self.place = Some(place);
+    /// Holds `permit` until the file is deleted or installed.
+    pub(crate) fn with_permit(mut self, permit: OwnedMutexGuard<()>) -> Self {
+        self.permit = Some(permit);
         self
     }
 
@@ -146,7 +146,7 @@ impl Snapshots {
     }
 
     fn file(&self, name: impl AsRef<Path>, temporary: bool) -> SnapshotFile {
-        SnapshotFile { files: self.files.clone(), path: self.folder.join(name), temporary, place: None }
+        SnapshotFile { files: self.files.clone(), path: self.folder.join(name), temporary, permit: None }
     }
 
     /// The free disk space, in bytes.

@@ -32,9 +32,9 @@ use crate::{
     },
 };
 
-/// The most log entries in one batch.
+/// Maximum number of log entries in one batch.
 const BATCH_ENTRIES_MAX: usize = 256;
-/// The most records of a snapshot in one batch.
+/// Maximum number of records of a snapshot in one batch.
 const INSTALL_BATCH: usize = 4_096;
 
 /// A handle to the state machine.
@@ -240,7 +240,7 @@ impl StateMachine {
     pub(crate) fn load(store: &dyn Store) -> Result<State, Error> {
         use crate::state::record::{self, AppliedRecord};
         let Some(applied) = store.get(APPLIED)? else { return Ok(State::default()) };
-        let bad = |place: &str, error| Error::bad_record(store.file(), place, error);
+        let bad = |location: &str, error| Error::bad_record(store.file(), location, error);
         let applied: AppliedRecord =
             record::open_message(APPLIED, &applied).map_err(|error| bad("the applied record", error))?;
         let generation = applied.generation;
@@ -249,9 +249,9 @@ impl StateMachine {
             let end = generation.checked_add(1).map_or(vec![space + 1], |next| key(space, next, b""));
             for pair in store.scan(&key(space, generation, b""), &end) {
                 let (key, value) = pair?;
-                let place = || format!("record {}", String::from_utf8_lossy(&key[5..]));
-                let payload = record::open(&key, &value).map_err(|error| bad(&place(), error))?;
-                state.load(space, &key[5..], payload).map_err(|error| bad(&place(), error))?;
+                let location = || format!("record {}", String::from_utf8_lossy(&key[5..]));
+                let payload = record::open(&key, &value).map_err(|error| bad(&location(), error))?;
+                state.load(space, &key[5..], payload).map_err(|error| bad(&location(), error))?;
             }
         }
         Ok(state)

@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The most jobs that one barrier serves.
+/// Maximum number of jobs that one barrier serves.
 const JOBS_MAX: usize = 4_096;
 /// If a sync takes longer than this, votes could come too late for the election. So the node
 /// reserves terms (docs/adr/0031).
@@ -323,7 +323,7 @@ mod tests {
         disk.failing.store(true, Ordering::SeqCst);
         purged(2).unwrap();
         assert!(syncer.wait(Raise::Last(last(2))).await.is_err());
-        // The disk works again, but nobody knows what it has lost.
+        // The disk works again, but any earlier write may be lost.
         assert!(syncer.wait(Raise::Last(last(3))).await.is_err());
         assert!(purged(3).is_err());
         let high_water = HighWater::open(&SystemFiles, &dir.path().join("high-water"), false).unwrap();

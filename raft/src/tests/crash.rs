@@ -75,7 +75,7 @@ fn form(index: u64) -> Entry {
     entry(index, None, Command::Cluster(form))
 }
 
-/// A log that forms the cluster and creates two objects. One of them has a field that this version
+/// A log that forms the cluster and creates two objects. One object has a field that this version
 /// does not know.
 fn history() -> Vec<Entry> {
     let unknown = r#"{"targets":[{"address":"127.0.0.1:1"}],"since_2042":{"a":[1,2]}}"#;
@@ -360,9 +360,9 @@ async fn damage_to_any_file_is_detected_or_harmless() {
                         assert_eq!(snapshot.meta.last_log_id, as_before.applied);
                     }
                 }
-                Err(Error::Storage { file, place, reason }) => {
+                Err(Error::Storage { file, location, reason }) => {
                     refused += 1;
-                    assert!(file.starts_with(copied.path()) && !place.is_empty() && !reason.is_empty());
+                    assert!(file.starts_with(copied.path()) && !location.is_empty() && !reason.is_empty());
                 }
                 Err(other) => panic!("{other:?}"),
             }

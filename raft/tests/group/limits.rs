@@ -1,4 +1,5 @@
-//! The peer port limits the connections and bytes of strangers. Members are not affected.
+//! The peer port limits the connections and bytes of unauthenticated callers. Members are not
+//! affected.
 
 use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
 use tokio::{
@@ -48,7 +49,10 @@ async fn a_flood_from_many_addresses_does_not_displace_the_handshake_of_a_member
             handshake(connect_from(last_seen, &node).await, &tls, &node).await.unwrap();
         }
     }
-    assert!(handshake(flood.remove(0), &tls, &node).await.is_err(), "the oldest stranger is displaced");
+    assert!(
+        handshake(flood.remove(0), &tls, &node).await.is_err(),
+        "the oldest unauthenticated connection is displaced"
+    );
     for member in members {
         handshake(member, &tls, &node).await.unwrap();
     }
@@ -69,14 +73,14 @@ async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
     form(&node).await;
     let member = ca.tls(1, &node.key);
 
-    // During its handshake, a member is a stranger, too.
+    // During its handshake, a member is unauthenticated, too.
     let mut padded = (*member.client).clone();
     padded.alpn_protocols = vec![b"h2".to_vec()];
     padded.alpn_protocols.extend(vec![vec![b'x'; 200]; 50]);
     let padded = PeerTls { client: Arc::new(padded), server: member.server.clone() };
     assert!(handshake(connect_from([127, 0, 0, 1], &node).await, &padded, &node).await.is_err());
 
-    // A stranger gets the refusal, although the node does not read the whole call.
+    // An unauthenticated caller gets the refusal, although the node does not read the whole call.
     for (tls, code) in
         [(None, tonic::Code::Unauthenticated), (Some(&member), tonic::Code::FailedPrecondition)]
     {
@@ -85,10 +89,10 @@ async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
         assert_eq!(refused.code(), code);
     }
 
-    // Many small calls of a stranger end the connection.
-    let mut stranger = ForwardClient::new(dial(&ca, &node, None));
+    // Many small calls of an unauthenticated caller end the connection.
+    let mut attacker = ForwardClient::new(dial(&ca, &node, None));
     let mut answers = 0;
-    while stranger.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code()
+    while attacker.cluster_change(ClusterChangeRequest::default()).await.unwrap_err().code()
         == tonic::Code::Unauthenticated
     {
         answers += 1;
@@ -99,7 +103,7 @@ async fn only_members_can_send_many_bytes_in_a_handshake_or_after_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_cannot_send_many_headers() {
+async fn an_unauthenticated_caller_cannot_send_many_headers() {
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
@@ -135,14 +139,14 @@ async fn the_limit_of_a_connection_ends_when_its_caller_becomes_a_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_connections_of_strangers_displace_old_ones_but_not_those_of_members() {
+async fn new_unauthenticated_connections_displace_old_ones_but_not_those_of_members() {
     const PING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\x08\x06\0\0\0\0\0the end.";
     let (ca, dir) = (Ca::new(), tempfile::tempdir().unwrap());
     let node = Running::start(&ca, 1, dir.path(), None, settings()).await;
     form(&node).await;
-    let (member, stranger) = (ca.tls(1, &node.key), ca.tls(1, &KeyPair::generate().unwrap()));
+    let (member, attacker) = (ca.tls(1, &node.key), ca.tls(1, &KeyPair::generate().unwrap()));
     let mut streams = Vec::new();
-    for tls in std::iter::once(&member).chain([&stranger; 40]) {
+    for tls in std::iter::once(&member).chain([&attacker; 40]) {
         streams.push(handshake(connect_from([127, 0, 0, 1], &node).await, tls, &node).await.unwrap());
     }
     for (index, is_open) in [(0, true), (1, false), (40, true)] {

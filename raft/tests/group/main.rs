@@ -39,7 +39,7 @@ const LONG: Duration = Duration::from_secs(30);
 struct Ca {
     certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
-    /// The key of each node, by its data folder.
+    /// The key of each node, by its data directory.
     keys: Mutex<HashMap<PathBuf, Arc<KeyPair>>>,
 }
 
@@ -58,7 +58,7 @@ impl Ca {
         Self { certificate, issuer: Issuer::new(params, key), keys: Mutex::default() }
     }
 
-    /// The key of the node with this data folder.
+    /// The key of the node with this data directory.
     fn key(&self, dir: &Path) -> Arc<KeyPair> {
         let mut keys = self.keys.lock().unwrap();
         keys.entry(dir.to_owned()).or_insert_with(|| Arc::new(KeyPair::generate().unwrap())).clone()

@@ -1,4 +1,4 @@
-//! The peer port refuses strangers and removed nodes.
+//! The peer port refuses unauthenticated callers and removed nodes.
 
 use cluster_proto::forward::{ClusterChangeRequest, forward_client::ForwardClient};
 use model::cluster::MemberSecrets;
@@ -54,17 +54,17 @@ async fn refusals(
     };
     let change = cluster_proto::forward::ChangeRequest {
         header: Some(header.clone()),
-        ops: vec![(&put("stranger")).into()],
+        ops: vec![(&put("attacker")).into()],
         timeout_ms: 1_000,
         ..Default::default()
     };
     let token = AdminToken {
-        digest: "stranger".into(),
+        digest: "attacker".into(),
         role: Role::Admin,
-        label: "stranger".into(),
+        label: "attacker".into(),
         expires_at_ms: None,
     };
-    let token = ClusterChange::PutAdminToken { id: "stranger".into(), token };
+    let token = ClusterChange::PutAdminToken { id: "attacker".into(), token };
     let token = ClusterChangeRequest {
         header: Some(header),
         change: cluster_proto::convert::cluster_change_bytes(&token),
@@ -128,7 +128,7 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
     let (member, forged) = (ca.key(dirs[0].path()), KeyPair::generate().unwrap());
     let another = Ca::new();
     for (who, certificate, header, code) in [
-        ("a stranger", None, header(CLUSTER, 1, 1), tonic::Code::Unauthenticated),
+        ("an unauthenticated caller", None, header(CLUSTER, 1, 1), tonic::Code::Unauthenticated),
         ("a forged member", Some(ca.tls(1, &forged)), header(CLUSTER, 1, 1), tonic::Code::PermissionDenied),
         ("an old id", Some(ca.tls(2, &forged)), header(CLUSTER, 1, 2), tonic::Code::PermissionDenied),
         (
@@ -202,8 +202,8 @@ async fn a_certificate_of_the_ca_gives_no_power_without_a_members_key() {
 
     assert_eq!(first.consensus.status().term, term);
     assert!(first.refused.load(Ordering::SeqCst) >= counted + 3);
-    assert!(!first.consensus.config().borrow().upstreams.contains_key("stranger"));
-    assert!(!first.consensus.cluster().borrow().admin_tokens.contains_key("stranger"));
+    assert!(!first.consensus.config().borrow().upstreams.contains_key("attacker"));
+    assert!(!first.consensus.cluster().borrow().admin_tokens.contains_key("attacker"));
     first.stop().await;
 }
 

@@ -176,7 +176,7 @@ impl Expected<'_> {
         removal.is_none_or(|(node, attendance)| attendance.check_removal(&self.members(), node).is_ok())
     }
 
-    /// Returns a request that does not change the config, as it is proposed.
+    /// Prepares the proposal of a request that does not change the config.
     fn request(&mut self, request: &Request) -> Result<Request, Error> {
         match &request.command {
             Command::Cluster(ClusterChange::Confirm { revision }) => {
@@ -241,8 +241,8 @@ impl Expected<'_> {
         Ok(request)
     }
 
-    /// True if the edit can only take access away. A revert after a missing confirmation would give the
-    /// access back.
+    /// True if the edit can only take access away. A revert after a missing confirmation would give
+    /// the access back.
     fn only_ends_access(&self, edit: &Edit) -> bool {
         let now_s = now_ms() / 1_000;
         edit.confirm_within.is_none()

@@ -72,7 +72,7 @@ impl Past {
         }))
     }
 
-    /// The objects that were changed after this revision, as they were then.
+    /// Returns the version at `revision` of each object that was changed later.
     fn versions_at(&self, revision: Revision) -> Versions {
         let mut versions = Versions::new();
         let first = (revision.next(), Kind::ALL[0], Name::min());
@@ -102,7 +102,7 @@ impl Past {
     /// Returns the objects that differ between two revisions.
     ///
     /// # Errors
-    /// The history does not have one of these revisions.
+    /// The history does not have `from` or `to`.
     pub fn between(&self, from: Revision, to: Revision) -> Result<Vec<Difference>, Error> {
         self.check(from)?;
         self.check(to)?;
@@ -127,7 +127,7 @@ impl Past {
         self.between(Revision(revision.0 - 1), revision)
     }
 
-    /// Returns the operations that make the config as it was at this revision.
+    /// Returns the operations that restore the config of this revision.
     ///
     /// # Errors
     /// The history does not have this revision.
@@ -139,7 +139,7 @@ impl Past {
     /// Returns the operations that undo the changes of this revision.
     ///
     /// # Errors
-    /// The history does not have these changes, they are already undone, or one of the objects has a later
+    /// The history does not have these changes, they are already undone, or an object has a later
     /// change that is not undone.
     pub fn revert(&self, revision: Revision) -> Result<Vec<Op>, Error> {
         self.check_change(revision)?;
@@ -159,7 +159,8 @@ impl Past {
             let is_present = |version: Option<&StoredObject>| {
                 version.map(|stored| &stored.doc) == now.as_ref().map(|stored| &stored.doc)
             };
-            // The first change that gave the object its present content. Later ones cancel each other.
+            // The first change that gave the object its present content. Later ones cancel each
+            // other.
             let at = changes.iter().skip(1).take_while(|(_, old)| !is_present(*old)).count();
             let ((_, before), (source, _)) = (changes[0], changes[at]);
             if source != revision {

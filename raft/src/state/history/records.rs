@@ -16,7 +16,7 @@ pub(crate) enum HistoryKey {
     Head,
     /// The event with this number.
     Event(u64),
-    /// The object as it was before this revision.
+    /// The version of an object before this revision.
     Old(Revision, Kind, Name),
 }
 

@@ -178,7 +178,7 @@ struct Model {
 }
 
 impl Model {
-    fn of(journal: &Journal) -> Self {
+    fn from_journal(journal: &Journal) -> Self {
         let entries = entries(journal).into_iter().map(|entry| (entry.index, entry)).collect();
         Self { entries, purged: journal.purged(), vote: journal.vote() }
     }
@@ -248,9 +248,9 @@ proptest! {
                     journal = begin_in(dir.path());
                 }
             }
-            prop_assert_eq!(&Model::of(&journal), &model);
+            prop_assert_eq!(&Model::from_journal(&journal), &model);
         }
         drop(journal);
-        prop_assert_eq!(Model::of(&open_in(dir.path()).unwrap()), model);
+        prop_assert_eq!(Model::from_journal(&open_in(dir.path()).unwrap()), model);
     }
 }

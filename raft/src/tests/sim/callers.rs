@@ -59,9 +59,9 @@ fn call(
     tokio::spawn(answer.map(|answer| Status::from_header_map(answer.unwrap().headers()).unwrap().code()))
 }
 
-/// Only a finished roll call starts the pause before the next one.
+/// The interval until the next probe only starts when a probe has finished.
 #[tokio::test(start_paused = true)]
-async fn a_roll_call_finishes_although_the_stranger_cancels_its_call() {
+async fn a_member_probe_finishes_although_the_unknown_caller_cancels_its_call() {
     let (group, leader, _) = form_pair().await;
     let unknown = PeerCertificate { node_id: NodeId(1 << 40), public_key: "unknown".to_owned() };
     let services = leader.services(Routes::default(), Arc::new(|_, _| {}));

@@ -58,7 +58,7 @@ impl Simulation {
     }
 
     /// Returns a random write: usually one operation without conditions, sometimes several that
-    /// require the revision of this node's config, sometimes one that requires the object to be
+    /// require the revision of this node's config, sometimes a write that requires the object to be
     /// unchanged.
     fn some_write(&self, consensus: &Consensus) -> Write {
         match below(10) {
@@ -139,8 +139,8 @@ impl Simulation {
         ClientRequest { from_ms, to_ms, write: Some(write), answer: result }
     }
 
-    /// Confirms the change that made this revision, after a while. The cluster may have reverted it until
-    /// then.
+    /// Confirms the change that made this revision, after a while. The cluster may have reverted it
+    /// until then.
     async fn confirm(&self, revision: Revision) {
         tokio::time::sleep(ms(100, 5_000)).await;
         if let Some(consensus) = self.random_node().filter(|_| percent(60)) {

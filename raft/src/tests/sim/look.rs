@@ -79,8 +79,8 @@ impl Simulation {
         }
     }
 
-    /// Adds the reverts of unconfirmed changes to the recorded requests, and checks that every change
-    /// has its event.
+    /// Adds the reverts of unconfirmed changes to the recorded requests, and checks that every
+    /// change has its event.
     pub(super) fn explain_reverts(&self) {
         let Some((_, process)) = self.group.running().pop() else { return };
         let past = process.consensus.past();

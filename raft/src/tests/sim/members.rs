@@ -151,8 +151,8 @@ impl Group {
     }
 
     /// Removes nodes that recognise no other member, because they have no state yet and all members
-    /// that they knew when they joined were removed. docs/recipes/operations.md tells operators to do
-    /// this.
+    /// that they knew when they joined were removed. docs/recipes/operations.md tells operators to
+    /// do this.
     pub(crate) async fn remove_lost(&self) {
         let running = self.running();
         let Some((_, through)) = running.iter().find(|(_, process)| process.consensus.status().quorum) else {

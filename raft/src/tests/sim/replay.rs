@@ -11,7 +11,7 @@ use model::Revision;
 
 use super::history::{Answer, Contents, History, Write};
 
-/// The most steps of the search. After that, the check fails and says so.
+/// Maximum number of steps of the search. After that, the check fails and says so.
 const TRIES_MAX: u32 = 1_000_000;
 
 struct Replay<'a> {

@@ -24,7 +24,7 @@ const CLIENTS: usize = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plant {
     Nothing,
-    /// The disks of all nodes lie about what is durable.
+    /// The disks of all nodes report writes as durable that are not.
     Disk(Liar),
     /// Reads don't wait for the leader's confirmation.
     StaleRead,
