@@ -27,7 +27,7 @@ def check_sums(nodes, count):
     sent = sum(result.checked().requests for result in run_together(loads, None))
 
     def total(by):
-        return sum(row["requests"] for row in nodes[0].call("GET", f"/v1/traffic?last=1h&by={by}")["rows"])
+        return sum(row["requests"] for row in nodes[0].call("GET", f"/v1/traffic?since=1h&by={by}")["rows"])
 
     # Workers report their counts every second.
     until(lambda: sum(node.metric("requests_total") for node in nodes) == sent)
@@ -45,10 +45,10 @@ def queries(options):
     requests = configure_pairs(nodes[0], size(400, 2), size(5, 1))
     for result in run_together([Wrk(node, requests) for node in nodes], 60):
         result.checked()
-    for query in "--last 5m", "--last 1h", "--by route,consumer --last 1h":
+    for query in "--since 5m", "--since 1h", "--by route,consumer --since 1h":
         show_times(f"gwctl traffic {query}", lambda: nodes[0].gwctl("traffic", *query.split()))
     with nodes[2].frozen():
-        show_times("gwctl traffic, with a frozen node", lambda: nodes[0].gwctl("traffic", "--last", "1h"), 3)
+        show_times("gwctl traffic, with a frozen node", lambda: nodes[0].gwctl("traffic", "--since", "1h"), 3)
 
 
 def memory(_options):

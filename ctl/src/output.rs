@@ -6,6 +6,7 @@ pub(crate) mod table;
 use std::io::Write;
 
 use clap::ValueEnum;
+use model::api::Items;
 use serde::Serialize;
 
 use crate::{failure::Failure, text::affects_terminal};
@@ -51,6 +52,15 @@ pub(crate) fn print<T: Serialize>(
         }
         Format::Yaml => yaml(value)?,
     })
+}
+
+/// Prints a list in the selected format. In JSON and YAML, the list is the member `items`.
+pub(crate) fn print_list<T: Serialize>(
+    format: Format,
+    items: &[T],
+    table: impl FnOnce(&[T]) -> String,
+) -> Result<(), Failure> {
+    print(format, &Items { items: items.iter().collect() }, |_| table(items))
 }
 
 /// Formats a value as YAML.

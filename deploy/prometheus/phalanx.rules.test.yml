@@ -70,7 +70,7 @@ tests:
           - exp_labels: {job: phalanx, route: broken, severity: critical}
             exp_annotations:
               summary: "5% of the requests to route broken failed in the last hour."
-              description: "gwctl traffic --route broken --by code --last 1h says why."
+              description: "gwctl traffic --route broken --by code --since 1h says why."
       - {eval_time: 5m, alertname: PhalanxErrorBudgetSlow, exp_alerts: []}
       - {eval_time: 36m, alertname: PhalanxErrorBudgetFast, exp_alerts: []}
       - eval_time: 2h
@@ -79,4 +79,4 @@ tests:
           - exp_labels: {job: phalanx, route: leaking, severity: warning}
             exp_annotations:
               summary: "1% of the requests to route leaking failed in the last 6 hours."
-              description: "gwctl traffic --route leaking --by code --last 6h says why."
+              description: "gwctl traffic --route leaking --by code --since 6h says why."

@@ -42,7 +42,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to route {{ $labels.route }} failed in the last hour."
-          description: "gwctl traffic --route {{ $labels.route }} --by code --last 1h says why."
+          description: "gwctl traffic --route {{ $labels.route }} --by code --since 1h says why."
 
       # At this rate, they are used up in 5 days.
       - alert: PhalanxErrorBudgetSlow
@@ -56,4 +56,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to route {{ $labels.route }} failed in the last 6 hours."
-          description: "gwctl traffic --route {{ $labels.route }} --by code --last 6h says why."
+          description: "gwctl traffic --route {{ $labels.route }} --by code --since 6h says why."

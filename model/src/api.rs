@@ -53,6 +53,13 @@ pub use waf::{
     AttackReport, AttackReports, ReportedFinding, SuggestedException, SuggestedExceptions, WafOutcome,
 };
 
+/// A list without further information.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Items<T> {
+    /// The items of the list.
+    pub items: Vec<T>,
+}
+
 /// An object of the configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Object {
@@ -222,7 +229,7 @@ pub struct RevocationRequest {
     pub tokens: RevokedTokens,
     /// How long the revocation lasts, for example `12h`. By default, 30 days.
     #[serde(default)]
-    pub duration: Option<String>,
+    pub ttl: Option<String>,
 }
 
 /// `PUT /v1/schemas/{name}` and `PUT /v1/rule_sets/{name}`: stores a set of files.

@@ -37,7 +37,7 @@ pub(crate) const KINDS: [Kind; 7] =
 
 /// The commands for objects that are not part of a document, by their plurals.
 const COMMANDS: [(&str, &str); 6] = [
-    ("keys", "gwctl key issue"),
+    ("keys", "gwctl key create"),
     ("certificates", "gwctl certificate add"),
     ("secrets", "gwctl secret set"),
     ("revocations", "gwctl revocation add"),

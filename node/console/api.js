@@ -125,10 +125,10 @@ export const problems = () => get("problems");
 export const targets = (upstream) => get("health/targets", { upstream });
 
 /** @returns {Promise<Api.Limits>} */
-export const limits = () => get("limits", { top: 1000 });
+export const limits = () => get("limits", { limit: 1000 });
 
 /** @returns {Promise<Api.Quotas>} */
-export const quotas = () => get("usage", { top: 1000 });
+export const quotas = () => get("usage", { limit: 1000 });
 
 /** @param {Query} query @returns {Promise<Api.Traffic>} */
 export const traffic = (query) => get("traffic", query);

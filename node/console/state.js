@@ -24,7 +24,7 @@ export const reload = () => void events.dispatchEvent(new Event("load"));
 export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
 
 /** The time that the user has chosen, as "1h". */
-export const last = () => parameter("last") || "1h";
+export const since = () => parameter("since") || "1h";
 
 /**
  * The address after some changes. Another page keeps only the time.
@@ -32,7 +32,7 @@ export const last = () => parameter("last") || "1h";
  */
 export function link(changes) {
   const next = new URLSearchParams("page" in changes ? "" : location.search);
-  for (const [name, value] of Object.entries({ ...changes, last: changes.last ?? parameter("last") })) {
+  for (const [name, value] of Object.entries({ ...changes, since: changes.since ?? parameter("since") })) {
     if (value) next.set(name, String(value));
     else next.delete(name);
   }

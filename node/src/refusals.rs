@@ -102,7 +102,7 @@ impl Refusals {
             at_ms: identity::now_ms(),
             reason: reason.as_str().to_owned(),
             author: owner.unwrap_or_default().to_owned(),
-            node: None,
+            node_id: None,
             action,
         };
         let kept = if owner.is_some() { &self.with_token } else { &self.without_token };

@@ -67,7 +67,7 @@ def set_up():
         "consumers": {"acme": {"groups": ["partners"]}},
         **orders(upstream="shop"),
     }, MARKUP)
-    key = json.loads(shell(f"gwctl key issue --consumer acme --label '{MARKUP}' --wait all -o json"))["key"]
+    key = json.loads(shell(f"gwctl key create --consumer acme --label '{MARKUP}' --wait all -o json"))["key"]
     assert [status("/orders", key) for _ in range(20)] == [200] * 20
     return key
 

@@ -79,7 +79,7 @@ fn describe_refused(report: &RefusalReport, now_ms: u64) -> String {
             attempt.action.request.clone(),
             attempt.reason.replace('_', " "),
             attempt.author.clone(),
-            attempt.node.map(|node| node.to_string()).unwrap_or_default(),
+            attempt.node_id.map(|node| node.to_string()).unwrap_or_default(),
         ]);
     }
     let silent: String = report.silent.iter().map(|node| format!("node {node}: no answer\n")).collect();
@@ -117,7 +117,7 @@ NUMBER  TIME    BY   FROM      REQUEST          OBJECTS         REVISION
             at_ms: 0,
             reason: "token_invalid".into(),
             author: String::new(),
-            node: Some(NodeId(2)),
+            node_id: Some(NodeId(2)),
             action,
         };
         let text = describe_refused(&RefusalReport { items: vec![attempt], silent: vec![NodeId(3)] }, 0);

@@ -34,7 +34,7 @@ impl Command {
             Self::Expiry => {
                 let mut items = list(&global.client()?, Kind::Certificate).await?;
                 items.sort_by_key(|item| item.spec["leaf"]["not_after_s"].as_u64());
-                output::print(global.output, &items, |items| table::<CertificateSpec>(items))
+                output::print_list(global.output, &items, table::<CertificateSpec>)
             }
         }
     }

@@ -13,8 +13,8 @@ use http::Method;
 use model::{
     NodeId,
     api::{
-        CaCertificate, FreezeRequest, JoinTokenRequest, NewJoinToken, ReconnectRequest, ReconnectResult,
-        TokenInfo, TransferRequest,
+        CaCertificate, FreezeRequest, Items, JoinTokenRequest, NewJoinToken, ReconnectRequest,
+        ReconnectResult, TokenInfo, TransferRequest,
     },
 };
 
@@ -43,8 +43,8 @@ pub(crate) enum Command {
     /// Wait until all members are healthy and have the latest configuration.
     Wait {
         /// How long to wait, for example 5m. Then the command fails with exit code 6.
-        #[arg(long = "for", default_value = "1m", value_name = "DURATION", value_parser = model::duration::parse)]
-        patience: Duration,
+        #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = model::duration::parse)]
+        within: Duration,
     },
     /// List all members.
     Members,
@@ -142,7 +142,7 @@ impl Command {
             Self::Init(init) => init.run(global).await,
             Self::Join(join) => join.run(global).await,
             Self::Status => status::run(global).await,
-            Self::Wait { patience } => status::wait(global, patience).await,
+            Self::Wait { within } => status::wait(global, within).await,
             Self::Members => status::list_members(global).await,
             Self::Backup(backup) => backup.run(global).await,
             Self::Leave(local) => removal::leave(&local.client(global)).await,
@@ -203,8 +203,8 @@ impl TokenCommand {
                 })
             }
             Self::List => {
-                let tokens: Vec<TokenInfo> = client.json(Call::new(Method::GET, path)).await?;
-                output::print(global.output, &tokens, |tokens| token::listed(tokens))
+                let tokens: Items<TokenInfo> = client.json(Call::new(Method::GET, path)).await?;
+                output::print(global.output, &tokens, |tokens| token::listed(&tokens.items))
             }
             Self::Delete { id } => {
                 client.send(Call::new(Method::DELETE, format!("{path}/{}", name_in_path(&id)?))).await?;

@@ -87,7 +87,7 @@ impl Command {
             }
             Self::List => {
                 let names: Vec<&String> = contexts.contexts.keys().collect();
-                output::print(global.output, &names, |_| {
+                output::print_list(global.output, &names, |_| {
                     let mut table = Table::new(&["NAME", "CURRENT", "ADDRESSES"]);
                     for (name, context) in &contexts.contexts {
                         let current = if contexts.current.as_ref() == Some(name) { "*" } else { "" };

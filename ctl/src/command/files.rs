@@ -138,7 +138,7 @@ fn add_folder(
 /// Lists all sets of this kind.
 pub(crate) async fn show_all(global: &Global, kind: Kind) -> Result<(), Failure> {
     let items = list(&global.client()?, kind).await?;
-    output::print(global.output, &items, |items| table(items))
+    output::print_list(global.output, &items, table)
 }
 
 fn table(items: &[Object]) -> String {

@@ -45,7 +45,7 @@ impl Command {
         match self {
             Self::List => {
                 let items = list(&client, Kind::RotatingKey).await?;
-                output::print(global.output, &items, |items| {
+                output::print_list(global.output, &items, |items| {
                     let mut table = Table::new(&["POLICY", "KEY", "ALGORITHM", "USED FROM"]);
                     for item in items.iter().filter(|item| item.spec["algorithm"] != "session") {
                         let text = |field: &str| item.spec[field].as_str().unwrap_or_default().to_owned();

@@ -28,7 +28,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Issue a key, which is shown only once.
-    Issue {
+    Create {
         #[command(flatten)]
         owner: Owner,
         #[command(flatten)]
@@ -44,7 +44,7 @@ pub(crate) enum Command {
         wait: Wait,
     },
     /// Revoke a key, or all keys of a consumer.
-    Revoke {
+    Delete {
         /// Id of the key.
         #[arg(required_unless_present = "consumer")]
         id: Option<String>,
@@ -106,7 +106,7 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Issue { owner, wait } => show(global, &owner.put(global, &client, &wait, None).await?),
+            Self::Create { owner, wait } => show(global, &owner.put(global, &client, &wait, None).await?),
             Self::Rotate { id, overlap, wait } => {
                 let path = wait.on(&format!("/v1/keys/{}/rotate", name_in_path(&id)?), global)?;
                 let request = RotateKeyRequest { overlap: Some(overlap) };
@@ -135,10 +135,10 @@ impl Command {
                 warn(&last);
                 check_lagging(&last.lagging)
             }
-            Self::Revoke { id: Some(id), wait, .. } => {
+            Self::Delete { id: Some(id), wait, .. } => {
                 delete(global, &client, (Kind::Key, &id), None, &wait).await
             }
-            Self::Revoke { consumer, wait, .. } => {
+            Self::Delete { consumer, wait, .. } => {
                 let belongs_to_consumer =
                     |key: &Object| key.spec["consumer"].as_str() == consumer.as_ref().map(Name::as_str);
                 let keys: Vec<Object> =
@@ -150,7 +150,7 @@ impl Command {
             }
             Self::List => {
                 let (items, silent) = list_with(&client, Kind::Key, "&last_use=true").await?;
-                output::print(global.output, &items, |items| listed(items, now_s()))?;
+                output::print_list(global.output, &items, |items| listed(items, now_s()))?;
                 for node in silent {
                     output::note(&format!(
                         "warning: node {node} has not answered, so uses of keys there are missing"

@@ -19,8 +19,8 @@ use crate::{
 #[derive(Debug, Args)]
 pub(crate) struct Limits {
     /// Number of limits to show, sorted by usage.
-    #[arg(long, default_value_t = 20)]
-    top: usize,
+    #[arg(long, default_value_t = 20, value_name = "NUMBER")]
+    limit: usize,
     /// Show only the limits of this policy.
     #[arg(long)]
     policy: Option<Name>,
@@ -29,7 +29,7 @@ pub(crate) struct Limits {
 impl Limits {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut path = format!("/v1/limits?top={}", self.top);
+        let mut path = format!("/v1/limits?limit={}", self.limit);
         if let Some(policy) = &self.policy {
             path.push_str(&format!("&policy={policy}"));
         }
@@ -76,7 +76,7 @@ fn row(item: &LimitReportItem) -> [String; 7] {
     };
     let each = if item.each_node { " a node" } else { "" };
     let nodes: Vec<String> =
-        item.nodes.iter().map(|node| format!("{}: {}", node.id, node.admitted)).collect();
+        item.nodes.iter().map(|node| format!("{}: {}", node.node_id, node.admitted)).collect();
     [
         policy,
         format!("{} in {}{each}", item.requests, duration::format(item.per)),
@@ -119,7 +119,10 @@ mod tests {
             admitted: 70,
             remaining: 30,
             refused: 2,
-            nodes: vec![NodeCount { id: NodeId(1), admitted: 60 }, NodeCount { id: NodeId(2), admitted: 10 }],
+            nodes: vec![
+                NodeCount { node_id: NodeId(1), admitted: 60 },
+                NodeCount { node_id: NodeId(2), admitted: 10 },
+            ],
         };
         let unnamed = LimitReportItem { policy: None, limit: None, each_node: true, ..item.clone() };
         let used = LimitReport {

@@ -36,8 +36,8 @@ Examples:
         #[command(flatten)]
         tokens: Tokens,
         /// How long the revocation lasts, as `12h`: at least as long as the tokens are valid.
-        #[arg(long = "for", value_name = "DURATION", default_value = "30d")]
-        duration: String,
+        #[arg(long, value_name = "DURATION", default_value = "30d")]
+        ttl: String,
         #[command(flatten)]
         wait: Wait,
     },
@@ -87,8 +87,8 @@ impl Command {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         match self {
-            Self::Add { issuer, tokens, duration, wait } => {
-                let request = RevocationRequest { issuer, tokens: tokens.into(), duration: Some(duration) };
+            Self::Add { issuer, tokens, ttl, wait } => {
+                let request = RevocationRequest { issuer, tokens: tokens.into(), ttl: Some(ttl) };
                 let call = Call::new(Method::POST, wait.on("/v1/revocations", global)?).json(&request)?;
                 let created: Created = client.json(call).await?;
                 output::print(global.output, &created, |created| format!("id: {}\n", created.id))?;
@@ -96,7 +96,7 @@ impl Command {
             }
             Self::List => {
                 let items = list(&client, Kind::Revocation).await?;
-                output::print(global.output, &items, |items| table(items))
+                output::print_list(global.output, &items, table)
             }
             Self::Delete { id, wait } => delete(global, &client, (Kind::Revocation, &id), None, &wait).await,
         }

@@ -65,7 +65,7 @@ impl Command {
             }
             Self::List => {
                 let items = list(&client, Kind::Secret).await?;
-                output::print(global.output, &items, |items| {
+                output::print_list(global.output, &items, |items| {
                     let mut table = Table::new(&["NAME", "CHANGED AT REVISION"]);
                     items
                         .iter()

@@ -162,7 +162,7 @@ fn describe(request: &TappedRequest, zone: TimeZone) -> String {
         ms => format!("{:.0} s", ms / 1e3),
     };
     let asked = format!("{} {}", cell("method"), cell("path"));
-    let (node, caller) = (request.node.to_string(), field("consumer").unwrap_or_else(|| cell("client")));
+    let (node, caller) = (request.node_id.to_string(), field("consumer").unwrap_or_else(|| cell("client")));
     let time = cell("timestamp").parse::<Timestamp>();
     let time = time.map_or_else(|_| "-".to_owned(), |time| time.to_zoned(zone).strftime("%T").to_string());
     let mut text = row([&time, &node, &cell("status"), &took, &cell("route"), &caller, &asked]);
@@ -223,7 +223,7 @@ mod tests {
 
     fn described(more: &Value) -> String {
         let mut request = json!({
-            "node": 2, "timestamp": "2026-03-01T12:03:07.123Z", "client": "10.0.0.9", "method": "GET",
+            "node_id": 2, "timestamp": "2026-03-01T12:03:07.123Z", "client": "10.0.0.9", "method": "GET",
             "path": "/orders/17", "status": 200, "duration_ms": 4.21, "route": "orders", "retries": 0,
             "request_id": "7f3a",
         });

@@ -3,7 +3,7 @@
 use clap::{Subcommand, ValueEnum};
 use http::Method;
 use model::{
-    api::{AdminTokenRequest, NewAdminToken, TokenInfo},
+    api::{AdminTokenRequest, Items, NewAdminToken, TokenInfo},
     cluster::Role,
 };
 use serde::Serialize;
@@ -108,8 +108,8 @@ impl Command {
                 output::print(global.output, &made, |made| text(made, &addresses))
             }
             Self::List => {
-                let tokens: Vec<TokenInfo> = client.json(Call::new(Method::GET, "/v1/tokens")).await?;
-                output::print(global.output, &tokens, |tokens| listed(tokens))
+                let tokens: Items<TokenInfo> = client.json(Call::new(Method::GET, "/v1/tokens")).await?;
+                output::print(global.output, &tokens, |tokens| listed(&tokens.items))
             }
             Self::Delete { id } => {
                 client.send(Call::new(Method::DELETE, format!("/v1/tokens/{}", name_in_path(&id)?))).await?;

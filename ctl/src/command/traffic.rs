@@ -23,7 +23,7 @@ use crate::{
 #[command(before_help = "\
 Examples:
   gwctl traffic
-  gwctl traffic --route orders --by consumer --last 1h
+  gwctl traffic --route orders --by consumer --since 1h
   gwctl traffic --by address
   gwctl traffic --compare 42
   gwctl traffic --unused 90d")]
@@ -41,18 +41,18 @@ pub(crate) struct Traffic {
     /// Count only requests to the node with this id.
     #[arg(long, value_name = "ID", conflicts_with_all = ["compare", "unused"])]
     node: Option<u64>,
-    /// Count the requests of this time until now, as `1h` or `90d`.
-    #[arg(long, alias = "since", default_value = "5m", value_name = "TIME", conflicts_with_all = ["compare", "unused"])]
-    last: String,
+    /// Count only requests that are newer than this, such as `1h` or `90d`.
+    #[arg(long, default_value = "5m", value_name = "TIME", conflicts_with_all = ["compare", "unused"])]
+    since: String,
     /// Count the requests from this time on, as `2026-12-24T14:00`.
-    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused", "last"])]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused", "since"])]
     from: Option<i64>,
     /// Count the requests before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused"])]
     to: Option<i64>,
     /// Number of rows to show, the busiest first.
-    #[arg(long, default_value_t = 20)]
-    top: usize,
+    #[arg(long, default_value_t = 20, value_name = "NUMBER")]
+    limit: usize,
     /// Show what has become worse after this revision, by the 10 minutes before and after it.
     #[arg(long, value_name = "REVISION")]
     compare: Option<u64>,
@@ -79,9 +79,9 @@ impl Traffic {
             let compared: TrafficComparison = client.json(call).await?;
             return output::print(global.output, &compared, format::comparison);
         }
-        if let Some(last) = &self.unused {
-            let asked_s = model::duration::parse(last).map_err(Failure::usage)?.as_secs();
-            let call = Call::new(Method::GET, format!("/v1/traffic/unused?last={}", encode(last)));
+        if let Some(since) = &self.unused {
+            let asked_s = model::duration::parse(since).map_err(Failure::usage)?.as_secs();
+            let call = Call::new(Method::GET, format!("/v1/traffic/unused?since={}", encode(since)));
             let unused: UnusedRoutes = client.json(call).await?;
             return output::print(global.output, &unused, |unused| format::unused(unused, asked_s));
         }
@@ -98,11 +98,11 @@ impl Traffic {
     }
 
     fn path(&self) -> String {
-        let mut path = format!("/v1/traffic?by={}&top={}", encode(&self.by), self.top);
+        let mut path = format!("/v1/traffic?by={}&limit={}", encode(&self.by), self.limit);
         let mut add = |name: &str, value: String| path.push_str(&format!("&{name}={value}"));
         match self.from {
             Some(from_s) => add("from_s", from_s.to_string()),
-            None => add("last", encode(&self.last)),
+            None => add("since", encode(&self.since)),
         }
         self.to.into_iter().for_each(|to_s| add("to_s", to_s.to_string()));
         self.route.iter().for_each(|route| add("route", route.to_string()));

@@ -19,8 +19,8 @@ use crate::{
 #[derive(Debug, Args)]
 pub(crate) struct Usage {
     /// Number of quotas to show, sorted by usage.
-    #[arg(long, default_value_t = 20)]
-    top: usize,
+    #[arg(long, default_value_t = 20, value_name = "NUMBER")]
+    limit: usize,
     /// Show only the quotas of this policy.
     #[arg(long)]
     policy: Option<Name>,
@@ -29,7 +29,7 @@ pub(crate) struct Usage {
 impl Usage {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut path = format!("/v1/usage?top={}", self.top);
+        let mut path = format!("/v1/usage?limit={}", self.limit);
         if let Some(policy) = &self.policy {
             path.push_str(&format!("&policy={policy}"));
         }
@@ -50,13 +50,13 @@ fn row(item: &QuotaReportItem) -> [String; 7] {
         limit => format!("{}/{limit}", item.policy),
     };
     let nodes: Vec<String> =
-        item.nodes.iter().map(|node| format!("{}: {}", node.id, node.admitted)).collect();
+        item.nodes.iter().map(|node| format!("{}: {}", node.node_id, node.admitted)).collect();
     [
         policy,
         item.by.clone(),
         item.used.to_string(),
         item.requests.to_string(),
-        item.agreed.to_string(),
+        item.replicated.to_string(),
         if item.over { "ended".to_owned() } else { format_expiry(item.ends_at_s.saturating_mul(1_000)) },
         nodes.join(", "),
     ]
@@ -77,10 +77,10 @@ mod tests {
             by: "consumer acme".into(),
             requests: 1_000,
             used: 70,
-            agreed: 60,
+            replicated: 60,
             ends_at_s: 1,
             over: true,
-            nodes: vec![NodeCount { id: NodeId(1), admitted: 60 }],
+            nodes: vec![NodeCount { node_id: NodeId(1), admitted: 60 }],
         };
         let text = format_usage(&QuotaReport { keys: 5, items: vec![item] });
         assert!(

@@ -116,7 +116,7 @@ pub struct RefusedAttempt {
     pub author: String,
     /// The node that has refused the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub node: Option<NodeId>,
+    pub node_id: Option<NodeId>,
     /// The request.
     #[serde(flatten)]
     pub action: Action,

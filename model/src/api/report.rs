@@ -33,7 +33,7 @@ pub struct QuotaReportItem {
     /// The number of requests in the period, as far as the responding node knows.
     pub used: u64,
     /// The part of `used` that is replicated, so that it survives a restart of all nodes.
-    pub agreed: u64,
+    pub replicated: u64,
     /// When the period ends, in seconds since the Unix epoch.
     pub ends_at_s: u64,
     /// True if the period has ended and the quota was not used since.
@@ -171,7 +171,7 @@ pub struct LimitReportItem {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCount {
     /// The id of the node.
-    pub id: NodeId,
+    pub node_id: NodeId,
     /// The number of admitted requests, each multiplied by its cost.
     pub admitted: u64,
 }

@@ -48,7 +48,7 @@ pub struct TapNotice {
     /// A sentence for people.
     pub notice: String,
     /// The node.
-    pub node: NodeId,
+    pub node_id: NodeId,
     /// The number of missing requests, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<u64>,
@@ -58,7 +58,7 @@ pub struct TapNotice {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TappedRequest {
     /// The node that has served it.
-    pub node: NodeId,
+    pub node_id: NodeId,
     /// The fields of its log line.
     #[serde(flatten)]
     pub line: Map<String, Value>,

@@ -152,7 +152,7 @@ pub struct BusiestConsumer {
     pub requests: u64,
 }
 
-/// `GET /v1/traffic/series?last=1h&route=NAME`: the traffic over time.
+/// `GET /v1/traffic/series?since=1h&route=NAME`: the traffic over time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrafficSeries {
     /// The beginning of the time.
@@ -226,7 +226,7 @@ pub struct ComparedSide {
     pub p99_ms: Option<f64>,
 }
 
-/// `GET /v1/traffic/unused?last=90d`: routes without requests.
+/// `GET /v1/traffic/unused?since=90d`: routes without requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct UnusedRoutes {
     /// The beginning of the numbers. It can be later than asked for, because no node has older numbers.

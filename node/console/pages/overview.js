@@ -7,7 +7,7 @@ import { ERRORS_BAD, errorShare, figures, objectsOf, subject } from "../parts/co
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, percent, relative, sentence, span, time } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { known, last, link } from "../state.js";
+import { known, link, since } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 /** @import { Child } from "../parts/dom.js" */
@@ -18,15 +18,15 @@ const SUSPECTED_S = 120;
 const PRESENT_S = 300;
 
 export const title = () => "Overview";
-export const command = () => gwctl(["traffic"], { last: last() });
+export const command = () => gwctl(["traffic"], { since: since() });
 
 export async function load() {
-  const isByMinute = ["15m", "1h", "6h"].includes(last());
+  const isByMinute = ["15m", "1h", "6h"].includes(since());
   const [routes, consumers, series, minutes, doctor, history] = await Promise.all([
-    api.traffic({ last: last(), top: 10 }),
-    api.list("consumers", { traffic: last(), q: "errors>0", sort: "-errors", limit: 5 }),
-    api.series({ last: last() }),
-    isByMinute ? undefined : api.series({ last: "1h" }),
+    api.traffic({ since: since(), limit: 10 }),
+    api.list("consumers", { traffic: since(), q: "errors>0", sort: "-errors", limit: 5 }),
+    api.series({ since: since() }),
+    isByMinute ? undefined : api.series({ since: "1h" }),
     api.problems(),
     api.history({ limit: 10 }),
   ]);

@@ -8,23 +8,23 @@ import { h } from "../parts/dom.js";
 import { gwctl } from "../parts/format.js";
 import { actions, configAndHistory, destination, hosts, paths } from "../parts/objects.js";
 import { table } from "../parts/table.js";
-import { last, parameter } from "../state.js";
+import { parameter, since } from "../state.js";
 import { loadTargets, targetTable } from "./upstreams.js";
 
 /** @import * as Api from "../types.d.ts" */
 
 export const title = () => parameter("name");
-export const command = () => gwctl(["traffic"], { route: title(), by: "consumer", last: last() });
+export const command = () => gwctl(["traffic"], { route: title(), by: "consumer", since: since() });
 
 /** @param {Api.TrafficRow} row */
 const itself = (row) => row;
 
 export async function load() {
-  const query = { route: title(), last: last() };
+  const query = { route: title(), since: since() };
   const [route, series, consumers, statuses, reasons, history] = await Promise.all([
     api.object("routes", query.route),
     api.series(query),
-    api.traffic({ ...query, by: "consumer", top: 300 }),
+    api.traffic({ ...query, by: "consumer", limit: 300 }),
     api.traffic({ ...query, by: "status" }),
     api.traffic({ ...query, by: "code" }),
     api.history({ route: query.route, limit: 10 }),

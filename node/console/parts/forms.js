@@ -245,7 +245,7 @@ export function issueKey(consumer) {
       name: "",
       after: { ...key, label: key.label || undefined },
     }];
-    return { steps, command: gwctl(["key", "issue"], key), make: (options) => api.issueKey(key, options) };
+    return { steps, command: gwctl(["key", "create"], key), make: (options) => api.issueKey(key, options) };
   });
 }
 
@@ -283,7 +283,7 @@ export function remove({ kind, name, spec, changed }) {
   propose(`${isKey ? "Revoke" : "Delete"} ${noun(kind)} ${name}`, undefined, () => ({
     steps: [{ verb: "delete", kind, name, before: spec }],
     base: changed,
-    command: gwctl([noun(kind), isKey ? "revoke" : "delete", name]),
+    command: gwctl([noun(kind), "delete", name]),
     next: isKey ? undefined : link(hasPage ? { page: plural } : { page: "config", kind }),
     make: (options) => api.remove(plural, name, options),
   }));

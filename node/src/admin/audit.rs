@@ -42,7 +42,7 @@ pub(super) async fn refused(node: Arc<Node>, call: Call) -> Answer {
     let Answers { answers, silent } =
         questions::ask::<Vec<RefusedAttempt>>(&node, member, &Question::Refusals).await;
     let attempts = answers.into_iter().flat_map(|(id, attempts)| {
-        attempts.into_iter().map(move |attempt| RefusedAttempt { node: Some(id), ..attempt })
+        attempts.into_iter().map(move |attempt| RefusedAttempt { node_id: Some(id), ..attempt })
     });
     let mut items: Vec<RefusedAttempt> =
         attempts.filter(|attempt| filter.has(attempt.at_ms, &attempt.author)).collect();

@@ -21,7 +21,7 @@ const TOP: usize = 20;
 /// The most keys in an answer.
 const TOP_MAX: usize = 1_000;
 
-/// `GET /v1/limits?top=20&policy=NAME`
+/// `GET /v1/limits?limit=20&policy=NAME`
 pub(super) async fn used(node: Arc<Node>, call: Call) -> Answer {
     let top = top(&call)?;
     let member = node.member.read().await;
@@ -40,10 +40,10 @@ pub(super) async fn used(node: Arc<Node>, call: Call) -> Answer {
 
 /// Reads the number of requested keys.
 pub(super) fn top(call: &Call) -> Result<usize, Refusal> {
-    match call.query("top").map(str::parse::<usize>) {
+    match call.query("limit").map(str::parse::<usize>) {
         None => Ok(TOP),
         Some(Ok(top @ 1..=TOP_MAX)) => Ok(top),
-        Some(_) => Err(Refusal::invalid("top must be a number from 1 to 1,000")),
+        Some(_) => Err(Refusal::invalid("limit must be a number from 1 to 1,000")),
     }
 }
 
@@ -76,6 +76,6 @@ fn shown(used: Used) -> LimitReportItem {
         admitted: usage.admitted_by_cluster(),
         remaining: usage.remaining,
         refused: usage.refused,
-        nodes: by_node.into_iter().map(|(id, admitted)| NodeCount { id, admitted }).collect(),
+        nodes: by_node.into_iter().map(|(node_id, admitted)| NodeCount { node_id, admitted }).collect(),
     }
 }

@@ -24,12 +24,12 @@ const ISSUERS_SHOWN_MAX: usize = 10;
 /// `POST /v1/revocations`
 pub(super) async fn add(node: Arc<Node>, call: Call) -> Answer {
     let request: RevocationRequest = call.json()?;
-    let duration = request.duration.as_deref().map(model::duration::parse).transpose();
+    let duration = request.ttl.as_deref().map(model::duration::parse).transpose();
     let duration_s = duration
         .map_err(Refusal::invalid)?
         .map_or(revocation::DEFAULT_DURATION_S, |duration| duration.as_secs());
     if !(1..=DURATION_S_MAX).contains(&duration_s) {
-        return Err(Refusal::invalid("duration must be from 1s to 3650d"));
+        return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
     let config = objects::config(&node, &call).await?;
     let (issuer, is_own) = find_issuer(&config, &request.issuer)?;

@@ -192,13 +192,13 @@ fn lines(Answers { answers, silent }: NodeAnswers, missing: &mut BTreeMap<NodeId
     for (node, answer) in answers {
         match answer {
             Ok(TapBatch { requests: seen, skipped, .. }) => {
-                requests.extend(seen.into_iter().map(|request| TappedRequest { node, ..request }));
+                requests.extend(seen.into_iter().map(|request| TappedRequest { node_id: node, ..request }));
                 if skipped > 0 {
                     let most = TapFilter::REQUESTS_PER_S_MAX;
                     let notice = format!(
                         "node {node} has skipped {skipped} requests; a tap shows at most {most} a second"
                     );
-                    notices.push(TapNotice { notice, node, skipped: Some(skipped) });
+                    notices.push(TapNotice { notice, node_id: node, skipped: Some(skipped) });
                 }
             }
             Err(error) => drop(now_missing.insert(node, error.to_string())),
@@ -207,7 +207,7 @@ fn lines(Answers { answers, silent }: NodeAnswers, missing: &mut BTreeMap<NodeId
     for (&node, reason) in now_missing.iter().filter(|(node, reason)| missing.get(*node) != Some(*reason)) {
         notices.push(TapNotice {
             notice: format!("requests of node {node} are missing: {reason}"),
-            node,
+            node_id: node,
             skipped: None,
         });
     }
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn requests_are_sorted_and_a_missing_node_is_named_once() {
         let batch = |time: &str, skipped| {
-            let request = serde_json::from_value(json!({"node": 0, "timestamp": time})).unwrap();
+            let request = serde_json::from_value(json!({"node_id": 0, "timestamp": time})).unwrap();
             Ok(TapBatch { requests: vec![request], skipped, waiting: 0 })
         };
         let answers = || Answers {
@@ -235,10 +235,10 @@ mod tests {
         };
         let mut missing = BTreeMap::new();
         let expected = json!([
-            {"node": 2, "timestamp": "a"},
-            {"node": 1, "timestamp": "b"},
-            {"node": 2, "notice": "node 2 has skipped 7 requests; a tap shows at most 100 a second", "skipped": 7},
-            {"node": 3, "notice": "requests of node 3 are missing: it does not answer"},
+            {"node_id": 2, "timestamp": "a"},
+            {"node_id": 1, "timestamp": "b"},
+            {"node_id": 2, "notice": "node 2 has skipped 7 requests; a tap shows at most 100 a second", "skipped": 7},
+            {"node_id": 3, "notice": "requests of node 3 are missing: it does not answer"},
         ]);
         assert_eq!(json!(lines(answers(), &mut missing)), expected);
         assert_eq!(lines(answers(), &mut missing).len(), 3);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use model::{
-    api::{AdminTokenRequest, JoinTokenRequest, NewAdminToken, NewJoinToken, TokenInfo},
+    api::{AdminTokenRequest, Items, JoinTokenRequest, NewAdminToken, NewJoinToken, TokenInfo},
     cluster::ClusterChange,
 };
 
@@ -44,7 +44,7 @@ pub(super) async fn list_join(node: Arc<Node>, _: Call) -> Answer {
         expires_at_ms: Some(token.expires_at_ms),
         uses_left: Some(token.uses_left),
     });
-    reply::json(StatusCode::OK, &tokens.collect::<Vec<_>>())
+    reply::json(StatusCode::OK, &Items { items: tokens.collect() })
 }
 
 /// `POST /v1/cluster/tokens`
@@ -91,7 +91,7 @@ pub(super) async fn list_admin(node: Arc<Node>, _: Call) -> Answer {
         expires_at_ms: token.expires_at_ms,
         uses_left: None,
     });
-    reply::json(StatusCode::OK, &tokens.collect::<Vec<_>>())
+    reply::json(StatusCode::OK, &Items { items: tokens.collect() })
 }
 
 /// `POST /v1/tokens`

@@ -59,8 +59,8 @@ fn seconds(call: &Call, name: &str) -> Result<Option<u64>, Refusal> {
 }
 
 fn last(call: &Call, default_s: u64) -> Result<u64, Refusal> {
-    let Some(text) = call.query("last") else { return Ok(default_s) };
-    let last = model::duration::parse(text).map_err(|error| Refusal::invalid(format!("last: {error}")))?;
+    let Some(text) = call.query("since") else { return Ok(default_s) };
+    let last = model::duration::parse(text).map_err(|error| Refusal::invalid(format!("since: {error}")))?;
     Ok(last.as_secs().max(1))
 }
 
@@ -89,7 +89,7 @@ fn query(call: &Call) -> Result<Query, Refusal> {
     Ok(query)
 }
 
-/// `GET /v1/traffic?by=route&last=5m`
+/// `GET /v1/traffic?by=route&since=5m`
 pub(super) async fn report(node: Arc<Node>, call: Call) -> Answer {
     let now_s = now_s();
     let (times_s, query) = (times(&call, now_s)?, query(&call)?);
@@ -401,7 +401,7 @@ fn compared(Comparison { route, before, after, worse: change }: Comparison) -> C
     ComparedRoute { route, before: side(before), after: side(after), worse: change.map(worse) }
 }
 
-/// `GET /v1/traffic/series?last=1h&route=NAME`
+/// `GET /v1/traffic/series?since=1h&route=NAME`
 pub(super) async fn series(node: Arc<Node>, call: Call) -> Answer {
     let now_s = now_s();
     let times_s = times(&call, now_s)?;
@@ -451,7 +451,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call) -> Answer {
     reply::json(StatusCode::OK, &series)
 }
 
-/// `GET /v1/traffic/unused?last=90d`
+/// `GET /v1/traffic/unused?since=90d`
 pub(super) async fn unused(node: Arc<Node>, call: Call) -> Answer {
     const LAST_S: u64 = 90 * 86_400;
     let now_s = now_s();

@@ -18,7 +18,7 @@ use crate::{
     node::Node,
 };
 
-/// `GET /v1/usage?top=20&policy=NAME`
+/// `GET /v1/usage?limit=20&policy=NAME`
 pub(super) async fn used(node: Arc<Node>, call: Call) -> Answer {
     let top = limits::top(&call)?;
     let member = node.member.read().await;
@@ -49,17 +49,17 @@ fn shown(used: &QuotaUsage, known: u64, now_s: u64) -> QuotaReportItem {
     for (start, count) in &used.counts {
         *nodes.entry(start.node).or_default() += count;
     }
-    let agreed = used.total();
+    let replicated = used.total();
     QuotaReportItem {
         key: format!("{:016x}", used.key),
         policy: used.policy.clone(),
         limit: used.limit_name.clone(),
         by: used.by.clone(),
         requests: used.limit,
-        used: agreed.max(known),
-        agreed,
+        used: replicated.max(known),
+        replicated,
         ends_at_s: used.ends_at_s,
         over: used.ends_at_s <= now_s,
-        nodes: nodes.into_iter().map(|(id, admitted)| NodeCount { id, admitted }).collect(),
+        nodes: nodes.into_iter().map(|(node_id, admitted)| NodeCount { node_id, admitted }).collect(),
     }
 }

@@ -86,7 +86,7 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
     let (cluster, gwctl) = formed(dir.path());
     let (origin, proxy) = (Origin::start(), cluster.nodes[0].proxy);
     gwctl.must("consumer add acme");
-    let issued = gwctl.run("key issue --consumer acme");
+    let issued = gwctl.run("key create --consumer acme");
     assert!(issued.err.contains("no route asks for keys"), "{}", issued.err);
     gwctl.must("policy add keys --type api-key");
     gwctl.must(&format!("route add all --path / --policy keys --to http://{}", origin.address));
@@ -97,7 +97,7 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
     assert!(!imported.out.contains("kong-key"), "{}", imported.out);
     assert_eq!(http::get(proxy, "/", &[("x-api-key", "kong-key-2")]).unwrap().status, 200);
     assert_eq!(http::get(proxy, "/", &[("x-api-key", "kong-key-3")]).unwrap().status, 401);
-    let count = || gwctl.json("key list").as_array().map(Vec::len);
+    let count = || gwctl.json("key list")["items"].as_array().map(Vec::len);
     let before = count();
     let again = gwctl.feed("key import - --consumer acme", "kong-key-1");
     assert!(again.code == 0 && count() == before, "an import can be repeated: {}", again.err);
@@ -107,15 +107,15 @@ fn keys_can_be_imported_and_expired_keys_do_not_block_deletion() {
     let list = gwctl.must("key list");
     assert!(list.contains("(in ") && list.contains("never"), "{list}");
 
-    gwctl.must("key revoke --consumer acme --wait all");
+    gwctl.must("key delete --consumer acme --wait all");
     assert_eq!(http::get(proxy, "/", &[("x-api-key", "kong-key-2")]).unwrap().status, 401);
-    gwctl.must("key issue --consumer acme --ttl 1s");
+    gwctl.must("key create --consumer acme --ttl 1s");
     until("the key is expired", || gwctl.must("key list").contains("(expired)").then_some(()));
     gwctl.must("consumer delete acme");
-    assert_eq!(gwctl.json("key list"), json!([]));
+    assert_eq!(gwctl.json("key list"), json!({"items": []}));
 
     gwctl.must("consumer add temp");
-    gwctl.must("key issue --consumer temp --ttl 1s");
+    gwctl.must("key create --consumer temp --ttl 1s");
     until("the key is expired", || gwctl.must("key list").contains("(expired)").then_some(()));
     let pruned = gwctl.feed("apply -f - --prune", "version: 1\n");
     assert_eq!(pruned.code, 0, "{}", pruned.err);

@@ -114,7 +114,7 @@ fn a_second_administrator_needs_one_line() {
         2,
         "missing: --address HOST:PORT, --token-file FILE",
     );
-    assert_eq!(other.json("context list"), Value::from(vec!["default", "elsewhere", "parts"]));
+    assert_eq!(other.json("context list")["items"], Value::from(vec!["default", "elsewhere", "parts"]));
 }
 
 #[test]

@@ -28,8 +28,8 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
         for (duration, number) in DURATIONS.into_iter().zip(NUMBERS) {
             let path = path.replace("{revision}", number).replace("{id}", number);
             for query in [
-                format!("last={duration}&since={duration}&traffic={duration}&timeout={duration}"),
-                format!("limit={number}&top={number}&from_s=0&to_s={number}&from=0&to={number}"),
+                format!("since={duration}&traffic={duration}&timeout={duration}"),
+                format!("limit={number}&from_s=0&to_s={number}&from=0&to={number}"),
                 format!("revision={number}&node={number}&from_s={number}&from={number}"),
                 format!("to_s={number}"),
             ] {
@@ -45,7 +45,7 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
             (rotation.as_str(), json!({"overlap": duration})),
             ("/v1/tokens", json!({"role": "viewer", "label": "a", "ttl": duration})),
             ("/v1/cluster/tokens", json!({"ttl": duration})),
-            ("/v1/revocations", json!({"issuer": "a", "tokens": {"subject": "a"}, "duration": duration})),
+            ("/v1/revocations", json!({"issuer": "a", "tokens": {"subject": "a"}, "ttl": duration})),
         ] {
             status(admin, "POST", target, &body);
         }

@@ -25,13 +25,13 @@ fn routes_and_keys_work_as_added() {
     assert_eq!(http::get(proxy, "/private", &[]).unwrap().status, 401);
     let output = gwctl.must("route explain GET http://api.example/private");
     assert!(output.contains("private -> refused by the policy keys with 401 (key_missing)"), "{output}");
-    let issued = gwctl.json("key issue --consumer acme --ttl 1h --wait all");
+    let issued = gwctl.json("key create --consumer acme --ttl 1h --wait all");
     let (id, key) = (issued["id"].as_str().unwrap(), issued["key"].as_str().unwrap());
     assert_eq!(http::get(proxy, "/private", &[("x-api-key", key)]).unwrap().status, 200);
     assert!(!gwctl.must("key list").contains(key));
-    gwctl.must(&format!("key revoke {id} --wait all"));
+    gwctl.must(&format!("key delete {id} --wait all"));
     assert_eq!(http::get(proxy, "/private", &[("x-api-key", key)]).unwrap().status, 401);
-    gwctl.fails(&format!("key revoke {id}"), 3, "there is no key");
+    gwctl.fails(&format!("key delete {id}"), 3, "there is no key");
 }
 
 #[test]

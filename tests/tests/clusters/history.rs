@@ -62,9 +62,9 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
     gwctl.fails(&format!("revert {} --yes", first + 1), 4, "is already undone, by revision");
 
     // A consumer with keys can't disappear.
-    gwctl.must("key issue --consumer acme");
+    gwctl.must("key create --consumer acme");
     gwctl.fails(&format!("rollback {first} --yes"), 1, "but has a key");
-    gwctl.must("key revoke --consumer acme");
+    gwctl.must("key delete --consumer acme");
     gwctl.must(&format!("rollback {first} --yes -m back"));
     gwctl.fails("consumer get acme", 3, "there is no consumer acme");
     let exported = gwctl.must(&format!("export --revision {last}"));

@@ -35,7 +35,7 @@ fn usage(cluster: &Cluster, index: usize, tenant: &str) -> Option<Value> {
 }
 
 fn committed_usage(cluster: &Cluster, index: usize, tenant: &str) -> Option<u64> {
-    usage(cluster, index, tenant)?["agreed"].as_u64()
+    usage(cluster, index, tenant)?["replicated"].as_u64()
 }
 
 fn wait_for_usage(cluster: &Cluster, index: usize, tenant: &str, expected: u64) {

@@ -86,7 +86,7 @@ fn three_nodes_share_a_limit_and_report_its_usage() {
     let socket = cluster.admin(1).socket().to_str().expect("the path is UTF-8");
     let shown = cluster.gwctl(&["--socket", socket, "limits", "--policy", "all"]);
     assert!(shown.contains("90 in 1d") && shown.contains("3 nodes share the limits"), "{shown}");
-    let used = cluster.admin(2).must("GET", "/v1/limits?top=1", &Value::Null);
+    let used = cluster.admin(2).must("GET", "/v1/limits?limit=1", &Value::Null);
     let item = &used["items"][0];
     assert_eq!((&item["policy"], &item["admitted"]), (&json!("all"), &json!(admitted)));
     assert_eq!(item["remaining"], json!(LIMIT.saturating_sub(admitted)));
@@ -141,7 +141,7 @@ fn an_isolated_node_has_its_share_and_the_majority_the_whole_limit() {
     // The counters arrive shortly after the first contact.
     for index in 0..3 {
         until("the node knows all admitted requests", || {
-            let used = cluster.admin(index).must("GET", "/v1/limits?top=1", &Value::Null);
+            let used = cluster.admin(index).must("GET", "/v1/limits?limit=1", &Value::Null);
             (used["items"][0]["admitted"] == LIMIT / 3 + by_others).then_some(())
         });
     }

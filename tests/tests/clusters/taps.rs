@@ -52,7 +52,7 @@ fn a_tap_shows_all_nodes_and_is_limited_by_roles_and_numbers() {
         post(index, "/wanted");
         let seen: Value = serde_json::from_str(&object_lines.next().unwrap().unwrap()).unwrap();
         assert!(
-            seen["node"] == id && seen["path"] == "/wanted" && seen["request"]["body"] == "hello",
+            seen["node_id"] == id && seen["path"] == "/wanted" && seen["request"]["body"] == "hello",
             "{seen}"
         );
         assert_eq!(seen["request"]["headers"]["cookie"], json!(["<hidden>"]));

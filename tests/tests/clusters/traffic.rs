@@ -50,7 +50,7 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
     for index in 0..3 {
         until("all requests are counted", || (ask(index, "")["total"]["requests"] == 12).then_some(()));
     }
-    let report = ask(1, "?last=1h");
+    let report = ask(1, "?since=1h");
     assert_eq!(rows(&report), pairs(&[("orders", 6), ("(none)", 3), ("broken", 3)]));
     assert_eq!((&report["total"]["errors"], &report["total"]["client_errors"]), (&3.into(), &3.into()));
     assert_eq!(rows(&ask(0, "?by=label:team")), pairs(&[("shop", 9), ("(none)", 3)]));
@@ -58,12 +58,12 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
     assert_eq!(rows(&ask(0, "?by=status&route=orders")), pairs(&[("200", 6)]));
     assert_eq!(ask(0, "?by=consumer&route=orders")["total"]["requests"], 6);
     assert_eq!(cluster.admin(0).ask("GET", "/v1/traffic?route=order", &Value::Null).unwrap().status, 404);
-    assert_eq!(ask(2, "/unused?last=1d")["routes"], json!(["idle"]));
+    assert_eq!(ask(2, "/unused?since=1d")["routes"], json!(["idle"]));
     until("the samples are counted", || {
         (rows(&ask(1, "?by=address")) == pairs(&[("127.0.0.1", 12)])).then_some(())
     });
     assert_eq!(rows(&ask(1, "?by=path")), pairs(&[("/users/{id}", 3)]));
-    let series = ask(0, "/series?last=5m");
+    let series = ask(0, "/series?since=5m");
     let points = series["points"].as_array().unwrap().iter();
     assert_eq!(series["step_s"], 10);
     assert_eq!(points.map(|point| point["requests"].as_u64().unwrap()).sum::<u64>(), 12);
@@ -75,11 +75,11 @@ fn every_request_is_counted_once_and_any_node_knows_it() {
         (cluster.admin(0).must("GET", "/v1/traffic", &Value::Null)["silent"] == json!([id])).then_some(())
     });
     cluster.nodes[2].start();
-    assert_eq!(complete(&cluster, 0, "?last=1h")["total"]["requests"], 12);
+    assert_eq!(complete(&cluster, 0, "?since=1h")["total"]["requests"], 12);
     let socket = cluster.admin(0).socket().display().to_string();
     let gwctl = |words: &[&str]| cluster.gwctl(&[&["--socket", &socket, "traffic"], words].concat());
     let printed = until("all nodes answer", || {
-        Some(gwctl(&["--last", "1h"])).filter(|printed| printed.contains(" 3 of 3 nodes)\n"))
+        Some(gwctl(&["--since", "1h"])).filter(|printed| printed.contains(" 3 of 3 nodes)\n"))
     });
     assert!(printed.starts_with("12 requests ("), "{printed}");
     let revision = applied["revision"].to_string();
@@ -96,7 +96,7 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
         (0..=at).for_each(|_| assert_eq!(http::get(proxy, "/", &[]).unwrap().status, 200));
     }
     let expected: Vec<(String, u64)> = (0..3).rev().map(|at| (ids[at].to_string(), at as u64 + 1)).collect();
-    let by_node = |cluster: &Cluster, index| rows(&complete(cluster, index, "?by=node&last=90d"));
+    let by_node = |cluster: &Cluster, index| rows(&complete(cluster, index, "?by=node&since=90d"));
     until("all requests are counted", || (by_node(&cluster, 0) == expected).then_some(()));
 
     // One node leaves while it runs. Another one is stopped, and removed afterwards.
@@ -123,8 +123,8 @@ fn the_numbers_outlive_the_nodes_that_have_counted_them() {
     });
     cluster.nodes[0].kill();
     assert_eq!(by_node(&cluster, 3), expected);
-    assert_eq!(complete(&cluster, 3, "/unused?last=1m")["routes"], json!([]));
-    let addresses = complete(&cluster, 3, "?by=address&last=90d");
+    assert_eq!(complete(&cluster, 3, "/unused?since=1m")["routes"], json!([]));
+    let addresses = complete(&cluster, 3, "?by=address&since=90d");
     assert_eq!((rows(&addresses), &addresses["left"]), (vec![], &json!(ids)));
 }
 

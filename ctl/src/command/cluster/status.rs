@@ -34,7 +34,7 @@ pub(super) async fn fetch_and_learn(global: &Global) -> Result<ClusterStatus, Fa
 /// Prints all members.
 pub(crate) async fn list_members(global: &Global) -> Result<(), Failure> {
     let status = fetch_and_learn(global).await?;
-    output::print(global.output, &status.members, |_| table(&status))
+    output::print_list(global.output, &status.members, |_| table(&status))
 }
 
 /// Prints the state of the cluster and its members. Fails if the cluster refuses changes.
@@ -52,7 +52,7 @@ pub(crate) async fn run(global: &Global) -> Result<(), Failure> {
 pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failure> {
     if timeout <= STABLE_FOR {
         return Err(Failure::usage(
-            "--for must be longer than 5s: a node that was killed looks healthy for some seconds",
+            "--within must be longer than 5s: a node that was killed looks healthy for some seconds",
         ));
     }
     let until = Instant::now() + timeout;

@@ -47,7 +47,7 @@ impl List {
             let (items, silent) = list_with(client, S::KIND, &query).await?;
             (items, 0, silent)
         };
-        output::print(global.output, &items, |items| match self.traffic {
+        output::print_list(global.output, &items, |items| match self.traffic {
             Some(_) => table_with_traffic::<S>(items),
             None => super::table::<S>(items),
         })?;

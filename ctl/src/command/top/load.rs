@@ -70,7 +70,7 @@ impl Scope {
     fn path(&self) -> String {
         let by = if self.view == View::Upstreams { "target" } else { self.view.singular() };
         let only = self.only.as_ref().map(|(view, id)| format!("&{}={}", view.singular(), encode(id)));
-        format!("/v1/traffic?last=10s&top=1000&by={by}{}", only.unwrap_or_default())
+        format!("/v1/traffic?since=10s&limit=1000&by={by}{}", only.unwrap_or_default())
     }
 }
 

@@ -82,7 +82,7 @@ impl<'k> Kong<'k> {
             && key.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_digest || key.chars().count() < KEY_CHARS_MIN {
             let text = format!(
-                "a credential of {consumer} can't be imported, because it is {}: issue a new one with `gwctl key issue \
+                "a credential of {consumer} can't be imported, because it is {}: issue a new one with `gwctl key create \
                  --consumer {consumer}`",
                 if is_digest { "only a digest" } else { "shorter than 8 characters" }
             );

@@ -1,5 +1,5 @@
 # Imported from compose-traefik.yml. To see the changes: gwctl plan -f FILE
-# - compose-traefik.yml:9: the users in `login` need new passwords, because it has only digests: gwctl key issue --consumer NAME
+# - compose-traefik.yml:9: the users in `login` need new passwords, because it has only digests: gwctl key create --consumer NAME
 version: 1
 
 upstreams:

@@ -3,7 +3,7 @@
 # - nginx.conf:13: a path such as `/a/` did not take `/a`. Here it does
 # - sites/status.conf:3: targets find the client's address in `X-Forwarded-For`, not in `X-Real-IP` and the like
 # - nginx.conf:1: keys and certificates (1) are not part of the document: write them to a script with `--credentials FILE`, and run it after `gwctl apply`
-# - nginx.conf:27: the users in `htpasswd` need new passwords, because it has only digests: gwctl key issue --consumer NAME
+# - nginx.conf:27: the users in `htpasswd` need new passwords, because it has only digests: gwctl key create --consumer NAME
 version: 1
 
 upstreams:
