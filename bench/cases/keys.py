@@ -20,7 +20,8 @@ from harness.report import show
 from harness.sizes import add_size, size
 
 CONSUMERS = size(200, 2)
-# The format of backups: see raft/src/storage/snapshot.rs, raft/src/state.rs and journal/src/record.rs.
+# The format of backups: see raft/src/storage/snapshot.rs, raft/src/state.rs and
+# lib/journal/src/record.rs.
 MAGIC, FORMAT, FOUNDING, API_KEY = b"PHXSNAP1", b"\x01", b"k\x01\x00f", b"\x06"
 
 

@@ -1,4 +1,4 @@
-//! The files of a simulated node, as one of its processes sees them.
+//! The files of a simulated node, as seen by a single process.
 
 use std::{
     fmt, io,
