@@ -5,32 +5,29 @@
 //! are not unique.
 
 mod alias;
-pub(crate) mod balance;
+mod balance;
 mod certificate;
-pub(crate) mod compose;
+mod compose;
 mod health;
 mod overlap;
 mod path;
 mod references;
-pub(crate) mod route;
-pub(crate) mod tcp_route;
-pub(crate) mod text;
-pub(crate) mod transport;
-pub(crate) mod upstream;
+mod route;
+mod tcp_route;
+mod text;
+mod transport;
+mod upstream;
 
 use std::fmt;
 
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-
 pub(crate) use self::references::references_of;
 pub use self::text::{REGEX_LEVELS_MAX, regex_error};
+pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
-    Change, Config, Kind, Name, NamedSecret, Op, Revocation, file_set, named_secret, revocation, sink,
+    Change, Config, Kind, Name, NamedSecret, Op, Revocation, Violation, file_set, named_secret, revocation,
+    sink,
 };
 
-/// The maximum number of violations that are reported.
-pub const VIOLATIONS_MAX: usize = 1_000;
 /// The maximum number of objects of most kinds.
 const OBJECTS_MAX: usize = 1_000_000;
 
@@ -42,25 +39,6 @@ fn count_max(kind: Kind) -> usize {
         Kind::Schema | Kind::RuleSet => file_set::SETS_MAX,
         Kind::Sink => sink::SINKS_MAX,
         _ => OBJECTS_MAX,
-    }
-}
-
-/// An error in an object or document.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-pub struct Violation {
-    /// The path of the wrong value, for example `routes.orders.match[0].path.prefix`. Empty if the
-    /// violation concerns the whole document.
-    pub path: String,
-    /// The error, and the allowed values.
-    pub message: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.path.is_empty() {
-            true => f.write_str(&self.message),
-            false => write!(f, "{}: {}", self.path, self.message),
-        }
     }
 }
 

@@ -14,8 +14,9 @@ use ahash::RandomState;
 use imbl::OrdSet;
 
 use crate::{
-    Name, Route, TcpRoute, check,
-    route::{Match, PathMatch, Scheme},
+    Name, Route, TcpRoute,
+    route::{self, Match, PathMatch, Scheme},
+    tcp_route,
 };
 
 /// One combination of a host and a match of a route.
@@ -53,11 +54,11 @@ impl Claims {
 
 /// Returns all claims of a route.
 pub(crate) fn route_claims(route: &Route) -> impl Iterator<Item = Claim<'_>> {
-    route.matches_or_any().take(check::route::MATCHES_MAX).flat_map(move |matching| {
+    route.matches_or_any().take(route::MATCHES_MAX).flat_map(move |matching| {
         let scheme = route.scheme(matching);
         let of_match = hash_with_random_key(&(match_key(matching), scheme));
         let hosts = route.hosts.iter().map(String::as_str).chain(route.hosts.is_empty().then_some("*"));
-        hosts.take(check::route::HOSTS_MAX).map(move |host| Claim {
+        hosts.take(route::HOSTS_MAX).map(move |host| Claim {
             hash: hash_with_random_key(&(host, of_match)),
             host,
             matching,
@@ -79,8 +80,8 @@ pub(crate) struct TcpClaim<'r> {
 
 /// Returns all claims of a TCP route.
 pub(crate) fn tcp_route_claims(route: &TcpRoute) -> impl Iterator<Item = TcpClaim<'_>> {
-    route.listener_names().take(check::tcp_route::LISTENERS_MAX).flat_map(move |listener| {
-        route.host_patterns().take(check::tcp_route::HOSTS_MAX).map(move |host| TcpClaim {
+    route.listener_names().take(tcp_route::LISTENERS_MAX).flat_map(move |listener| {
+        route.host_patterns().take(tcp_route::HOSTS_MAX).map(move |host| TcpClaim {
             hash: hash_with_random_key(&(listener, host)),
             listener,
             host,

@@ -9,7 +9,7 @@ use std::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Code, NodeId, Purge, Revision, event::Subject, feature::FeatureLevel};
+use crate::{Code, NodeId, Purge, Revision, feature::FeatureLevel};
 
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 64;
@@ -296,28 +296,6 @@ impl ClusterChange {
     /// True if applying the change twice does no harm, so that its outcome need not be stored.
     pub fn is_repeatable(&self) -> bool {
         matches!(self, Self::Purge { .. })
-    }
-
-    /// Returns the names of the objects that this change concerns, for the audit log.
-    pub fn subjects(&self) -> Vec<Subject> {
-        let one = |kind: &str, name: String| vec![Subject { kind: kind.to_owned(), name }];
-        match self {
-            Self::Form { node_id, .. } | Self::Update { node_id, .. } | Self::Remove { node_id } => {
-                one("node", node_id.to_string())
-            }
-            Self::Admit { node, .. } => one("node", node.name.clone()),
-            Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => one("join_token", id.clone()),
-            // Several tokens can have the same label.
-            Self::PutAdminToken { id, token } => one("admin_token", format!("{id} ({})", token.label)),
-            Self::DeleteAdminToken { id } => one("admin_token", id.clone()),
-            Self::Release { .. }
-            | Self::ReplaceSecrets { .. }
-            | Self::Freeze { .. }
-            | Self::Unfreeze
-            | Self::Confirm { .. }
-            | Self::Record
-            | Self::Purge { .. } => Vec::new(),
-        }
     }
 }
 

@@ -7,7 +7,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
-use crate::{Name, check};
+use crate::{Name, pattern, policy::POLICIES_MAX};
+
+pub(crate) const STEPS_MAX: usize = 32;
+pub(crate) const PICK_MAX: usize = 64;
+pub(crate) const SEND_MAX: usize = 32;
+pub(crate) const CALLS_MAX: u32 = 1_000;
+pub(crate) const PARALLEL_MAX: u32 = 64;
+/// The name of a variable in expressions.
+pub(crate) const VARIABLE: &str = "^[A-Za-z][A-Za-z0-9_]{0,63}$";
 
 /// Requests to several upstreams, whose responses become one.
 ///
@@ -19,8 +27,8 @@ use crate::{Name, check};
 pub struct Compose {
     /// The requests, by name. Each is sent as soon as its data is there. The order in the config
     /// has no meaning.
-    #[schemars(length(min = 1, max = check::compose::STEPS_MAX))]
-    #[schemars(extend("propertyNames" = {"pattern": check::compose::VARIABLE}))]
+    #[schemars(length(min = 1, max = STEPS_MAX))]
+    #[schemars(extend("propertyNames" = {"pattern": VARIABLE}))]
     pub steps: BTreeMap<String, Step>,
     /// The response. By default, it has the status 200 and the values of all steps by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,7 +68,7 @@ pub struct Step {
     pub upstream: Name,
     /// The method.
     #[serde(default = "Step::method_default")]
-    #[schemars(pattern(check::text::METHOD))]
+    #[schemars(pattern(pattern::METHOD))]
     pub method: String,
     /// The path, as `/users/{id}`. An expression fills one segment, and is encoded.
     #[serde(default = "Step::path_default")]
@@ -80,7 +88,7 @@ pub struct Step {
     /// Headers of the client's request to pass on to the target, such as `authorization`. The
     /// target gets no others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::compose::SEND_MAX))]
+    #[schemars(length(max = SEND_MAX))]
     pub send: Vec<String>,
     /// A condition (an expression). If it is false, the step is skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,7 +99,7 @@ pub struct Step {
     /// The members of the response to keep. If it is a list: the members of each element. By
     /// default, all are kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::compose::PICK_MAX))]
+    #[schemars(length(max = PICK_MAX))]
     pub pick: Vec<String>,
     /// Respond without the value of this step if it fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -118,7 +126,7 @@ pub struct Step {
     /// Policies for each request and response of this step. They have the types `cache`, `validate`,
     /// `transform`, `soap` or `transcode`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::route::POLICIES_MAX))]
+    #[schemars(length(max = POLICIES_MAX))]
     pub policies: Vec<Name>,
 }
 
@@ -151,7 +159,7 @@ pub struct Each {
     pub list: String,
     /// The name of the current element in expressions.
     #[serde(default = "Each::item_default", rename = "as")]
-    #[schemars(pattern(check::compose::VARIABLE))]
+    #[schemars(pattern(VARIABLE))]
     pub item: String,
     /// Put each response into its element, as the member with this name. By default, the value of
     /// the step is a list of responses.
@@ -159,11 +167,11 @@ pub struct Each {
     pub add: Option<String>,
     /// The most requests. With a longer list, the step fails before it sends any.
     #[serde(default = "Each::calls_default")]
-    #[schemars(range(min = 1, max = check::compose::CALLS_MAX))]
+    #[schemars(range(min = 1, max = CALLS_MAX))]
     pub max_calls: u32,
     /// The most requests at the same time.
     #[serde(default = "Each::parallel_default")]
-    #[schemars(range(min = 1, max = check::compose::PARALLEL_MAX))]
+    #[schemars(range(min = 1, max = PARALLEL_MAX))]
     pub parallel: u32,
 }
 

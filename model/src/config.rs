@@ -1,189 +1,20 @@
 //! The replicated configuration of the data plane.
 
+mod alias;
+
 use std::{fmt, ops::Bound, sync::Arc};
 
 use imbl::OrdMap;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 
+pub(crate) use self::alias::Aliases;
+pub use crate::entry::StoredObject;
 use crate::{
-    Certificate, Consumer, FileSet, Group, Key, Name, NamedSecret, Objects, Policy, Revision, Revocation,
-    RotatingKey, Route, Sink, TcpRoute, Upstream,
-    alias::Aliases,
+    Certificate, Consumer, Entry, FileSet, Group, Key, Kind, Name, NamedSecret, Objects, Policy, Revision,
+    Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream,
     claims::{self, Claims},
-    document, file_set,
     key::{Keys, StoredKey},
 };
-
-/// The kinds of objects in a [`Config`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Kind {
-    /// [`Upstream`].
-    Upstream,
-    /// [`Policy`].
-    Policy,
-    /// [`Group`].
-    Group,
-    /// [`Consumer`].
-    Consumer,
-    /// [`Route`].
-    Route,
-    /// [`Key`].
-    Key,
-    /// [`Certificate`].
-    Certificate,
-    /// [`TcpRoute`].
-    TcpRoute,
-    /// [`NamedSecret`].
-    Secret,
-    /// [`Revocation`].
-    Revocation,
-    /// [`RotatingKey`].
-    RotatingKey,
-    /// Descriptions of APIs: a [`FileSet`].
-    Schema,
-    /// Rules of the firewall: a [`FileSet`].
-    RuleSet,
-    /// [`Sink`].
-    Sink,
-}
-
-impl Kind {
-    /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
-    /// refer to certificates, upstreams and policies to secrets, and policies to groups, consumers and
-    /// file sets.
-    pub const ALL: [Self; 14] = [
-        Self::Upstream,
-        Self::Policy,
-        Self::Group,
-        Self::Consumer,
-        Self::Route,
-        Self::Key,
-        Self::Certificate,
-        Self::TcpRoute,
-        Self::Secret,
-        Self::Revocation,
-        Self::RotatingKey,
-        Self::Schema,
-        Self::RuleSet,
-        Self::Sink,
-    ];
-
-    /// Returns the singular, for messages and commands.
-    pub fn singular(self) -> &'static str {
-        match self {
-            Self::Upstream => "upstream",
-            Self::Policy => "policy",
-            Self::Group => "group",
-            Self::Consumer => "consumer",
-            Self::Route => "route",
-            Self::Key => "key",
-            Self::Certificate => "certificate",
-            Self::TcpRoute => "tcp_route",
-            Self::Secret => "secret",
-            Self::Revocation => "revocation",
-            Self::RotatingKey => "rotating_key",
-            Self::Schema => "schema",
-            Self::RuleSet => "rule_set",
-            Self::Sink => "sink",
-        }
-    }
-
-    /// Returns the plural, for documents and URLs.
-    pub fn plural(self) -> &'static str {
-        match self {
-            Self::Upstream => "upstreams",
-            Self::Policy => "policies",
-            Self::Group => "groups",
-            Self::Consumer => "consumers",
-            Self::Route => "routes",
-            Self::Key => "keys",
-            Self::Certificate => "certificates",
-            Self::TcpRoute => "tcp_routes",
-            Self::Secret => "secrets",
-            Self::Revocation => "revocations",
-            Self::RotatingKey => "rotating_keys",
-            Self::Schema => "schemas",
-            Self::RuleSet => "rule_sets",
-            Self::Sink => "sinks",
-        }
-    }
-
-    /// True if documents contain objects of this kind. The cluster remembers old versions of these
-    /// objects only: a revoked key must not become valid again, and old secrets must not be kept.
-    pub fn is_in_documents(self) -> bool {
-        document::KINDS.contains(&self)
-    }
-
-    /// Returns the fields of objects of this kind that are never shown.
-    pub fn hidden_fields(self) -> &'static [&'static str] {
-        match self {
-            Self::Key => &["digest"],
-            Self::Certificate => &["key", "acme_account"],
-            Self::Secret | Self::RotatingKey => &["value"],
-            // Not secret, but large.
-            Self::Schema | Self::RuleSet => &["packed"],
-            _ => &[],
-        }
-    }
-
-    /// True if only the gateway itself writes objects of this kind, because it chooses their names
-    /// or their content.
-    pub fn is_generated(self) -> bool {
-        matches!(self, Self::Key | Self::Revocation | Self::RotatingKey) || self.has_files()
-    }
-
-    /// True if objects of this kind are [`FileSet`]s, which can be larger than others.
-    pub fn has_files(self) -> bool {
-        matches!(self, Self::Schema | Self::RuleSet)
-    }
-
-    /// Returns the largest size of an object of this kind, in bytes of canonical JSON.
-    pub fn bytes_max(self) -> usize {
-        if self.has_files() { file_set::PACKED_BYTES_MAX } else { document::OBJECT_BYTES_MAX }
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.singular())
-    }
-}
-
-/// An object of a [`Config`]. Cheap to clone.
-pub struct Entry<T> {
-    /// The revision that created the object. Of two routes that match equally well, the older one
-    /// wins.
-    pub created: Revision,
-    /// The revision that last changed the object.
-    pub changed: Revision,
-    /// The JSON document of the object, unchanged since it was proposed. It is stored and compared
-    /// as bytes, so it keeps fields that this version does not know.
-    pub doc: Arc<[u8]>,
-    /// The parsed document.
-    pub spec: Arc<T>,
-}
-
-// The document is left out because it may contain secrets.
-impl<T: fmt::Debug> fmt::Debug for Entry<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut entry = f.debug_struct("Entry");
-        entry.field("created", &self.created).field("changed", &self.changed).field("spec", &self.spec);
-        entry.finish_non_exhaustive()
-    }
-}
-
-impl<T> Clone for Entry<T> {
-    fn clone(&self) -> Self {
-        Self { created: self.created, changed: self.changed, doc: self.doc.clone(), spec: self.spec.clone() }
-    }
-}
-
-impl<T> PartialEq for Entry<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.created == other.created && self.changed == other.changed && self.doc == other.doc
-    }
-}
 
 /// An object whose document this version cannot parse. The document is kept unchanged.
 #[derive(Clone, PartialEq)]
@@ -285,24 +116,6 @@ pub struct Config {
     pub(crate) consumer_aliases: Aliases,
     /// The names of groups by their aliases.
     pub(crate) group_aliases: Aliases,
-}
-
-/// The stored form of an object of any kind.
-#[derive(Clone, PartialEq)]
-pub struct StoredObject {
-    /// See [`Entry::created`].
-    pub created: Revision,
-    /// See [`Entry::changed`].
-    pub changed: Revision,
-    /// See [`Entry::doc`].
-    pub doc: Arc<[u8]>,
-}
-
-impl fmt::Debug for StoredObject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut stored = f.debug_struct("StoredObject");
-        stored.field("created", &self.created).field("changed", &self.changed).finish_non_exhaustive()
-    }
 }
 
 /// Evaluates an expression with the map that has the objects of a kind. API keys have no such map,

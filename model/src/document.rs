@@ -19,21 +19,17 @@ pub use self::{
     reader::{read_as, unknown_word},
     text::{check_yaml_size, parse},
 };
+pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{
     Certificate, Change, Config, Consumer, FileSet, Group, Key, Kind, Name, NamedSecret, Op, Policy,
-    Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, check::VIOLATIONS_MAX, credential,
+    Revocation, RotatingKey, Route, Sink, TcpRoute, Upstream, Violation, credential, kind::DOCUMENT_KINDS,
+    violation::VIOLATIONS_MAX,
 };
 
 /// The version of the document format.
 pub(crate) const VERSION: u64 = 1;
 /// The maximum size of a document in bytes. It is enough for about 200,000 routes.
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 20;
-/// The maximum size of an object in bytes of canonical JSON.
-pub const OBJECT_BYTES_MAX: usize = 64 << 10;
-/// The kinds of objects in a document. The others contain secrets or are generated, so they have
-/// their own commands.
-pub(crate) const KINDS: [Kind; 7] =
-    [Kind::Upstream, Kind::Policy, Kind::Group, Kind::Consumer, Kind::Route, Kind::TcpRoute, Kind::Sink];
 
 /// The commands for objects that are not part of a document, by their plurals.
 const COMMANDS: [(&str, &str); 6] = [
@@ -165,7 +161,7 @@ impl Document {
             None => violations.push(violation("version", "is missing: write version: 1")),
         }
         for (field, value) in &top {
-            let kind = KINDS.into_iter().find(|kind| kind.plural() == field);
+            let kind = DOCUMENT_KINDS.into_iter().find(|kind| kind.plural() == field);
             match (kind, value) {
                 (Some(kind), Value::Object(objects)) => document.read_kind(kind, objects, &mut violations),
                 (Some(_), Value::Null) => {}
@@ -176,8 +172,9 @@ impl Document {
                     violations.push(violation(field, message));
                 }
                 (None, _) => {
-                    let known: Vec<_> =
-                        std::iter::once("version").chain(KINDS.iter().map(|kind| kind.plural())).collect();
+                    let known: Vec<_> = std::iter::once("version")
+                        .chain(DOCUMENT_KINDS.iter().map(|kind| kind.plural()))
+                        .collect();
                     violations.push(violation(field, reader::unknown_field(field, &known)));
                 }
             }
@@ -215,7 +212,7 @@ impl Document {
     /// the kinds of objects that people write in documents are included.
     pub fn export(config: &Config) -> Value {
         let mut top = Map::from_iter([("version".to_owned(), Value::from(VERSION))]);
-        for kind in KINDS {
+        for kind in DOCUMENT_KINDS {
             let objects = config.names(kind).into_iter().filter_map(|name| {
                 let stored = config.get(kind, &name)?;
                 Some((name.to_string(), serde_json::from_slice(&stored.doc).ok()?))
@@ -238,7 +235,7 @@ impl Document {
             }
         }
         // Delete objects before the objects that they refer to.
-        for kind in KINDS.into_iter().rev().filter(|_| prune) {
+        for kind in DOCUMENT_KINDS.into_iter().rev().filter(|_| prune) {
             let gone = config
                 .names(kind)
                 .into_iter()

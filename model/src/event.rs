@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Kind, Name, Revision, cluster::Role};
+use crate::{
+    Kind, Name, Revision,
+    cluster::{ClusterChange, Role},
+};
 
 /// The longest message about a change, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 10;
@@ -76,6 +79,30 @@ impl Subject {
     /// Returns the name of an object of the config.
     pub fn object(kind: Kind, name: &Name) -> Self {
         Self { kind: kind.singular().to_owned(), name: name.to_string() }
+    }
+}
+
+impl ClusterChange {
+    /// Returns the names of the objects that this change concerns, for the audit log.
+    pub fn subjects(&self) -> Vec<Subject> {
+        let one = |kind: &str, name: String| vec![Subject { kind: kind.to_owned(), name }];
+        match self {
+            Self::Form { node_id, .. } | Self::Update { node_id, .. } | Self::Remove { node_id } => {
+                one("node", node_id.to_string())
+            }
+            Self::Admit { node, .. } => one("node", node.name.clone()),
+            Self::PutJoinToken { id, .. } | Self::DeleteJoinToken { id } => one("join_token", id.clone()),
+            // Several tokens can have the same label.
+            Self::PutAdminToken { id, token } => one("admin_token", format!("{id} ({})", token.label)),
+            Self::DeleteAdminToken { id } => one("admin_token", id.clone()),
+            Self::Release { .. }
+            | Self::ReplaceSecrets { .. }
+            | Self::Freeze { .. }
+            | Self::Unfreeze
+            | Self::Confirm { .. }
+            | Self::Record
+            | Self::Purge { .. } => Vec::new(),
+        }
     }
 }
 

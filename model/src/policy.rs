@@ -6,6 +6,9 @@ use serde_json::{Map, Value};
 
 use crate::{Kind, Name};
 
+/// The maximum number of policies of a route, or of a step of a composition.
+pub(crate) const POLICIES_MAX: usize = 32;
+
 /// A policy with its type and settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Policy {

@@ -9,12 +9,27 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
-    Compose, Name, check,
+    Compose, Name, pattern,
+    policy::POLICIES_MAX,
     rare::{Blank, Rare},
 };
 
 pub use changes::{HeaderChanges, PathRewrite, RequestChanges, ResponseChanges};
 pub use redirect::Redirect;
+
+/// The name by which TCP routes refer to the listener of the setting `proxy_tls`. Listeners of the
+/// setting `tcp` have their own names.
+pub const PROXY_TLS: &str = "proxy-tls";
+
+pub(crate) const HOSTS_MAX: usize = 64;
+pub(crate) const MATCHES_MAX: usize = 64;
+pub(crate) const PREDICATES_MAX: usize = 16;
+pub(crate) const UPSTREAMS_MAX: usize = 64;
+pub(crate) const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
+pub(crate) const MIRRORS_MAX: usize = 4;
+pub(crate) const LABELS_MAX: usize = 16;
+/// Less than half of the maximum object size, so that the body still fits when it is escaped.
+pub(crate) const BODY_BYTES_MAX: usize = 24 << 10;
 
 /// A route for HTTP requests. It needs exactly one action: `upstream`, `upstreams`, `redirect`,
 /// `respond` or `compose`.
@@ -38,12 +53,12 @@ pub struct Route {
     /// Exact names (`api.example`) or wildcards for one or more leading labels (`*.example`); empty
     /// takes any host.
     #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::route::HOSTS_MAX), inner(pattern(check::text::HOST_PATTERN)))]
+    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
     pub hosts: Vec<String>,
     /// A request must fit at least one match. Without any, the route takes every request of its
     /// hosts.
     #[serde(default, rename = "match", deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::route::MATCHES_MAX))]
+    #[schemars(length(max = MATCHES_MAX))]
     pub matches: Vec<Match>,
     /// Redirect plain HTTP requests to the same URL over HTTPS, before any policy runs.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -54,7 +69,7 @@ pub struct Route {
     pub raw_path: bool,
     /// Groups of this route in `gwctl traffic`, as `{team: shop, version: v1}`.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("maxProperties" = check::route::LABELS_MAX))]
+    #[schemars(extend("maxProperties" = LABELS_MAX))]
     pub labels: Rare<Labels>,
     /// Write the requests of this route to the access log of all nodes, or not, or only those for
     /// which an expression is true. By default, each node decides.
@@ -62,7 +77,7 @@ pub struct Route {
     pub access_log: Option<AccessLog>,
     /// Names of policies. The gateway decides in which order they run.
     #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::route::POLICIES_MAX))]
+    #[schemars(length(max = POLICIES_MAX))]
     pub policies: Vec<Name>,
     /// Changes to the request before it is forwarded.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -78,11 +93,11 @@ pub struct Route {
     pub upstream: Option<Name>,
     /// Forward to these upstreams, divided by weight.
     #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::route::UPSTREAMS_MAX))]
+    #[schemars(length(max = UPSTREAMS_MAX))]
     pub upstreams: Vec<SplitUpstream>,
     /// Also send copies of the requests to these upstreams, and ignore the responses.
     #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::route::MIRRORS_MAX))]
+    #[schemars(length(max = MIRRORS_MAX))]
     pub mirror: Vec<Mirror>,
     /// Answer with this redirect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -144,7 +159,7 @@ pub struct Match {
     pub port: Option<u16>,
     /// The methods, of which the request must have one. By default, all fit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::route::PREDICATES_MAX), inner(pattern(check::text::METHOD)))]
+    #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)))]
     pub methods: Vec<String>,
     /// Headers by name (in any case), with a condition for their value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -208,7 +223,7 @@ impl Listener {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Proxy => "proxy",
-            Self::ProxyTls => crate::tcp_route::PROXY_TLS,
+            Self::ProxyTls => PROXY_TLS,
         }
     }
 }
@@ -352,6 +367,6 @@ pub struct Respond {
     pub headers: BTreeMap<String, String>,
     /// Body, as UTF-8 text of at most 24 KiB.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[schemars(length(max = check::route::BODY_BYTES_MAX))]
+    #[schemars(length(max = BODY_BYTES_MAX))]
     pub body: String,
 }

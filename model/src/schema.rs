@@ -22,6 +22,7 @@ use crate::{
         TrialRequest, UndoRequest,
     },
     document,
+    kind::DOCUMENT_KINDS,
 };
 
 /// A type of policy.
@@ -132,7 +133,7 @@ fn document_schema(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> 
     let version =
         json!({"const": document::VERSION, "description": "The version of this document's format."});
     let mut fields = Map::from_iter([("version".to_owned(), version)]);
-    for kind in document::KINDS {
+    for kind in DOCUMENT_KINDS {
         let mut value = object(kind, generator, policies).to_value();
         // All fields of these two are optional, so `acme:` is a whole object.
         if matches!(kind, Kind::Group | Kind::Consumer) {

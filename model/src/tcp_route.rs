@@ -5,11 +5,13 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, check, route::WeightedUpstream};
+pub use crate::route::PROXY_TLS;
+use crate::{Name, pattern, route::WeightedUpstream};
 
-/// The name by which TCP routes refer to the listener of the setting `proxy_tls`. Listeners of the
-/// setting `tcp` have their own names.
-pub const PROXY_TLS: &str = "proxy-tls";
+pub(crate) const LISTENERS_MAX: usize = 64;
+pub(crate) const HOSTS_MAX: usize = 1_000;
+pub(crate) const UPSTREAMS_MAX: usize = 64;
+pub(crate) const CONNECTIONS_MAX: u32 = 16_777_216;
 
 /// A route for TCP connections. The gateway forwards all bytes unchanged in both directions, and
 /// does not terminate TLS or any other protocol.
@@ -23,20 +25,20 @@ pub struct TcpRoute {
     /// The names of the listeners: names from the setting `tcp`, or `proxy-tls`. The default is
     /// `proxy-tls`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::tcp_route::LISTENERS_MAX))]
+    #[schemars(length(max = LISTENERS_MAX))]
     pub listeners: Vec<Name>,
     /// Exact names (`db.example`) or wildcards for one or more leading labels (`*.example`). By
     /// default, the route takes all connections of its listeners that no other route takes. On
     /// `proxy-tls`, connections for hosts with a certificate are excluded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::tcp_route::HOSTS_MAX), inner(pattern(check::text::HOST_PATTERN)))]
+    #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
     pub hosts: Vec<String>,
     /// Forward to this upstream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upstream: Option<Name>,
     /// Forward to these upstreams, divided by weight.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::tcp_route::UPSTREAMS_MAX))]
+    #[schemars(length(max = UPSTREAMS_MAX))]
     pub upstreams: Vec<WeightedUpstream>,
     /// Close the connection if no byte was sent in either direction for this time. 0s means no
     /// limit.
@@ -45,7 +47,7 @@ pub struct TcpRoute {
     /// The maximum number of concurrent connections on each node. Further connections are closed. 0
     /// means no limit.
     #[serde(skip_serializing_if = "is_zero")]
-    #[schemars(range(max = check::tcp_route::CONNECTIONS_MAX))]
+    #[schemars(range(max = CONNECTIONS_MAX))]
     pub connections_max: u32,
 }
 

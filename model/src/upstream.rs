@@ -14,12 +14,12 @@ mod timeout;
 mod tls;
 mod token;
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::check;
+use crate::pattern;
 
 pub use balance::{Balance, HashKey, Hashing};
 pub use condition::Condition;
@@ -34,6 +34,24 @@ pub use sticky::{SameSite, Sticky};
 pub use timeout::Timeout;
 pub use tls::{SniFrom, TlsVersion, UpstreamTls};
 pub use token::{ClientMethod, TokenClient, UpstreamToken};
+
+pub(crate) const TARGETS_MAX: usize = 1_000;
+pub(crate) const ATTEMPTS_MAX: u32 = 10;
+pub(crate) const LIST_MAX: usize = 32;
+pub(crate) const BODY_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const MIN_PER_S_MAX: u32 = 10_000;
+pub(crate) const LIMIT_MAX: u32 = 1_000_000;
+pub(crate) const HEDGES_MAX: u32 = 4;
+
+/// The maximum size of the CA certificates in bytes of PEM.
+pub(crate) const CA_BYTES_MAX: usize = 128 * 1024;
+pub(crate) const STREAMS: RangeInclusive<u32> = 1..=1_024;
+/// The maximum number of names that a target's certificate may have instead of the server name.
+pub(crate) const NAMES_MAX: usize = 64;
+
+/// The highest priority number of a target.
+pub(crate) const PRIORITY_MAX: u16 = 127;
+pub(crate) const ZONE_BYTES_MAX: usize = 63;
 
 /// A named group of targets to which requests are forwarded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -55,7 +73,7 @@ pub struct Upstream {
     #[schemars(range(max = 100))]
     pub panic_percent: u32,
     /// The targets. At least one.
-    #[schemars(length(min = 1, max = check::upstream::TARGETS_MAX))]
+    #[schemars(length(min = 1, max = TARGETS_MAX))]
     pub targets: Vec<Target>,
     /// When a failing target is taken out of use.
     #[serde(default)]
@@ -102,7 +120,7 @@ pub struct Target {
     /// `host:port` with an IPv4 address, an IPv6 address in brackets, or a DNS name. Requests to a
     /// DNS name are distributed over all of its addresses. Or the name of a service, for example
     /// `_http._tcp.orders`: its SRV records define hosts, ports, priorities and weights (RFC 2782).
-    #[schemars(pattern(check::text::ADDRESS), example = "10.0.1.11:8080")]
+    #[schemars(pattern(pattern::ADDRESS), example = "10.0.1.11:8080")]
     pub address: String,
     /// The target's weight compared with the others, from 0 (no requests) to 65,535. For a DNS
     /// name, each address has this weight.
@@ -111,11 +129,11 @@ pub struct Target {
     /// Targets with a higher number only get requests that the targets with lower numbers cannot
     /// handle. From 0 (the default) to 127.
     #[serde(default, skip_serializing_if = "is_zero")]
-    #[schemars(range(max = check::balance::PRIORITY_MAX))]
+    #[schemars(range(max = PRIORITY_MAX))]
     pub priority: u16,
     /// The zone of the target. A node prefers targets in its own zone (setting `zone`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = check::balance::ZONE_BYTES_MAX))]
+    #[schemars(length(min = 1, max = ZONE_BYTES_MAX))]
     pub zone: Option<String>,
 }
 

@@ -235,7 +235,7 @@ impl Output {
     }
 
     /// Returns what `gwctl plan` would report, apart from what only the data plane knows.
-    fn violations(&self, value: &Value) -> Vec<check::Violation> {
+    fn violations(&self, value: &Value) -> Vec<model::Violation> {
         let (document, mut violations) = document::Document::read_leniently(&value.to_string());
         let mut config = Config::default();
         let outside = self.outside.iter().filter_map(|(kind, name)| {

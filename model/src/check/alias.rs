@@ -3,7 +3,7 @@
 use super::Violations;
 use crate::{
     Change, Config, Kind, Name, Op,
-    alias::Aliases,
+    config::Aliases,
     consumer::{ALIAS_BYTES_MAX, ALIASES_MAX},
 };
 

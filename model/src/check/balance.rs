@@ -5,12 +5,9 @@ use std::time::Duration;
 use super::{Violations, text};
 use crate::{
     Upstream,
-    upstream::{Balance, HashKey, SameSite, Sticky},
+    upstream::{Balance, HashKey, PRIORITY_MAX, SameSite, Sticky, ZONE_BYTES_MAX},
 };
 
-/// The highest priority number of a target.
-pub(crate) const PRIORITY_MAX: u16 = 127;
-pub(crate) const ZONE_BYTES_MAX: usize = 63;
 const SLOW_START_MAX: Duration = Duration::from_secs(3_600);
 const NAME_BYTES_MAX: usize = 256;
 const PATH_BYTES_MAX: usize = 1_024;

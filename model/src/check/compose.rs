@@ -11,19 +11,14 @@ use super::{
 };
 use crate::{
     Route,
-    compose::{Compose, ComposedResponse, Each, Status, Step},
+    compose::{
+        CALLS_MAX, Compose, ComposedResponse, Each, PARALLEL_MAX, PICK_MAX, SEND_MAX, STEPS_MAX, Status, Step,
+    },
     document::unknown_word,
     route::{Match, PathMatch},
     template,
 };
 
-pub(crate) const STEPS_MAX: usize = 32;
-pub(crate) const PICK_MAX: usize = 64;
-pub(crate) const SEND_MAX: usize = 32;
-pub(crate) const CALLS_MAX: u32 = 1_000;
-pub(crate) const PARALLEL_MAX: u32 = 64;
-/// The name of a variable in expressions.
-pub(crate) const VARIABLE: &str = "^[A-Za-z][A-Za-z0-9_]{0,63}$";
 const BYTES_MAX: u64 = 64 << 20;
 /// The most headers, and the most query parameters.
 const VALUES_MAX: usize = 64;

@@ -5,21 +5,16 @@ use std::collections::BTreeMap;
 use super::{Violations, compose, path, text, upstream::TOTAL_MAX};
 use crate::{
     Name, Route,
-    route::{HeaderChanges, Match, Redirect, RequestChanges, Respond, ResponseChanges, ValueMatch},
+    policy::POLICIES_MAX,
+    route::{
+        BODY_BYTES_MAX, HOSTS_MAX, HeaderChanges, LABELS_MAX, MATCHES_MAX, MIRRORS_MAX, Match,
+        PREDICATES_MAX, REDIRECT_STATUSES, Redirect, RequestChanges, Respond, ResponseChanges, UPSTREAMS_MAX,
+        ValueMatch,
+    },
 };
 
-pub(crate) const HOSTS_MAX: usize = 64;
-pub(crate) const MATCHES_MAX: usize = 64;
-pub(crate) const PREDICATES_MAX: usize = 16;
-pub(crate) const POLICIES_MAX: usize = 32;
-pub(crate) const UPSTREAMS_MAX: usize = 64;
-pub(crate) const REDIRECT_STATUSES: [u16; 5] = [301, 302, 303, 307, 308];
-pub(crate) const MIRRORS_MAX: usize = 4;
-pub(crate) const LABELS_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 253;
 const CHANGES_MAX: usize = 64;
-/// Less than half of the maximum object size, so that the body still fits when it is escaped.
-pub(crate) const BODY_BYTES_MAX: usize = 24 << 10;
 
 pub(super) fn check(route: &Route, violations: &mut Violations) {
     check_length("hosts", route.hosts.len(), HOSTS_MAX, violations);

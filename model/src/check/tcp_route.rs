@@ -3,12 +3,10 @@
 use std::net::Ipv4Addr;
 
 use super::{Violations, text, upstream::TOTAL_MAX};
-use crate::{Change, Config, Kind, Name, Op, TcpRoute};
-
-pub(crate) const LISTENERS_MAX: usize = 64;
-pub(crate) const HOSTS_MAX: usize = 1_000;
-pub(crate) const UPSTREAMS_MAX: usize = 64;
-pub(crate) const CONNECTIONS_MAX: u32 = 16_777_216;
+use crate::{
+    Change, Config, Kind, Name, Op, TcpRoute,
+    tcp_route::{CONNECTIONS_MAX, HOSTS_MAX, LISTENERS_MAX, UPSTREAMS_MAX},
+};
 
 pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
     let lengths = [

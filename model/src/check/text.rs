@@ -2,13 +2,6 @@
 
 use http::{HeaderName, HeaderValue};
 
-/// Regular expressions for schemas. They fit every text that the checks below accept,
-/// and most others not.
-pub(crate) const HOST_PATTERN: &str =
-    r"^(\*\.)?([a-z0-9_]([a-z0-9_-]*[a-z0-9_])?(\.[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?)*|\[[0-9A-Fa-f:.]+\])$";
-pub(crate) const METHOD: &str = "^[A-Z-]{1,32}$";
-pub(crate) const ADDRESS: &str = r"^([^:\[\]]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}$|^_[^:]+$";
-
 /// The maximum length of a host name (RFC 1035, section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
 /// The maximum length of a regular expression in bytes.
@@ -176,6 +169,7 @@ pub fn regex_error(text: &str, error: &regex::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pattern::{ADDRESS, HOST, METHOD};
 
     #[test]
     fn the_probable_host_name_is_suggested() {
@@ -206,7 +200,7 @@ mod tests {
         type Check = fn(&str) -> bool;
         let checks: [(&str, Check, &[&str]); 3] = [
             (
-                HOST_PATTERN,
+                HOST,
                 |text| check_host_pattern(text).is_ok(),
                 &["a.example", "*.example", "_a-b.c_", "10.0.0.1", "[::1]", "a", "*.a.b.example"],
             ),

@@ -5,14 +5,9 @@ use std::{ops::RangeInclusive, time::Duration};
 use super::{Violations, text};
 use crate::{
     Upstream,
-    upstream::{Http2, Protocol},
+    upstream::{CA_BYTES_MAX, Http2, NAMES_MAX, Protocol, STREAMS},
 };
 
-/// The maximum size of the CA certificates in bytes of PEM.
-pub(crate) const CA_BYTES_MAX: usize = 128 * 1024;
-pub(crate) const STREAMS: RangeInclusive<u32> = 1..=1_024;
-/// The maximum number of names that a target's certificate may have instead of the server name.
-pub(crate) const NAMES_MAX: usize = 64;
 const STREAM_WINDOW: RangeInclusive<u64> = 16 << 10..=16 << 20;
 /// The maximum number of bytes that the targets may send on a connection before any client has
 /// received them.

@@ -5,17 +5,13 @@ use std::time::Duration;
 use super::{Violations, health, text, transport};
 use crate::{
     Upstream,
-    upstream::{After, Backoff, Hedge, Limits, Retry, Timeout},
+    upstream::{
+        ATTEMPTS_MAX, After, BODY_BYTES_MAX, Backoff, HEDGES_MAX, Hedge, LIMIT_MAX, LIST_MAX, Limits,
+        MIN_PER_S_MAX, Retry, TARGETS_MAX, Timeout,
+    },
 };
 
-pub(crate) const TARGETS_MAX: usize = 1_000;
-pub(crate) const ATTEMPTS_MAX: u32 = 10;
-pub(crate) const LIST_MAX: usize = 32;
-pub(crate) const BODY_BYTES_MAX: u32 = 1 << 20;
-pub(crate) const MIN_PER_S_MAX: u32 = 10_000;
-pub(crate) const LIMIT_MAX: u32 = 1_000_000;
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-pub(crate) const HEDGES_MAX: u32 = 4;
 const PERCENTS: std::ops::RangeInclusive<u8> = 50..=99;
 const FLOOR_MAX: Duration = Duration::from_secs(60);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);

@@ -8,7 +8,7 @@ use imbl::{OrdMap, ordmap::DiffItem};
 use serde::Serialize;
 
 use super::Key;
-use crate::{Name, Revision, config::StoredObject};
+use crate::{Name, Revision, entry::StoredObject};
 
 /// An API key of a config. Its document is written again from these fields when it is needed.
 #[derive(PartialEq, Eq)]

@@ -3,8 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Match, PathMatch, PathRewrite, Route, Scheme};
-use crate::check;
+use super::{Match, PathMatch, PathRewrite, REDIRECT_STATUSES, Route, Scheme};
 
 /// A redirect. Parts of the URL that are not given stay as in the request.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -12,7 +11,7 @@ use crate::check;
 pub struct Redirect {
     /// The status: 301, 302 (the default), 303, 307 or 308.
     #[serde(default = "Redirect::status_default")]
-    #[schemars(extend("enum" = check::route::REDIRECT_STATUSES))]
+    #[schemars(extend("enum" = REDIRECT_STATUSES))]
     pub status: u16,
     /// `http` or `https`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

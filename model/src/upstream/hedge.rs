@@ -5,7 +5,7 @@ use std::{borrow::Cow, fmt, time::Duration};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::check;
+use super::HEDGES_MAX;
 
 /// Sends a slow request to further targets, and uses the response that arrives first (J. Dean, L.
 /// A. Barroso, "The Tail at Scale", Communications of the ACM 56, 2013).
@@ -22,7 +22,7 @@ pub struct Hedge {
     /// The maximum number of additional targets, from 1 (the default) to 4. Each is used after
     /// another period of `after`.
     #[serde(default = "Hedge::max_default")]
-    #[schemars(range(min = 1, max = check::upstream::HEDGES_MAX))]
+    #[schemars(range(min = 1, max = HEDGES_MAX))]
     pub max: u32,
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::check;
+use super::STREAMS;
 
 /// Settings for HTTP/2 connections to targets (RFC 9113, sections 5.2, 6.5.2 and 6.7).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -13,7 +13,7 @@ use crate::check;
 pub struct Http2 {
     /// The maximum number of concurrent requests on a connection, from 1 to 1,024. The default is
     /// 128. The target may set a lower limit.
-    #[schemars(range(min = *check::transport::STREAMS.start(), max = *check::transport::STREAMS.end()))]
+    #[schemars(range(min = *STREAMS.start(), max = *STREAMS.end()))]
     pub streams_max: u32,
     /// How many bytes of a response a target may send before the client has received them, from
     /// 16KiB to 16MiB. The default is 256KiB. The window of a connection is this value times

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::check;
+use super::LIMIT_MAX;
 
 /// Limits on the load that one node sends to an upstream. Requests above a limit are refused with
 /// status 503.
@@ -11,15 +11,15 @@ use crate::check;
 #[serde(default)]
 pub struct Limits {
     /// The maximum number of requests in flight. 0 means no limit.
-    #[schemars(range(max = check::upstream::LIMIT_MAX))]
+    #[schemars(range(max = LIMIT_MAX))]
     pub requests: u32,
     /// The maximum number of connections to all targets together, including idle ones. 0 means no
     /// limit.
-    #[schemars(range(max = check::upstream::LIMIT_MAX))]
+    #[schemars(range(max = LIMIT_MAX))]
     pub connections: u32,
     /// The maximum number of requests that wait for a connection when `connections` is reached.
     /// Each waits for at most `timeout.connect`.
-    #[schemars(range(max = check::upstream::LIMIT_MAX))]
+    #[schemars(range(max = LIMIT_MAX))]
     pub pending: u32,
 }
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::check;
+use super::{ATTEMPTS_MAX, BODY_BYTES_MAX, LIST_MAX, MIN_PER_S_MAX};
+use crate::pattern;
 
 use super::Condition;
 
@@ -17,21 +18,21 @@ use super::Condition;
 #[serde(default)]
 pub struct Retry {
     /// The maximum number of retries, from 0 to 10.
-    #[schemars(range(max = check::upstream::ATTEMPTS_MAX))]
+    #[schemars(range(max = ATTEMPTS_MAX))]
     pub attempts: u32,
     /// The conditions that are retried. The default is `connect` and `reset`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::upstream::LIST_MAX))]
+    #[schemars(length(max = LIST_MAX))]
     pub on: Vec<Condition>,
     /// The methods that can be retried after the request was sent. The default is the idempotent
     /// methods (RFC 9110, section 9.2.2).
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = check::upstream::LIST_MAX), inner(pattern(check::text::METHOD)))]
+    #[schemars(length(max = LIST_MAX), inner(pattern(pattern::METHOD)))]
     pub methods: Vec<String>,
     /// The maximum size in bytes of a request body that is buffered for retries. With 0, the
     /// default, bodies are not buffered.
     #[serde(skip_serializing_if = "is_zero")]
-    #[schemars(range(max = check::upstream::BODY_BYTES_MAX))]
+    #[schemars(range(max = BODY_BYTES_MAX))]
     pub body_bytes_max: u32,
     /// Limits the number of retries compared with normal requests.
     pub budget: Budget,
@@ -66,7 +67,7 @@ pub struct Budget {
     #[schemars(range(max = 100))]
     pub percent: u32,
     /// The number of retries per second that are always allowed, from 0 to 10,000.
-    #[schemars(range(max = check::upstream::MIN_PER_S_MAX))]
+    #[schemars(range(max = MIN_PER_S_MAX))]
     pub min_per_s: u32,
 }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, check};
+use super::CA_BYTES_MAX;
+use crate::Name;
 
 /// An access token that the gateway gets from an identity provider for itself, and sends to the targets
 /// (OAuth 2.0, client credentials).
@@ -28,7 +29,7 @@ pub struct UpstreamToken {
     /// The certificate authorities that may sign the provider's certificate, in PEM format. The default
     /// is the trust store of the node's operating system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = check::transport::CA_BYTES_MAX))]
+    #[schemars(length(max = CA_BYTES_MAX))]
     pub ca: Option<String>,
 }
 

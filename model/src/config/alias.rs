@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::{Config, Consumer, Kind, Name, Objects, config::Entry};
+use crate::{Config, Consumer, Entry, Kind, Name, Objects};
 
 /// The names of objects by their aliases.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -1,0 +1,58 @@
+//! One object of the config, with its revisions and its JSON document.
+
+use std::{fmt, sync::Arc};
+
+use crate::Revision;
+
+/// An object of a [`Config`](crate::Config). Cheap to clone.
+pub struct Entry<T> {
+    /// The revision that created the object. Of two routes that match equally well, the older one
+    /// wins.
+    pub created: Revision,
+    /// The revision that last changed the object.
+    pub changed: Revision,
+    /// The JSON document of the object, unchanged since it was proposed. It is stored and compared
+    /// as bytes, so it keeps fields that this version does not know.
+    pub doc: Arc<[u8]>,
+    /// The parsed document.
+    pub spec: Arc<T>,
+}
+
+// The document is left out because it may contain secrets.
+impl<T: fmt::Debug> fmt::Debug for Entry<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut entry = f.debug_struct("Entry");
+        entry.field("created", &self.created).field("changed", &self.changed).field("spec", &self.spec);
+        entry.finish_non_exhaustive()
+    }
+}
+
+impl<T> Clone for Entry<T> {
+    fn clone(&self) -> Self {
+        Self { created: self.created, changed: self.changed, doc: self.doc.clone(), spec: self.spec.clone() }
+    }
+}
+
+impl<T> PartialEq for Entry<T> {
+    fn eq(&self, other: &Self) -> bool {
+        self.created == other.created && self.changed == other.changed && self.doc == other.doc
+    }
+}
+
+/// The stored form of an object of any kind.
+#[derive(Clone, PartialEq)]
+pub struct StoredObject {
+    /// See [`Entry::created`].
+    pub created: Revision,
+    /// See [`Entry::changed`].
+    pub changed: Revision,
+    /// See [`Entry::doc`].
+    pub doc: Arc<[u8]>,
+}
+
+impl fmt::Debug for StoredObject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut stored = f.debug_struct("StoredObject");
+        stored.field("created", &self.created).field("changed", &self.changed).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,150 @@
+//! The kinds of config objects.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::file_set;
+
+/// The maximum size of an object in bytes of canonical JSON.
+pub const OBJECT_BYTES_MAX: usize = 64 << 10;
+/// The kinds of objects in a document. The others contain secrets or are generated, so they have
+/// their own commands.
+pub(crate) const DOCUMENT_KINDS: [Kind; 7] =
+    [Kind::Upstream, Kind::Policy, Kind::Group, Kind::Consumer, Kind::Route, Kind::TcpRoute, Kind::Sink];
+
+/// The kinds of objects in a [`Config`](crate::Config).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kind {
+    /// [`Upstream`](crate::Upstream).
+    Upstream,
+    /// [`Policy`](crate::Policy).
+    Policy,
+    /// [`Group`](crate::Group).
+    Group,
+    /// [`Consumer`](crate::Consumer).
+    Consumer,
+    /// [`Route`](crate::Route).
+    Route,
+    /// [`Key`](crate::Key).
+    Key,
+    /// [`Certificate`](crate::Certificate).
+    Certificate,
+    /// [`TcpRoute`](crate::TcpRoute).
+    TcpRoute,
+    /// [`NamedSecret`](crate::NamedSecret).
+    Secret,
+    /// [`Revocation`](crate::Revocation).
+    Revocation,
+    /// [`RotatingKey`](crate::RotatingKey).
+    RotatingKey,
+    /// Descriptions of APIs: a [`FileSet`](crate::FileSet).
+    Schema,
+    /// Rules of the firewall: a [`FileSet`](crate::FileSet).
+    RuleSet,
+    /// [`Sink`](crate::Sink).
+    Sink,
+}
+
+impl Kind {
+    /// All kinds. Objects of a kind refer only to objects of earlier kinds, except that upstreams
+    /// refer to certificates, upstreams and policies to secrets, and policies to groups, consumers and
+    /// file sets.
+    pub const ALL: [Self; 14] = [
+        Self::Upstream,
+        Self::Policy,
+        Self::Group,
+        Self::Consumer,
+        Self::Route,
+        Self::Key,
+        Self::Certificate,
+        Self::TcpRoute,
+        Self::Secret,
+        Self::Revocation,
+        Self::RotatingKey,
+        Self::Schema,
+        Self::RuleSet,
+        Self::Sink,
+    ];
+
+    /// Returns the singular, for messages and commands.
+    pub fn singular(self) -> &'static str {
+        match self {
+            Self::Upstream => "upstream",
+            Self::Policy => "policy",
+            Self::Group => "group",
+            Self::Consumer => "consumer",
+            Self::Route => "route",
+            Self::Key => "key",
+            Self::Certificate => "certificate",
+            Self::TcpRoute => "tcp_route",
+            Self::Secret => "secret",
+            Self::Revocation => "revocation",
+            Self::RotatingKey => "rotating_key",
+            Self::Schema => "schema",
+            Self::RuleSet => "rule_set",
+            Self::Sink => "sink",
+        }
+    }
+
+    /// Returns the plural, for documents and URLs.
+    pub fn plural(self) -> &'static str {
+        match self {
+            Self::Upstream => "upstreams",
+            Self::Policy => "policies",
+            Self::Group => "groups",
+            Self::Consumer => "consumers",
+            Self::Route => "routes",
+            Self::Key => "keys",
+            Self::Certificate => "certificates",
+            Self::TcpRoute => "tcp_routes",
+            Self::Secret => "secrets",
+            Self::Revocation => "revocations",
+            Self::RotatingKey => "rotating_keys",
+            Self::Schema => "schemas",
+            Self::RuleSet => "rule_sets",
+            Self::Sink => "sinks",
+        }
+    }
+
+    /// True if documents contain objects of this kind. The cluster remembers old versions of these
+    /// objects only: a revoked key must not become valid again, and old secrets must not be kept.
+    pub fn is_in_documents(self) -> bool {
+        DOCUMENT_KINDS.contains(&self)
+    }
+
+    /// Returns the fields of objects of this kind that are never shown.
+    pub fn hidden_fields(self) -> &'static [&'static str] {
+        match self {
+            Self::Key => &["digest"],
+            Self::Certificate => &["key", "acme_account"],
+            Self::Secret | Self::RotatingKey => &["value"],
+            // Not secret, but large.
+            Self::Schema | Self::RuleSet => &["packed"],
+            _ => &[],
+        }
+    }
+
+    /// True if only the gateway itself writes objects of this kind, because it chooses their names
+    /// or their content.
+    pub fn is_generated(self) -> bool {
+        matches!(self, Self::Key | Self::Revocation | Self::RotatingKey) || self.has_files()
+    }
+
+    /// True if objects of this kind are [`FileSet`](crate::FileSet)s, which can be larger than others.
+    pub fn has_files(self) -> bool {
+        matches!(self, Self::Schema | Self::RuleSet)
+    }
+
+    /// Returns the maximum size of an object of this kind, in bytes of canonical JSON.
+    pub fn bytes_max(self) -> usize {
+        if self.has_files() { file_set::PACKED_BYTES_MAX } else { OBJECT_BYTES_MAX }
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.singular())
+    }
+}
