@@ -65,7 +65,7 @@ pub(crate) fn print_list<T: Serialize>(
 
 /// Formats a value as YAML.
 pub(crate) fn yaml<T: Serialize>(value: &T) -> Result<String, Failure> {
-    model::yaml::to_string(value).map_err(|error| Failure::refused(format!("not YAML: {error}")))
+    yaml::to_string(value).map_err(|error| Failure::refused(format!("not YAML: {error}")))
 }
 
 /// Escapes the characters in JSON that could affect a terminal. JSON allows some of them in texts, such as

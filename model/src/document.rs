@@ -4,7 +4,6 @@
 //! objects are parsed leniently, because they may come from a newer version (see
 //! [`crate::config`]).
 
-mod brackets;
 mod parts;
 mod reader;
 mod strict;
@@ -17,7 +16,7 @@ use serde_json::{Map, Value};
 pub use self::{
     parts::read_parts,
     reader::{read_as, unknown_word},
-    text::{check_yaml_size, parse},
+    text::parse,
 };
 pub use crate::kind::OBJECT_BYTES_MAX;
 use crate::{

@@ -45,7 +45,6 @@ pub mod texts;
 pub mod upstream;
 pub mod usage;
 mod violation;
-pub mod yaml;
 
 pub use certificate::{Acme, Certificate};
 pub use change::{Change, Op, Outcome};

@@ -58,7 +58,7 @@ impl Admin {
             && target.starts_with("/v1/apply")
             && let Some(text) = body["document"].as_str()
         {
-            let document = serde_yaml_ng::from_str(text).expect("the node accepted the document as YAML");
+            let document = yaml::from_str(text).expect("the node accepted the document as YAML");
             let checked = schema::check(&document);
             assert_eq!(checked, Ok(()), "the node accepts a document that violates its schema: {text}");
         }

@@ -157,7 +157,7 @@ struct Seen {
 impl Scenario {
     /// Reads a scenario. An error names the position in the text.
     pub fn read(text: &str) -> Result<Self, String> {
-        let read: Self = serde_yaml_ng::from_str(text).map_err(|error| error.to_string())?;
+        let read: Self = yaml::from_str(text).map_err(|error| error.to_string())?;
         Ok(Self { text: text.to_owned(), ..read })
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use model::yaml;
 use serde_json::Value;
 
 use crate::{input::field::identifier, output::table::join_items, text::sanitize};

@@ -17,8 +17,9 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
         let value = reader.deserialize(&mut json).and_then(|value| json.end().map(|()| value));
         value.map_err(|error| format!("The document is not valid JSON: {error}"))
     } else {
-        model::document::check_yaml_size(&String::from_utf8_lossy(text))?;
-        let value = reader.deserialize(serde_yaml_ng::Deserializer::from_slice(text));
+        let text =
+            str::from_utf8(text).map_err(|error| format!("The document is not valid YAML: {error}"))?;
+        let value = yaml::from_str_seed(text, reader);
         let mut value = value.map_err(|error| format!("The document is not valid YAML: {error}"));
         value.iter_mut().for_each(merge);
         value
@@ -94,10 +95,6 @@ impl<'de> Visitor<'de> for Reader<'_> {
     }
 
     fn visit_i128<E: Error>(self, value: i128) -> Result<Value, E> {
-        self.visit_f64(value as f64)
-    }
-
-    fn visit_u128<E: Error>(self, value: u128) -> Result<Value, E> {
         self.visit_f64(value as f64)
     }
 

@@ -9,11 +9,12 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Effect, Error, Imported, Options, Place, host, order,
+    Effect, Error, Imported, Options, Place, host,
+    node::Node,
+    order,
     output::Output,
     path::Path,
     rule::{Condition, Rule},
-    yaml::Node,
 };
 
 struct Manifests<'m> {

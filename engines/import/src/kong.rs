@@ -12,7 +12,7 @@ mod upstream;
 use std::collections::HashMap;
 
 use self::plugin::Plugin;
-use crate::{Error, Imported, Options, Place, order, output::Output, rule::Rule, yaml::Node};
+use crate::{Error, Imported, Options, Place, node::Node, order, output::Output, rule::Rule};
 
 /// The state of a translation.
 struct Kong<'k> {

@@ -13,6 +13,7 @@ mod gateway_api;
 mod host;
 mod kong;
 mod nginx;
+mod node;
 mod openapi;
 mod order;
 mod output;
@@ -22,7 +23,6 @@ mod report;
 mod rule;
 mod text;
 mod traefik;
-mod yaml;
 
 use serde_json::Value;
 

@@ -6,13 +6,14 @@ use serde_json::json;
 use crate::{
     Error, Imported, Options, Place,
     address::Address,
-    host, order,
+    host,
+    node::Node,
+    order,
     output::Output,
     path::{self, Path},
     report::Effect,
     rule::{Condition, Rule},
     text,
-    yaml::Node,
 };
 
 const METHODS: [&str; 8] = ["get", "head", "post", "put", "patch", "delete", "options", "trace"];

@@ -5,7 +5,7 @@ mod users;
 
 use std::collections::BTreeMap;
 
-use model::{Change, Config, Kind, Name, Op, Revision, check, document, yaml};
+use model::{Change, Config, Kind, Name, Op, Revision, check, document};
 use serde_json::{Map, Value, json};
 
 use crate::{

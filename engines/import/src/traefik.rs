@@ -11,11 +11,11 @@ use serde_json::{Map, Value, json};
 use crate::{
     Effect, Error, Imported, Options, Place,
     address::Address,
+    node::Node,
     order,
     output::Output,
     rule::{Condition, Rule},
     text::milliseconds,
-    yaml::Node,
 };
 
 /// The time limit of Phalanx for a response. Traefik has none.

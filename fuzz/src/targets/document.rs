@@ -42,7 +42,7 @@ pub(super) fn fuzz(data: &[u8]) {
 
     let exported = Document::export(&config);
     assert_eq!(Document::read(&exported.to_string()).as_ref(), Ok(&document), "as JSON");
-    let yaml = model::yaml::to_string(&exported).expect("a document can be written as YAML");
+    let yaml = yaml::to_string(&exported).expect("a document can be written as YAML");
     assert_eq!(Document::read(&yaml).as_ref(), Ok(&document), "as YAML:\n{yaml}");
 
     if violations.is_empty() {

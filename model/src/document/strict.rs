@@ -73,14 +73,6 @@ impl<'de> Visitor<'de> for Strict<'_> {
         self.consume(0).map(|()| Value::Null)
     }
 
-    fn visit_none<E: Error>(self) -> Result<Value, E> {
-        self.visit_unit()
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
-        self.deserialize(from)
-    }
-
     fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
         self.consume(0)?;
         let mut all = Vec::new();

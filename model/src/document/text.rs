@@ -4,20 +4,14 @@ use std::cell::Cell;
 
 use serde::de::DeserializeSeed;
 use serde_json::Value;
+use yaml::{ErrorKind, VALUES_MAX};
 
 use super::{
-    DOCUMENT_BYTES_MAX, brackets,
+    DOCUMENT_BYTES_MAX,
     strict::{Strict, TOO_MANY_VALUES},
     violation,
 };
 use crate::Violation;
-
-/// The maximum number of values (texts, numbers, lists and maps) in a document. It is enough for
-/// about 200,000 routes. Each value takes about 100 bytes of memory during parsing.
-const VALUES_MAX: usize = 4_000_000;
-/// The maximum nesting depth of brackets in YAML, which is twice as much as the YAML parser
-/// accepts.
-const BRACKETS_DEPTH_MAX: usize = 256;
 
 /// Parses YAML or JSON. Duplicate keys and empty documents are errors.
 pub fn parse(text: &str) -> Result<Value, Violation> {
@@ -50,53 +44,21 @@ pub fn parse(text: &str) -> Result<Value, Violation> {
             }
         }
     };
-    check_yaml_size(text).map_err(bad)?;
-    let read = strict().deserialize(serde_yaml_ng::Deserializer::from_str(text));
-    match (read, json_error) {
+    match (yaml::from_str_seed(text, strict()), json_error) {
         (Ok(Value::Null), _) => Err(bad("the document is empty".to_owned())),
         (Ok(value), _) => Ok(value),
         // The text begins like JSON, with a quoted key. So report the error of the JSON parser.
         (Err(_), Some(error)) if text.trim_start().trim_start_matches('{').trim_start().starts_with('"') => {
             Err(bad(format!("the document is not valid JSON: {error}")))
         }
-        (Err(error), _) => {
-            let error = error.to_string();
-            Err(bad(match error.contains("more than one document") {
-                true => "there are several YAML documents (after `---`): write them as one".to_owned(),
-                false => format!("the document is not valid YAML: {error}"),
-            }))
-        }
-    }
-}
-
-/// Checks that the YAML parser can read a text in linear time and limited memory.
-///
-/// # Errors
-/// The text has too many values, or brackets that are nested too deeply.
-pub fn check_yaml_size(text: &str) -> Result<(), String> {
-    if count_values(text) > VALUES_MAX {
-        return Err(TOO_MANY_VALUES.to_owned());
-    }
-    if brackets::is_deep(text, BRACKETS_DEPTH_MAX) {
-        return Err(format!("brackets are nested more than {BRACKETS_DEPTH_MAX} levels deep"));
-    }
-    Ok(())
-}
-
-/// Estimates the number of values in YAML. The parser keeps all tokens in memory before it returns the
-/// first value, so [`Strict`] would count them too late.
-fn count_values(text: &str) -> usize {
-    let (mut commas, mut others) = (0, 0);
-    for pair in text.as_bytes().windows(2) {
-        match pair {
-            [b',', _] => commas += 1,
-            [b':' | b'-' | b'?', b' ' | b'\t' | b'\r' | b'\n' | 0xc2 | 0xe2] | [b'[' | b'{', _] => {
-                others += 1
+        (Err(error), _) => Err(bad(match error.kind() {
+            ErrorKind::SeveralDocuments => {
+                "there are several YAML documents (after `---`): write them as one".to_owned()
             }
-            _ => {}
-        }
+            ErrorKind::TooManyValues => TOO_MANY_VALUES.to_owned(),
+            ErrorKind::Other => format!("the document is not valid YAML: {error}"),
+        })),
     }
-    usize::max(commas, others)
 }
 
 #[cfg(test)]
@@ -124,12 +86,6 @@ mod tests {
         let text = format!("{{\"a\": [{}null]}}", "null,".repeat(VALUES_MAX));
         let message = parse(&text).map(drop).unwrap_err().message;
         assert!(message.contains("too many values"), "{message}");
-    }
-
-    #[test]
-    fn values_of_yaml_are_counted_before_it_is_parsed() {
-        assert_eq!(count_values("a: [b,c,d,e]"), 3);
-        assert_eq!(count_values("- - a-b\n- c: http://d"), 4);
     }
 
     #[test]

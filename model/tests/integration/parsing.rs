@@ -137,7 +137,7 @@ fn nested_aliases_are_refused() {
         }
         let violations = Document::read(&text).unwrap_err();
         // Either the YAML parser or our own size limit refuses the document.
-        let refused = ["repetition", "aliases"].iter().any(|word| violations[0].message.contains(word));
+        let refused = violations[0].message.contains("aliases");
         assert_eq!(refused, large, "{levels}: {violations:?}");
     }
 }

@@ -305,8 +305,7 @@ pub(super) async fn export(node: Arc<Node>, call: Call) -> Answer {
     match call.query("format") {
         None | Some("json") => reply::tagged(StatusCode::OK, &document, config.revision, config.revision),
         Some("yaml") => {
-            let text =
-                model::yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
+            let text = yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
             let mut response = reply::tagged(StatusCode::OK, &document, config.revision, config.revision)?;
             let kind = http::HeaderValue::from_static("application/yaml");
             response.headers_mut().insert(http::header::CONTENT_TYPE, kind);

@@ -15,14 +15,15 @@ use syn::{
 
 /// For each crate of the workspace, the crates of the workspace that it may use.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("model", &[]),
+    ("yaml", &[]),
+    ("model", &["yaml"]),
     ("cache", &[]),
     ("limits", &[]),
     ("expression", &[]),
-    ("import", &["model"]),
+    ("import", &["model", "yaml"]),
     ("formats", &["expression"]),
     ("transcode", &[]),
-    ("contract", &["expression", "model", "panics"]),
+    ("contract", &["expression", "panics", "yaml"]),
     ("waf", &[]),
     (
         "gateway",
@@ -45,9 +46,12 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("journal", &[]),
     ("panics", &[]),
     ("raft", &["cluster-proto", "journal", "model", "panics"]),
-    ("ctl", &["import", "model", "waf"]),
-    ("node", &["cluster-proto", "gateway", "journal", "limits", "model", "panics", "raft", "traffic"]),
-    ("tests", &["limits"]),
+    ("ctl", &["import", "model", "waf", "yaml"]),
+    (
+        "node",
+        &["cluster-proto", "gateway", "journal", "limits", "model", "panics", "raft", "traffic", "yaml"],
+    ),
+    ("tests", &["limits", "yaml"]),
     ("chaos", &["tests"]),
     ("xtask", &[]),
     (
@@ -66,6 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "traffic",
             "transcode",
             "waf",
+            "yaml",
         ],
     ),
     (
@@ -81,7 +86,7 @@ const OWNED: [(&str, &[&str]); 7] = [
     ("bincode", &["raft"]),
     ("chitchat", &["fuzz", "node"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
-    ("prost", &["cluster-proto", "fuzz", "journal", "raft", "traffic"]),
+    ("prost", &["cluster-proto", "fuzz", "journal", "raft", "traffic", "yaml"]),
     // `waf` only implements the traits with which quick-xml reads. A test below checks that.
     ("tokio", &["ctl", "fuzz", "gateway", "microbench", "node", "panics", "raft", "waf"]),
 ];

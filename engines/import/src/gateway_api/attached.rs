@@ -1,7 +1,7 @@
 //! What other objects than a route say about its requests: gateways, listeners, and attached policies.
 
 use super::{Manifests, name, refers_to};
-use crate::{Effect, rule::Rule, yaml::Node};
+use crate::{Effect, node::Node, rule::Rule};
 
 impl Manifests<'_> {
     /// Reports what the gateways need besides routes.

@@ -5,9 +5,9 @@ use serde_json::{Map, Value, json};
 
 use super::Manifests;
 use crate::{
+    node::Node,
     rule::{Headers, Rewrite, Rule},
     text::without_expressions,
-    yaml::Node,
 };
 
 impl Manifests<'_> {

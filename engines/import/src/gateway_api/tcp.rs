@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Manifests, hosts, name};
-use crate::{Effect, yaml::Node};
+use crate::{Effect, node::Node};
 
 impl<'m> Manifests<'m> {
     /// Adds a TCP route.

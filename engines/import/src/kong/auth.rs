@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
-use crate::{Effect, Place, rule::Rule, yaml::Node};
+use crate::{Effect, Place, node::Node, rule::Rule};
 
 /// The credentials that a route accepts.
 #[derive(Debug, Default)]

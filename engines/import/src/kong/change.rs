@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 use super::Kong;
 use crate::{
     Effect, Place,
+    node::Node,
     rule::{Headers, Rewrite, Rule},
     text::{literal, milliseconds, without_expressions},
-    yaml::Node,
 };
 
 /// Splits `name:value`.

@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::json;
 
 use super::{Kong, identity, is_named, reference};
-use crate::{Effect, text, yaml::Node};
+use crate::{Effect, node::Node, text};
 
 /// The shortest API key that can be imported.
 const KEY_CHARS_MIN: usize = 8;

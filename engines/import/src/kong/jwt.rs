@@ -9,9 +9,9 @@ use x509_parser::{prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKe
 use super::{Kong, auth::Logins, identity};
 use crate::{
     Effect, Place,
+    node::Node,
     rule::Rule,
     text::{self, literal},
-    yaml::Node,
 };
 
 /// The shortest secret for HMAC, in bytes.

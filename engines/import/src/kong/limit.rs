@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::{Kong, identity, plugin::Plugin};
-use crate::{Place, rule::Rule, yaml::Node};
+use crate::{Place, node::Node, rule::Rule};
 
 /// The periods of `rate-limiting` with their lengths.
 const PERIODS: [(&str, &str); 4] = [("second", "1s"), ("minute", "1m"), ("hour", "1h"), ("day", "1d")];

@@ -6,7 +6,7 @@ use model::Kind;
 use serde_json::json;
 
 use super::{Kong, auth::Logins, is_named, reference};
-use crate::{Effect, rule::Rule, yaml::Node};
+use crate::{Effect, node::Node, rule::Rule};
 
 /// The object for which a plugin runs.
 #[derive(Debug, Clone, Copy)]

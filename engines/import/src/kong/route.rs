@@ -5,11 +5,11 @@ use serde_json::{Value, json};
 use super::{Kong, upstream};
 use crate::{
     host,
+    node::Node,
     path::{self, Path},
     pattern,
     rule::{Condition, Rewrite, Rule},
     text,
-    yaml::Node,
 };
 
 /// The order in which Kong tries routes (`router_flavor` `traditional_compatible`). Higher ones first.

@@ -5,9 +5,9 @@ use serde_json::{Map, Value, json};
 use super::{Kong, identity, is_named, reference};
 use crate::{
     address::{self, Address},
+    node::Node,
     rule::Rule,
     text::milliseconds,
-    yaml::Node,
 };
 use model::Kind;
 

@@ -1,6 +1,6 @@
 //! Turns rules into routes.
 
-use model::{Kind, yaml};
+use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::Output;

@@ -2,8 +2,8 @@
 
 use crate::{
     Effect,
+    node::{DEPTH_MAX, Node},
     output::Output,
-    yaml::{DEPTH_MAX, Node},
 };
 
 /// Adds the objects that labels in a Compose file describe.

@@ -9,9 +9,9 @@ use super::{Traefik, path, texts};
 use crate::{
     Effect,
     address::Address,
+    node::Node,
     rule::{Headers, Rule},
     text::{burst, milliseconds, without_expressions},
-    yaml::Node,
 };
 
 /// The option that finds the client's address behind proxies, with its replacement.

@@ -3,11 +3,11 @@
 
 use super::texts;
 use crate::{
+    node::Node,
     path::Path,
     pattern,
     rule::{Rewrite, Rule},
     text,
-    yaml::Node,
 };
 
 /// Applies a middleware to a rule with one condition. Returns `None` if its requests would need different

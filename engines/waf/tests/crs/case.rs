@@ -28,7 +28,7 @@ pub(crate) enum Expectation {
 /// Reads the last stage of each test in a file.
 pub(crate) fn read(path: &Path) -> Vec<Case> {
     let text = std::fs::read_to_string(path).unwrap();
-    let file: Value = serde_yaml_ng::from_str(&text).unwrap();
+    let file: Value = yaml::from_str(&text).unwrap();
     let tests = file["tests"].as_array().into_iter().flatten();
     tests
         .filter_map(|test| {

@@ -4,10 +4,13 @@
 //! 750, and `<<` merges maps. Python, Ruby and Ansible use YAML 1.1. So this module quotes every
 //! text that could be read as another type.
 
-use std::net::SocketAddrV4;
+use std::{fmt, net::SocketAddrV4};
 
-use serde::Serialize;
-use serde_yaml_ng::Value;
+use serde::{
+    Deserializer, Serialize,
+    de::{MapAccess, Visitor},
+};
+use serde_json::value::{RawValue, to_raw_value};
 
 /// The number of spaces for each level of indentation.
 const INDENT: usize = 2;
@@ -20,9 +23,10 @@ const SHORT_KEY_MAX: usize = 100;
 /// # Errors
 ///
 /// Fails if the value cannot be serialized.
-pub fn to_string<T: Serialize>(value: &T) -> Result<String, serde_yaml_ng::Error> {
+pub fn to_string<T: Serialize>(value: &T) -> serde_json::Result<String> {
     let mut text = String::new();
-    write(&serde_yaml_ng::to_value(value)?, 0, &mut text);
+    // Unlike `serde_json::Value`, JSON text keeps the order of the fields.
+    write(&to_raw_value(value)?, 0, &mut text)?;
     // The text of a map or list begins with a line break, which is only needed after a key.
     Ok(text.trim_start_matches(['\n', ' ']).to_owned() + "\n")
 }
@@ -34,59 +38,70 @@ pub fn word(text: &str) -> String {
 
 /// Writes the value after `key:` or `-`. A scalar is written in the same line. A map or list starts
 /// in the next line.
-fn write(value: &Value, indent: usize, to: &mut String) {
-    match value {
-        Value::Mapping(fields) if !fields.is_empty() => {
+fn write(value: &RawValue, indent: usize, to: &mut String) -> serde_json::Result<()> {
+    match value.get() {
+        json if json.starts_with('{') => {
+            let fields = serde_json::Deserializer::from_str(json).deserialize_map(FieldsVisitor)?;
+            if fields.is_empty() {
+                to.push_str(" {}");
+            }
             for (key, value) in fields {
-                line(indent, to);
-                let key = scalar(key);
+                new_line(indent, to);
+                let key = word(&key);
                 if key.chars().count() > SHORT_KEY_MAX {
                     to.push_str("? ");
                     to.push_str(&key);
-                    line(indent, to);
+                    new_line(indent, to);
                 } else {
                     to.push_str(&key);
                 }
                 to.push(':');
-                write(value, indent + INDENT, to);
+                write(value, indent + INDENT, to)?;
             }
         }
-        Value::Sequence(items) if !items.is_empty() => {
+        json if json.starts_with('[') => {
+            let items: Vec<&RawValue> = serde_json::from_str(json)?;
+            if items.is_empty() {
+                to.push_str(" []");
+            }
             for item in items {
-                line(indent, to);
+                new_line(indent, to);
                 to.push('-');
                 let start = to.len();
-                write(item, indent + INDENT, to);
+                write(item, indent + INDENT, to)?;
                 // Write the first field of a map in the same line as the dash.
                 if to[start..].starts_with('\n') {
                     to.replace_range(start..start + 1 + indent + INDENT, " ");
                 }
             }
         }
-        Value::String(text) if is_block(text) => block(text, indent, to),
-        value => {
-            to.push(' ');
-            to.push_str(&scalar(value));
-        }
+        json if json.starts_with('"') => match serde_json::from_str::<String>(json)? {
+            text if is_block(&text) => write_block(&text, indent, to),
+            text => to.extend([" ", &word(&text)]),
+        },
+        literal => to.extend([" ", literal]),
+    }
+    Ok(())
+}
+
+/// Collects the fields of a JSON object in their order.
+struct FieldsVisitor;
+
+impl<'de> Visitor<'de> for FieldsVisitor {
+    type Value = Vec<(String, &'de RawValue)>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
     }
 }
 
-fn line(indent: usize, to: &mut String) {
+fn new_line(indent: usize, to: &mut String) {
     to.push('\n');
     to.push_str(&" ".repeat(indent));
-}
-
-/// Formats a value that fits into one line.
-fn scalar(value: &Value) -> String {
-    match value {
-        Value::Null => "null".to_owned(),
-        Value::Bool(value) => value.to_string(),
-        Value::Number(number) => number.to_string(),
-        Value::String(text) => word(text),
-        Value::Sequence(_) => "[]".to_owned(),
-        Value::Mapping(_) => "{}".to_owned(),
-        Value::Tagged(tagged) => scalar(&tagged.value),
-    }
 }
 
 /// Returns true if every parser reads the unquoted text as a text, wherever it occurs.
@@ -158,10 +173,10 @@ fn is_block(text: &str) -> bool {
 }
 
 /// Writes a text as a block of lines (YAML 1.2, section 8.1.2).
-fn block(text: &str, indent: usize, to: &mut String) {
+fn write_block(text: &str, indent: usize, to: &mut String) {
     to.push_str(if text.ends_with('\n') { " |" } else { " |-" });
     for text in text.lines() {
-        line(indent.max(INDENT), to);
+        new_line(indent.max(INDENT), to);
         to.push_str(text);
     }
 }
@@ -208,6 +223,16 @@ url: https://a.example:80/b c
         assert_eq!(to_string(&value).unwrap(), text);
         assert_eq!(to_string(&json!("no")).unwrap(), "\"no\"\n");
         assert_eq!(to_string(&json!({})).unwrap(), "{}\n");
+    }
+
+    #[test]
+    fn fields_keep_their_order() {
+        #[derive(Serialize)]
+        struct Fields {
+            b: f64,
+            a: Option<bool>,
+        }
+        assert_eq!(to_string(&Fields { b: 1.5, a: None }).unwrap(), "b: 1.5\na: null\n");
     }
 
     /// Returns true if an unquoted text has another type than text, according to YAML 1.1
@@ -279,7 +304,7 @@ url: https://a.example:80/b c
         ) {
             let value = json!({ &text: [text, {"a": [text], &text: {"b": text}}] });
             let written = to_string(&value).unwrap();
-            let read: serde_json::Value = serde_yaml_ng::from_str(&written).unwrap();
+            let read: serde_json::Value = crate::from_str(&written).unwrap();
             prop_assert_eq!(read, value, "{}", written);
             prop_assert!(!(is_plain(&text) && is_other_type(&text)), "{}", text);
         }

@@ -1,0 +1,200 @@
+//! A serde deserializer for the tree. Plain scalars get their types from the core schema (YAML 1.2,
+//! section 10.3.2).
+
+use serde::{
+    de::{
+        Deserializer, IntoDeserializer, Visitor,
+        value::{MapDeserializer, SeqDeserializer, StrDeserializer},
+    },
+    forward_to_deserialize_any,
+};
+
+use crate::{
+    error::Error,
+    tree::{Content, Node},
+};
+
+/// Deserializes a node, and adds its path and position to errors.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeDeserializer<'a> {
+    node: &'a Node,
+    segment: PathSegment<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum PathSegment<'a> {
+    None,
+    Index(usize),
+    Key(&'a str),
+}
+
+impl<'a> NodeDeserializer<'a> {
+    pub(crate) fn root(node: &'a Node) -> Self {
+        Self { node, segment: PathSegment::None }
+    }
+
+    fn locate<T>(self, result: Result<T, Error>) -> Result<T, Error> {
+        result.map_err(|mut error| {
+            match self.segment {
+                PathSegment::None => {}
+                PathSegment::Index(index) => error.path.insert_str(0, &format!("[{index}]")),
+                PathSegment::Key(key) => error.path.insert_str(0, &format!(".{key:.100}")),
+            }
+            error.at(self.node.position)
+        })
+    }
+}
+
+fn scalar_text(node: &Node) -> Option<&str> {
+    match &node.content {
+        Content::Plain(text) | Content::String(text) => Some(text),
+        Content::List(_) | Content::Map(_) => None,
+    }
+}
+
+impl<'de> Deserializer<'de> for NodeDeserializer<'_> {
+    type Error = Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.locate(match &self.node.content {
+            Content::Plain(text) => visit_plain(text, visitor),
+            Content::String(text) => visitor.visit_str(text),
+            Content::List(items) => {
+                let items = items.iter().enumerate();
+                let items = items.map(|(index, node)| Self { node, segment: PathSegment::Index(index) });
+                SeqDeserializer::new(items).deserialize_any(visitor)
+            }
+            Content::Map(children) => {
+                let entries = children.as_chunks::<2>().0.iter().map(|[key, node]| {
+                    let segment = PathSegment::Key(scalar_text(key).unwrap_or("?"));
+                    (Self::root(key), Self { node, segment })
+                });
+                MapDeserializer::new(entries).deserialize_any(visitor)
+            }
+        })
+    }
+
+    /// Accepts any scalar, so that keys such as `200` need no quotes.
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match scalar_text(self.node) {
+            Some(text) => self.locate(visitor.visit_str(text)),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match &self.node.content {
+            Content::Plain(text) if is_null(text) => visitor.visit_none(),
+            _ => visitor.visit_some(self),
+        }
+    }
+
+    /// Supports only variants without content.
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        match scalar_text(self.node) {
+            Some(text) => self.locate(visitor.visit_enum(StrDeserializer::<Error>::new(text))),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char bytes byte_buf unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct identifier ignored_any
+    }
+}
+
+impl IntoDeserializer<'_, Error> for NodeDeserializer<'_> {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+fn is_null(text: &str) -> bool {
+    matches!(text, "" | "~" | "null" | "Null" | "NULL")
+}
+
+fn visit_plain<'de, V: Visitor<'de>>(text: &str, visitor: V) -> Result<V::Value, Error> {
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let is_negative = text.starts_with('-');
+    match (text, unsigned) {
+        _ if is_null(text) => visitor.visit_unit(),
+        ("true" | "True" | "TRUE", _) => visitor.visit_bool(true),
+        ("false" | "False" | "FALSE", _) => visitor.visit_bool(false),
+        (".nan" | ".NaN" | ".NAN", _) => visitor.visit_f64(f64::NAN),
+        (_, ".inf" | ".Inf" | ".INF") => {
+            visitor.visit_f64(if is_negative { f64::NEG_INFINITY } else { f64::INFINITY })
+        }
+        // `007` is octal in YAML 1.1 and decimal in YAML 1.2, so it stays a string.
+        _ if unsigned.len() > 1
+            && unsigned.starts_with('0')
+            && unsigned.bytes().all(|b| b.is_ascii_digit()) =>
+        {
+            visitor.visit_str(text)
+        }
+        _ => match parse_digits(unsigned).map(|number| if is_negative { -number } else { number }) {
+            Some(number) => match (u64::try_from(number), i64::try_from(number)) {
+                (Ok(number), _) => visitor.visit_u64(number),
+                (_, Ok(number)) => visitor.visit_i64(number),
+                _ => visitor.visit_i128(number),
+            },
+            None => match text.parse::<f64>() {
+                Ok(number) if number.is_finite() => visitor.visit_f64(number),
+                _ => visitor.visit_str(text),
+            },
+        },
+    }
+}
+
+/// Parses an integer without a sign.
+fn parse_digits(text: &str) -> Option<i128> {
+    let (radix, digits) = match text.split_at_checked(2) {
+        Some(("0x", digits)) => (16, digits),
+        Some(("0o", digits)) => (8, digits),
+        Some(("0b", digits)) => (2, digits),
+        _ => (10, text),
+    };
+    i128::from_str_radix(digits, radix).ok().filter(|_| !digits.starts_with(['+', '-']))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::{Value, json};
+
+    use crate::from_str;
+
+    #[test]
+    fn plain_scalars_have_the_types_of_the_core_schema() {
+        for (text, expected) in [
+            ("[~, null, True, false]", json!([null, null, true, false])),
+            ("[0, -5, +5, 0x1f, -0o17, 0b11, 1.5, 1e3]", json!([0, -5, 5, 31, -15, 3, 1.5, 1000.0])),
+            (
+                "[no, 007, 1_000, inf, 1e999, 0x, --1]",
+                json!(["no", "007", "1_000", "inf", "1e999", "0x", "--1"]),
+            ),
+            ("['1', \"true\", !!str 2, !!int '3']", json!(["1", "true", "2", 3])),
+            ("\u{feff}200: &a {b: }\ntrue: *a", json!({"200": {"b": null}, "true": {"b": null}})),
+            ("# empty", json!(null)),
+        ] {
+            assert_eq!(from_str::<Value>(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_type_error_has_a_path_and_a_position() {
+        let error = from_str::<BTreeMap<String, Vec<u8>>>("a:\n  - 1\n  - x").unwrap_err();
+        assert_eq!(error.to_string(), "a[1]: invalid type: string \"x\", expected u8 at line 3 column 5");
+    }
+}

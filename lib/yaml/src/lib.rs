@@ -1,0 +1,38 @@
+//! Reads and writes YAML with serde.
+//!
+//! [`from_str`] and [`from_str_seed`] read one YAML 1.2 document. They limit its depth and its
+//! number of values, including the copies that aliases make. [`to_string`] writes a document that
+//! has the same meaning in YAML 1.1 and YAML 1.2.
+
+mod deserialize;
+mod error;
+mod tree;
+mod write;
+
+use std::marker::PhantomData;
+
+use serde::de::{DeserializeOwned, DeserializeSeed};
+
+pub use self::{
+    error::{Error, ErrorKind},
+    tree::VALUES_MAX,
+    write::{to_string, word},
+};
+
+/// Parses a trusted document. For untrusted input, use [`from_str_seed`].
+///
+/// # Errors
+/// The text is not valid YAML, exceeds a limit, or does not match the type.
+pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+    from_str_seed(text, PhantomData)
+}
+
+/// Parses a document with a stateful deserializer. The seed must limit the bytes that it stores,
+/// because aliases can repeat a long string many times.
+///
+/// # Errors
+/// The text is not valid YAML, exceeds a limit, or is rejected by the seed.
+pub fn from_str_seed<T>(text: &str, seed: impl for<'de> DeserializeSeed<'de, Value = T>) -> Result<T, Error> {
+    let root = tree::parse(text)?;
+    seed.deserialize(deserialize::NodeDeserializer::root(&root))
+}

@@ -1,0 +1,246 @@
+//! Builds a tree from the events of the parser, and enforces the limits for untrusted input.
+
+use std::{cell::Cell, collections::HashMap, rc::Rc};
+
+use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Tag};
+use serde::de::Error as _;
+
+use crate::error::{Error, ErrorKind, Position};
+
+/// The maximum number of values (keys, scalars, lists and maps) in a document, with aliases
+/// expanded.
+pub const VALUES_MAX: usize = 4_000_000;
+/// The maximum nesting depth, with aliases expanded. `serde_json` has the same limit.
+const DEPTH_MAX: usize = 128;
+/// The maximum number of punctuation marks and line breaks between two events. The parser buffers
+/// all tokens of a collection in brackets, because the collection may turn out to be a key. Tokens
+/// are separated by such characters, so this limits the buffer.
+const LOOKAHEAD_MAX: usize = 2_000_000;
+
+/// A value. An alias shares the content of its anchor.
+#[derive(Clone)]
+pub(crate) struct Node {
+    pub(crate) position: Position,
+    pub(crate) content: Content,
+}
+
+#[derive(Clone)]
+pub(crate) enum Content {
+    /// A scalar whose type follows from its text, such as `5` or `true`.
+    Plain(Rc<str>),
+    /// A scalar that is always a string.
+    String(Rc<str>),
+    List(Rc<[Node]>),
+    /// Keys and values alternate.
+    Map(Rc<[Node]>),
+}
+
+/// Parses a text with at most one document. An empty text is null.
+pub(crate) fn parse(text: &str) -> Result<Node, Error> {
+    parse_with_limits(text.strip_prefix('\u{feff}').unwrap_or(text), VALUES_MAX, LOOKAHEAD_MAX)
+}
+
+fn parse_with_limits(text: &str, values_max: usize, lookahead_max: usize) -> Result<Node, Error> {
+    check_characters(text)?;
+    let lookahead = Cell::new(0);
+    let chars = text.chars().take_while(|char| {
+        lookahead.set(lookahead.get() + usize::from(char.is_ascii_punctuation() || char.is_ascii_control()));
+        lookahead.get() <= lookahead_max
+    });
+    let mut builder = Builder { values_max, ..Builder::default() };
+    for event in Parser::new_from_iter(chars) {
+        if lookahead.replace(0) > lookahead_max {
+            return Err(too_many_values());
+        }
+        let (event, span) = event.map_err(|error| match error.info() {
+            "recursion limit exceeded" => too_deep().at(position(error.marker())),
+            info => Error::custom(info).at(position(error.marker())),
+        })?;
+        let position = position(&span.start);
+        builder.add(event, position).map_err(|error| error.at(position))?;
+    }
+    let empty = || Node { position: Position { line: 1, column: 1 }, content: Content::Plain("".into()) };
+    Ok(builder.root.unwrap_or_else(empty))
+}
+
+/// Rejects control characters (YAML 1.2, section 5.1). The parser would take NUL for the end of the
+/// text, and ignore the rest.
+fn check_characters(text: &str) -> Result<(), Error> {
+    let is_forbidden = |char: char| char.is_control() && !matches!(char, '\t' | '\n' | '\r' | '\u{85}');
+    let Some(offset) = text.find(is_forbidden) else { return Ok(()) };
+    let before = &text[..offset];
+    let line = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|char| *char != '\n').count() + 1;
+    Err(Error::custom("control characters are not allowed").at(Position { line, column }))
+}
+
+fn position(marker: &Marker) -> Position {
+    Position { line: marker.line(), column: marker.col() + 1 }
+}
+
+fn too_many_values() -> Error {
+    Error::new(ErrorKind::TooManyValues, "the document has too many values")
+}
+
+fn too_deep() -> Error {
+    Error::custom(format_args!("values are nested more than {DEPTH_MAX} levels deep"))
+}
+
+/// The size of a node with its aliases expanded.
+#[derive(Clone, Copy)]
+struct Size {
+    values: usize,
+    depth: usize,
+}
+
+/// A list or map whose end was not read yet.
+struct OpenCollection {
+    position: Position,
+    anchor: usize,
+    children: Vec<Node>,
+    size: Size,
+}
+
+#[derive(Default)]
+struct Builder {
+    open: Vec<OpenCollection>,
+    root: Option<Node>,
+    /// Complete nodes by the id of their anchor. The id 0 means no anchor.
+    anchors: HashMap<usize, (Node, Size)>,
+    values: usize,
+    values_max: usize,
+}
+
+impl Builder {
+    fn add(&mut self, event: Event<'_>, position: Position) -> Result<(), Error> {
+        match event {
+            Event::DocumentStart(_) if self.root.is_some() => {
+                return Err(Error::new(ErrorKind::SeveralDocuments, "there is more than one document"));
+            }
+            Event::Scalar(text, style, anchor, tag) => {
+                self.count_value()?;
+                let is_plain = match core_type(tag.as_deref())? {
+                    Some(name) => matches!(name, "null" | "bool" | "int" | "float"),
+                    None => style == ScalarStyle::Plain,
+                };
+                let content = if is_plain { Content::Plain } else { Content::String }(Rc::from(&*text));
+                self.attach(Node { position, content }, Size { values: 1, depth: 0 }, anchor);
+            }
+            Event::Alias(anchor) => {
+                let anchored = self.anchors.get(&anchor).cloned();
+                let (node, size) = anchored.ok_or_else(|| Error::custom("an alias is inside its anchor"))?;
+                self.values += size.values;
+                if self.values > self.values_max {
+                    return Err(Error::custom("the aliases make this document too large"));
+                }
+                self.check_depth(size.depth)?;
+                self.attach(node, size, 0);
+            }
+            Event::SequenceStart(anchor, tag) | Event::MappingStart(anchor, tag) => {
+                self.count_value()?;
+                self.check_depth(1)?;
+                core_type(tag.as_deref())?;
+                let size = Size { values: 1, depth: 1 };
+                self.open.push(OpenCollection { position, anchor, children: Vec::new(), size });
+            }
+            Event::SequenceEnd => self.close(Content::List),
+            Event::MappingEnd => self.close(Content::Map),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn count_value(&mut self) -> Result<(), Error> {
+        self.values += 1;
+        if self.values > self.values_max { Err(too_many_values()) } else { Ok(()) }
+    }
+
+    fn check_depth(&self, added: usize) -> Result<(), Error> {
+        if self.open.len() + added > DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
+    }
+
+    fn close(&mut self, content: fn(Rc<[Node]>) -> Content) {
+        if let Some(OpenCollection { position, anchor, children, size }) = self.open.pop() {
+            self.attach(Node { position, content: content(children.into()) }, size, anchor);
+        }
+    }
+
+    /// Adds a complete node to its parent.
+    fn attach(&mut self, node: Node, size: Size, anchor: usize) {
+        if anchor > 0 {
+            self.anchors.insert(anchor, (node.clone(), size));
+        }
+        match self.open.last_mut() {
+            Some(parent) => {
+                parent.children.push(node);
+                parent.size.values += size.values;
+                parent.size.depth = parent.size.depth.max(size.depth + 1);
+            }
+            None => self.root = Some(node),
+        }
+    }
+}
+
+/// Returns the name in a standard tag, such as `str` for `!!str`. Custom tags are errors.
+fn core_type(tag: Option<&Tag>) -> Result<Option<&str>, Error> {
+    match tag {
+        Some(tag) if !tag.is_yaml_core_schema() => {
+            Err(Error::custom(format_args!("the tag {tag} is not supported: put the value in quotes")))
+        }
+        _ => Ok(tag.map(|tag| tag.suffix.as_str())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(text: &str) -> String {
+        parse(text).map(drop).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn errors_have_a_position() {
+        for (text, cause, position) in [
+            ("a: 1\nb: c: d", "not allowed", "line 2 column 5"),
+            ("a: 1\nb: \0\nc: 2", "control characters", "line 2 column 4"),
+            ("a: 1\n---\nb: 2", "more than one document", "line 2 column 1"),
+            ("a: !env B", "the tag !env", "line 1"),
+            ("a: &a [*a]", "inside its anchor", "line 1 column 8"),
+        ] {
+            let error = error(text);
+            assert!(error.contains(cause) && error.contains(position), "{text:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_depth_is_limited() {
+        assert!(parse(&("[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX))).is_ok());
+        for level in ["[", "{a: ", "[']',", "[\"\\\"]\",", "[ #]\n ", "[&a ']',", "{a: '}', b: ", "- ", "? "]
+        {
+            let error = error(&level.repeat(100_000));
+            assert!(error.contains("nested"), "{level:?}: {error}");
+        }
+        let aliases: String = (1..200).map(|at| format!("a{at}: &a{at} [*a{}]\n", at - 1)).collect();
+        assert!(error(&format!("a0: &a0 x\n{aliases}")).contains("nested"));
+    }
+
+    #[test]
+    fn the_number_of_values_is_limited_with_aliases_expanded() {
+        let parse = |text: &str| parse_with_limits(text, 10, LOOKAHEAD_MAX).map(drop);
+        assert_eq!(parse(&"- a\n".repeat(9)), Ok(()));
+        assert_eq!(parse(&"- a\n".repeat(10)).unwrap_err().kind(), ErrorKind::TooManyValues);
+        assert_eq!(parse("[&a [1, 2], *a, *a]"), Ok(()));
+        assert!(parse("[&a [1, 2], *a, *a, *a]").unwrap_err().to_string().contains("aliases"));
+    }
+
+    #[test]
+    fn the_parser_buffers_a_limited_number_of_tokens() {
+        let parse = |text: &str| parse_with_limits(text, VALUES_MAX, 100).map(drop);
+        assert_eq!(parse(&"- [a, b]\n".repeat(1_000)), Ok(()));
+        for token in ["a,", "&a ", "*a ", "! ", "a #\n ", "[],"] {
+            let error = parse(&format!("[{}]", token.repeat(1_000))).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::TooManyValues, "{token:?}: {error}");
+        }
+    }
+}
