@@ -38,6 +38,7 @@ use crate::{
         providers::{self, ProviderMetrics},
     },
     policy::{
+        Catalog, InstalledPolicies, StartContext, StateMap,
         cache::NodeCache,
         provider::{
             Providers,
@@ -95,6 +96,7 @@ impl Gateway {
     /// the gateway accepts requests.
     pub fn start(
         settings: Settings,
+        catalog: Catalog,
         mut config: watch::Receiver<Arc<Config>>,
         registry: &Registry,
     ) -> Result<Self, Error> {
@@ -106,7 +108,7 @@ impl Gateway {
         let context = CompileContext::new(names.clone(), settings.zone.clone());
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
         let listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string()).chain(tls);
-        let mut initial = Plan::beginning(Tickets::new(settings.tls_tickets), context);
+        let mut initial = Plan::beginning(catalog, Tickets::new(settings.tls_tickets), context);
         initial.listeners = Some(Arc::new(listeners.collect()));
         let (providers, new_providers) = Providers::new(settings.logouts.clone(), settings.refreshes.clone());
         initial.around.providers = providers.clone();
@@ -124,6 +126,7 @@ impl Gateway {
         let folder = settings.data.as_ref().map(|data| data.join("keys"));
         let figures = ProviderMetrics::new(registry)?;
         providers::start(new_providers, settings.dns_servers.clone(), folder, figures, ended.clone())?;
+        start_policy_types(&plan, &settings, registry)?;
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || install(&plan, &first, &publish, &failures));
         let settings = Arc::new(settings);
         let cache = NodeCache::new(&settings.limits, settings.changed_pages.clone());
@@ -166,6 +169,12 @@ impl Gateway {
     /// Returns the state of the config, as a channel that reports changes.
     pub fn installed(&self) -> watch::Receiver<Installed> {
         self.installed.clone()
+    }
+
+    /// Returns the state of this Rust type that a policy type has created. Returns `None` if the catalog
+    /// has no such policy type.
+    pub fn policy_state<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.plan.load().policy_state.get()
     }
 
     /// Returns the Plan that new requests use.
@@ -261,6 +270,34 @@ impl Gateway {
     pub async fn drain(self, grace: Duration) {
         self.server.drain(grace).await;
     }
+}
+
+/// Starts each policy type, and puts the state that the types have created into the Plan.
+fn start_policy_types(
+    plan: &Arc<ArcSwap<Plan>>,
+    settings: &Settings,
+    registry: &Registry,
+) -> Result<(), Error> {
+    let (mut started, mut state) = (Plan::clone(&plan.load()), StateMap::default());
+    // The handle is weak, because the state in the Plan may keep it.
+    let current = Arc::downgrade(plan);
+    let policies = InstalledPolicies::new(move |visit| {
+        if let Some(plan) = current.upgrade() {
+            plan.load().stats().for_each(|(name, stats)| visit(name, stats));
+        }
+    });
+    let mut node = StartContext {
+        limits: &settings.limits,
+        workers: settings.worker_count(),
+        inputs: &settings.policy_inputs,
+        registry,
+        policies,
+        state: &mut state,
+    };
+    started.catalog.iter().try_for_each(|kind| (kind.start)(&mut node))?;
+    started.policy_state = Arc::new(state);
+    plan.store(Arc::new(started));
+    Ok(())
 }
 
 /// Exports the counts of the workers. `others` belong to other threads.

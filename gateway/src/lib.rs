@@ -51,12 +51,13 @@ pub use observe::{
 };
 pub use plan::{Plan, check::check};
 pub use policy::{
+    Catalog,
     cache::{Mark, NodeCache, PageAddress, PurgeKind, Purges},
     provider::{
         Logout,
         refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},
     },
-    types as policy_types,
+    standard_policies,
     waf::AttackLog,
 };
 pub use settings::{AuditLog, Settings};

@@ -35,13 +35,13 @@ use crate::{
     message::{matcher::Head, reading::Reading},
     plan::{metrics::RouteCounts, router::Router},
     policy::{
-        GroupedPolicy,
+        BuildContext, Catalog, GroupedPolicy, Purpose, StateMap,
         caller::AccessToken,
         directory::Directory,
-        figures::Figures,
         known_keys::{Digest, KnownKey, KnownKeys},
         provider::Providers,
         revocations::Revocations,
+        stats::PolicyStats,
     },
     tls::{certificates::Certificates, tickets::Tickets},
     upstream::{
@@ -67,6 +67,10 @@ pub struct Plan {
     /// The upstreams with active health checks.
     pub(crate) checked: OrdSet<Name>,
     pub(crate) policies: Map<Name, Arc<GroupedPolicy>>,
+    /// The types that policies can have.
+    pub(crate) catalog: Catalog,
+    /// The state that the policy types have created when the data plane started.
+    pub(crate) policy_state: Arc<StateMap>,
     /// The identity providers of policies, whose keys are not part of the config.
     pub(crate) providers: Arc<Providers>,
     /// The number of upstreams whose targets get a PROXY header with the client's address.
@@ -114,13 +118,19 @@ pub struct Matched<'p> {
 impl Plan {
     /// Creates the Plan of an empty config. Plans created from it never look up host names of
     /// targets.
-    pub fn empty() -> Self {
-        Self::beginning(Tickets::off(), CompileContext::new(Names::new().0, None))
+    pub fn new(catalog: Catalog) -> Self {
+        Self::beginning(catalog, Tickets::off(), CompileContext::new(Names::new().0, None))
+    }
+
+    /// Creates the Plan of an empty config, with the standard policy types.
+    #[cfg(test)]
+    pub(crate) fn empty() -> Self {
+        Self::new(crate::policy::standard_policies())
     }
 
     /// Creates the Plan of an empty config with these session tickets and dependencies of
     /// upstreams.
-    pub(crate) fn beginning(tickets: Arc<Tickets>, around: CompileContext) -> Self {
+    pub(crate) fn beginning(catalog: Catalog, tickets: Arc<Tickets>, around: CompileContext) -> Self {
         let hasher = RandomState::new();
         Self {
             config: Config::default(),
@@ -128,6 +138,8 @@ impl Plan {
             upstreams: Map::with_hasher(hasher.clone()),
             checked: OrdSet::new(),
             policies: Map::with_hasher(hasher.clone()),
+            catalog,
+            policy_state: Arc::default(),
             providers: Providers::detached(),
             proxy_protocol_upstreams: 0,
             keys: KnownKeys::new(hasher.clone()),
@@ -148,6 +160,16 @@ impl Plan {
             limits: Arc::default(),
             route_counts: Arc::new(RouteCounts::new(1)),
             is_trial: false,
+        }
+    }
+
+    /// Returns the context in which this data plane compiles the policies of `config`.
+    pub(crate) fn build_context<'a>(&'a self, config: &'a Config) -> BuildContext<'a> {
+        BuildContext {
+            purpose: if self.is_trial { Purpose::Trial } else { Purpose::Serve },
+            providers: Some(&self.providers),
+            node: Some(&self.policy_state),
+            ..BuildContext::check(&self.catalog, config)
         }
     }
 
@@ -216,8 +238,8 @@ impl Plan {
     }
 
     /// Returns the counters of all policies that have them, with the policies' names.
-    pub(crate) fn figures(&self) -> impl Iterator<Item = (&Name, &Arc<Figures>)> {
-        self.policies.iter().filter_map(|(name, policy)| Some((name, policy.figures()?)))
+    pub(crate) fn stats(&self) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
+        self.policies.iter().filter_map(|(name, policy)| Some((name, policy.stats()?)))
     }
 }
 

@@ -91,6 +91,8 @@ pub struct Settings {
     /// Gets the cached pages that clients have changed, for the caches of the other nodes. By default,
     /// nobody gets them.
     pub changed_pages: mpsc::Sender<Mark>,
+    /// Values for policy types, which look them up by their Rust type when the data plane starts.
+    pub policy_inputs: http::Extensions,
     /// Gets a record of each request, with its route, consumer and targets. Each worker sends a batch at
     /// least every second. `None`: nothing is counted.
     pub traffic: Option<SyncSender<traffic::Batch>>,
@@ -135,6 +137,7 @@ impl Settings {
             logouts: mpsc::channel(1).0,
             refreshes: mpsc::channel(1).0,
             changed_pages: mpsc::channel(1).0,
+            policy_inputs: http::Extensions::new(),
             traffic: None,
             samples: Arc::default(),
             challenges: Arc::default(),

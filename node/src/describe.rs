@@ -21,7 +21,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Prints the description. Creates the folder `data` for a temporary node.
 pub(crate) async fn run(data: PathBuf) -> anyhow::Result<()> {
     let metrics = list_metrics(&data).await?;
-    let schema = model::schema::document(&gateway::policy_types());
+    let schema = model::schema::document(&gateway::standard_policies().schemas());
     terminal::print(json!({"schema": schema, "settings": list_settings(), "metrics": metrics}));
     Ok(())
 }

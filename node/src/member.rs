@@ -120,7 +120,11 @@ fn find_violations(config: &Config, change: &Change) -> Vec<Violation> {
                 .take_while(|(path, _)| path.starts_with(&part))
                 .any(|(_, same)| *same == violation.message)
     };
-    violations.extend(gateway::check(config, change).into_iter().filter(|violation| !is_found(violation)));
+    violations.extend(
+        gateway::check(&gateway::standard_policies(), config, change)
+            .into_iter()
+            .filter(|violation| !is_found(violation)),
+    );
     violations.sort();
     violations.dedup();
     violations
@@ -323,7 +327,7 @@ mod tests {
         let name = Name::new("u").unwrap();
         let doc = document::canonical(&spec);
         let change = Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Upstream, name, doc }] };
-        assert!(!gateway::check(&Config::default(), &change).is_empty());
+        assert!(!gateway::check(&gateway::standard_policies(), &Config::default(), &change).is_empty());
         let found = violations(&Config::default(), &change);
         let places: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
         assert_eq!(places, ["upstreams.u.targets[0].address"], "{found:?}");

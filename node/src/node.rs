@@ -189,7 +189,7 @@ pub(crate) async fn run(settings: Settings, registry: gateway::Registry) -> anyh
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();
     let findings = Findings::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
-    let gateway = Gateway::start(proxy, storage.config(), &registry)
+    let gateway = Gateway::start(proxy, gateway::standard_policies(), storage.config(), &registry)
         .with_context(|| format!("serve clients on {}", settings.proxy))?;
     if let Some(address) = gateway.address_tls() {
         tracing::info!(%address, "serving clients over TLS");

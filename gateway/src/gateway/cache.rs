@@ -6,7 +6,10 @@ use tokio::task::JoinError;
 use super::Gateway;
 use crate::{
     plan::Plan,
-    policy::cache::{self, PageAddress},
+    policy::{
+        PolicyType,
+        cache::{CachePolicy, PageAddress},
+    },
 };
 
 impl Gateway {
@@ -48,7 +51,7 @@ fn find_route(plan: &Plan, url: &str) -> (String, Option<NotStored>) {
         );
     };
     let mut policies = route.spec.policies.iter().filter_map(|name| config.policies.get(name));
-    let has_cache = policies.any(|policy| policy.spec.kind == cache::KIND);
+    let has_cache = policies.any(|policy| policy.spec.kind == CachePolicy::NAME);
     let why = format!("a GET request without headers takes the route {name}, which has no `cache` policy");
     (name.to_string(), (!has_cache).then(|| NotStored { reason: "no-policy".into(), why }))
 }

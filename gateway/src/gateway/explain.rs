@@ -27,17 +27,14 @@ use crate::{
     observe::metrics::Metrics,
     plan::{Matched, Plan, explain::ParsedRequest, own_routes},
     policy::{
-        self, Context, Policy, authorize,
+        BuildContext, Explain, Policy, Purpose,
         cache::NodeCache,
         caller::{Caller, CallerFact},
-        client_certificate,
         exchange::{Exchange, Verdict},
-        forward_auth,
         hooks::Hooks,
         outbound::{Outbound, Outcome},
-        rank,
         rest::NoRest,
-        waf::{self, AttackLog},
+        waf::AttackLog,
     },
     settings::Settings,
 };
@@ -117,15 +114,6 @@ impl Outbound for Nowhere {
     }
 }
 
-/// Returns why policies of this type can't be checked, although they may find the caller.
-fn obstacle(kind: &str) -> Option<&'static str> {
-    match kind {
-        client_certificate::KIND => Some("it needs the client's certificate"),
-        forward_auth::KIND => Some("it would ask an upstream: see `gwctl route try`"),
-        _ => None,
-    }
-}
-
 impl<'p> Checks<'p> {
     fn new(plan: &'p Plan, settings: &'p Settings) -> Self {
         let mut strict = plan.config().clone();
@@ -187,10 +175,10 @@ impl<'p> Checks<'p> {
                 policy.result = PolicyResult::NotReached;
                 continue;
             }
-            match obstacle(&policy.kind) {
-                Some(why) => policy.why = Some(why.to_owned()),
-                None if rank(&policy.kind) > rank(authorize::KIND) && policy.kind != waf::KIND => continue,
-                None => self.check(policy, &mut exchange).await,
+            match self.plan.catalog.get(&policy.kind).map(|kind| kind.explain) {
+                Some(Explain::Run) => self.check(policy, &mut exchange).await,
+                Some(Explain::Unable(why)) => policy.why = Some(why.to_owned()),
+                Some(Explain::Skip) | None => continue,
             }
             let is_by_rule = [Reason::RuleDenied, Reason::ScopeMissing].map(Reason::as_str);
             match policy.result {
@@ -267,9 +255,8 @@ impl<'p> Checks<'p> {
 
     /// Compiles a policy once more, so that it has counts of its own.
     fn compile(&self, name: &Name, config: &Config) -> Option<Arc<dyn Policy>> {
-        let providers = Some(&self.plan.providers);
-        let context = Context { config: Some(config), providers, is_trial: true, ..Context::default() };
-        policy::build(name, &config.policies.get(name)?.spec, context).ok()
+        let context = BuildContext { purpose: Purpose::Explain, ..self.plan.build_context(config) };
+        context.build(name, &config.policies.get(name)?.spec).ok()
     }
 
     async fn decide(&self, policy: &dyn Policy, exchange: &mut Exchange<'_>) -> Decision {

@@ -35,6 +35,7 @@ use crate::{
     base::rate_limits::RateLimits,
     message::{h1, header_map},
     plan::Plan,
+    policy::Catalog,
     settings::Settings,
 };
 
@@ -66,14 +67,20 @@ fn failed(error: impl std::fmt::Display) -> TrialError {
 ///
 /// # Errors
 /// If the request or the config is not valid, or nothing can listen on the loopback address.
-pub async fn run(settings: Settings, config: Config, request: &TrialRequest) -> Result<Trial, TrialError> {
-    tokio::time::timeout(TIMEOUT, run_untimed(settings, config, request))
+pub async fn run(
+    settings: Settings,
+    catalog: Catalog,
+    config: Config,
+    request: &TrialRequest,
+) -> Result<Trial, TrialError> {
+    tokio::time::timeout(TIMEOUT, run_untimed(settings, catalog, config, request))
         .await
         .unwrap_or_else(|_| Err(failed("it took longer than 60 s")))
 }
 
 async fn run_untimed(
     settings: Settings,
+    catalog: Catalog,
     config: Config,
     request: &TrialRequest,
 ) -> Result<Trial, TrialError> {
@@ -87,9 +94,9 @@ async fn run_untimed(
     };
     let route = {
         let (config, limits) = (config.clone(), Arc::new(settings.limits.clone()));
+        let empty = Plan::new(catalog.clone());
         let compiling = panics::spawn_blocking(move || {
-            let mut plan =
-                Plan::empty().install(&config).map_err(|error| TrialError::Config(error.to_string()))?;
+            let mut plan = empty.install(&config).map_err(|error| TrialError::Config(error.to_string()))?;
             plan.limits = limits;
             Ok(plan.explain(&explained).route)
         });
@@ -98,11 +105,11 @@ async fn run_untimed(
     let mut config = only(&config, route.as_ref());
     let (log, mut recorders) = (Log::default(), JoinSet::new());
     let relay = match &route {
-        Some(route) => divert(&settings, &mut config, route, request, &log, &mut recorders).await?,
+        Some(route) => divert(&settings, &catalog, &mut config, route, request, &log, &mut recorders).await?,
         None => None,
     };
     let problems = Problems::default();
-    let gateway = start(&Settings { log: Some(problems.log()), ..settings }, config, false)?;
+    let gateway = start(&Settings { log: Some(problems.log()), ..settings }, &catalog, config, false)?;
     let response = message::exchange(gateway.address(), message, is_tls).await.map_err(failed)?;
     let response = message::record_response(response).await.map_err(failed)?;
     recorders.shutdown().await;
@@ -156,7 +163,12 @@ fn only(config: &Config, route: Option<&Name>) -> Config {
 
 /// Starts a data plane with one worker on the loopback address. Only the relay gateway passes on
 /// headers about the identity of a client: they come from the first gateway.
-fn start(settings: &Settings, mut config: Config, is_relay: bool) -> Result<Gateway, TrialError> {
+fn start(
+    settings: &Settings,
+    catalog: &Catalog,
+    mut config: Config,
+    is_relay: bool,
+) -> Result<Gateway, TrialError> {
     // A trial is no traffic, so nobody else gets traces and log lines of it.
     config.sinks = Objects::default();
     let mut settings = settings.clone();
@@ -174,7 +186,8 @@ fn start(settings: &Settings, mut config: Config, is_relay: bool) -> Result<Gate
     settings.samples = Arc::default();
     settings.is_trial = true;
     let (_, configs) = watch::channel(Arc::new(config));
-    let gateway = Gateway::start(settings, configs, &super::Registry::new()).map_err(failed)?;
+    let gateway =
+        Gateway::start(settings, catalog.clone(), configs, &super::Registry::new()).map_err(failed)?;
     let error = gateway.installed().borrow().error.clone();
     error.map_or(Ok(gateway), |error| Err(TrialError::Config(error)))
 }
@@ -183,6 +196,7 @@ fn start(settings: &Settings, mut config: Config, is_relay: bool) -> Result<Gate
 /// if they do.
 async fn divert(
     settings: &Settings,
+    catalog: &Catalog,
     config: &mut Config,
     route: &Name,
     request: &TrialRequest,
@@ -208,8 +222,9 @@ async fn divert(
     let mut secret = [0; 16];
     aws_lc_rs::rand::fill(&mut secret).map_err(failed)?;
     let secret = format!("{:032x}", u128::from_be_bytes(secret));
-    let relay =
-        is_relayed.then(|| start(settings, relay_config(config, &spec, &secret)?, true)).transpose()?;
+    let relay = is_relayed
+        .then(|| start(settings, catalog, relay_config(config, &spec, &secret)?, true))
+        .transpose()?;
     let writing: Vec<String> = spec
         .compose
         .iter()

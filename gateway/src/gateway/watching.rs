@@ -11,7 +11,6 @@ use crate::{
         queue::SinkState,
         tap::{Tap, TapBatch, TapError},
     },
-    policy::grpc_web,
 };
 
 impl Gateway {
@@ -42,12 +41,10 @@ impl Gateway {
         let opening = self.server.taps.clone().open(id.to_owned(), filter.clone());
         let (plan, has_headers) = (self.plan.load_full(), filter.headers);
         let read = move |tap: &Tap| {
-            // A policy can read keys and tokens from a header with any name. Only `grpc-web` reads others.
-            let policies =
-                plan.config.policies.iter().filter(|(_, policy)| policy.spec.kind != grpc_web::KIND);
-            let policies =
-                policies.take_while(|_| has_headers).filter_map(|(name, _)| plan.policies.get(name));
-            let credentials: Vec<HeaderName> = policies.flat_map(|policy| policy.reads()).cloned().collect();
+            // A policy can read keys and tokens from a header with any name.
+            let policies = plan.policies.values().take_while(|_| has_headers);
+            let credentials: Vec<HeaderName> =
+                policies.flat_map(|policy| policy.credential_headers()).cloned().collect();
             tap.read(&credentials)
         };
         async move {

@@ -8,7 +8,7 @@ use model::{Change, Config, Kind, Name, Op, Violation};
 use crate::{
     base::{packed, violations::Violations},
     plan::{install, own_routes, sinks::Sinks},
-    policy::{self, client_certificate, waf},
+    policy::{self, BuildContext, Catalog, client_certificate, waf},
     tls,
     upstream::{compiled::TargetHost, token, transport},
 };
@@ -17,7 +17,7 @@ use crate::{
 /// detect: in policies and their overrides by groups, patterns, rewrites, header names and
 /// addresses. The time is proportional to the change, plus one look at each group for each changed
 /// policy.
-pub fn check(config: &Config, change: &Change) -> Vec<Violation> {
+pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
     let mut after = config.clone();
     // The base revision is checked elsewhere. This applies the change in any case.
     after.apply(&Change { base: after.revision, ops: change.ops.clone() });
@@ -46,7 +46,7 @@ pub fn check(config: &Config, change: &Change) -> Vec<Violation> {
             }
             Kind::Route => {
                 if let Some(entry) = after.routes.get(name)
-                    && let Err(more) = install::compile_route(name, entry, &after)
+                    && let Err(more) = install::compile_route(catalog, name, entry, &after)
                 {
                     violations.extend(more);
                 }
@@ -80,12 +80,12 @@ pub fn check(config: &Config, change: &Change) -> Vec<Violation> {
             Kind::Consumer | Kind::Key | Kind::Revocation | Kind::RotatingKey => {}
         }
     }
-    policies.into_iter().for_each(|name| check_policy(&after, name, &mut violations));
+    policies.into_iter().for_each(|name| check_policy(catalog, &after, name, &mut violations));
     if has_changed_sinks {
         // Headers of sinks can contain secrets.
         Sinks::default().install(&after, &mut violations);
     }
-    check_routes_of_policies(config, &after, change, &mut violations);
+    check_routes_of_policies(catalog, config, &after, change, &mut violations);
     let mut violations = violations.into_vec();
     violations.sort();
     violations.dedup();
@@ -112,11 +112,11 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
 }
 
 /// Checks a policy and its overrides by groups.
-fn check_policy(after: &Config, name: &Name, violations: &mut Violations) {
+fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut Violations) {
     let Some(entry) = after.policies.get(name) else { return };
-    let context = policy::Context { config: Some(after), ..policy::Context::default() };
+    let context = BuildContext::check(catalog, after);
     // While it exists, its overrides share its compiled files.
-    let _base = match policy::build(name, &entry.spec, context) {
+    let _base = match context.build(name, &entry.spec) {
         Ok(base) => base,
         Err(more) => return violations.extend(more),
     };
@@ -132,13 +132,19 @@ fn check_policy(after: &Config, name: &Name, violations: &mut Violations) {
 
 /// Checks everything else that is compiled again when policies change: the routes that the gateway adds
 /// for them, and the routes and steps of policies with a new type.
-fn check_routes_of_policies(before: &Config, after: &Config, change: &Change, violations: &mut Violations) {
+fn check_routes_of_policies(
+    catalog: &Catalog,
+    before: &Config,
+    after: &Config,
+    change: &Change,
+    violations: &mut Violations,
+) {
     let put = change.ops.iter().filter(|op| matches!(op, Op::Put { kind: Kind::Policy, .. }));
     let put: BTreeSet<&Name> = put.map(|op| op.target().1).collect();
     if put.is_empty() {
         return;
     }
-    if let Err(more) = own_routes::compile(after) {
+    if let Err(more) = own_routes::compile(catalog, after) {
         violations.extend(more);
     }
     let kind = |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());
@@ -147,7 +153,7 @@ fn check_routes_of_policies(before: &Config, after: &Config, change: &Change, vi
         let mut steps = entry.spec.compose.iter().flat_map(|compose| compose.steps.values());
         let is_affected = entry.spec.policies.iter().any(is_retyped)
             || steps.any(|step| step.policies.iter().any(is_retyped));
-        if is_affected && let Err(more) = install::compile_route(name, entry, after) {
+        if is_affected && let Err(more) = install::compile_route(catalog, name, entry, after) {
             violations.extend(more);
         }
     }
@@ -173,6 +179,10 @@ fn dependent_policies<'c>(after: &'c Config, change: &Change) -> BTreeSet<&'c Na
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn check(config: &Config, change: &Change) -> Vec<Violation> {
+        super::check(&policy::standard_policies(), config, change)
+    }
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: doc.as_bytes().into() }

@@ -8,8 +8,11 @@ use model::{Code, Config, Entry, Kind, Name, Violation, objects::Diff};
 
 use crate::{
     base::violations::Violations,
-    plan::{Action, CompiledRoute, Plan, own_routes, tcp::CompiledTcpRoute},
-    policy::{Context, GroupedPolicy, any_of, login, token_issuer},
+    plan::{Action, CompiledRoute, Plan, own_routes, route::PolicyKinds, tcp::CompiledTcpRoute},
+    policy::{
+        BuildContext, Catalog, GroupedPolicy, PolicyType, any_of::AnyOf, login::LoginPolicy,
+        token_issuer::TokenIssuer,
+    },
     tls,
     upstream::compiled::CompiledUpstream,
 };
@@ -50,7 +53,7 @@ impl fmt::Display for MoreCount {
 impl Plan {
     /// Creates the Plan of `config`, and reuses everything that has not changed. The time is
     /// proportional to the changes, with two exceptions: all routes are examined if a policy or
-    /// upstream was deleted or a policy has a new type or phase, and all upstreams are examined if
+    /// upstream was deleted or a policy has a new type or stage, and all upstreams are examined if
     /// a certificate has changed.
     pub fn install(&self, config: &Config) -> Result<Plan, CompileError> {
         let mut next = self.clone();
@@ -92,11 +95,11 @@ impl Plan {
         next.install_routes(config, &mut violations);
         let has_same_policies = self.config.policies.ptr_eq(&config.policies);
         if !has_same_policies || !self.config.rotating_keys.ptr_eq(&config.rotating_keys) {
-            match own_routes::compile(config) {
+            match own_routes::compile(&self.catalog, config) {
                 Ok(router) => next.own_router = router,
                 Err(more) => violations.extend(more),
             }
-            next.has_logins = config.policies.values().any(|policy| policy.spec.kind == login::KIND);
+            next.has_logins = config.policies.values().any(|policy| policy.spec.kind == LoginPolicy::NAME);
         }
         next.install_consumers(config);
         next.install_revocations(config);
@@ -198,7 +201,7 @@ impl Plan {
         self.proxy_protocol_upstreams -= usize::from(old.as_ref().is_some_and(announces));
     }
 
-    /// Returns `true` if a policy was deleted, or has a new type or phase. This changes the order of
+    /// Returns `true` if a policy was deleted, or has a new type or stage. This changes the order of
     /// policies in routes.
     fn install_policies(&mut self, config: &Config, violations: &mut Violations) -> bool {
         let mut changed = false;
@@ -224,21 +227,15 @@ impl Plan {
         stale.extend(dependent_policies(&self.config, config));
         // An `any-of` policy contains other compiled policies, so these come first.
         let contains_others =
-            |name: &&Name| config.policies.get(*name).is_some_and(|entry| entry.spec.kind == any_of::KIND);
+            |name: &&Name| config.policies.get(*name).is_some_and(|entry| entry.spec.kind == AnyOf::NAME);
         let (last, first): (Vec<&Name>, Vec<&Name>) = stale.into_iter().partition(contains_others);
         for name in first.into_iter().chain(last) {
             let Some(entry) = config.policies.get(name) else { continue };
             let before = self.policies.get(name).map(|before| &**before);
-            let context = Context {
-                config: Some(config),
-                providers: Some(&self.providers),
-                compiled: Some(&self.policies),
-                is_trial: self.is_trial,
-                ..Context::default()
-            };
+            let context = BuildContext { compiled: Some(&self.policies), ..self.build_context(config) };
             match GroupedPolicy::build(name, &entry.spec, before, context) {
                 Ok(policy) => {
-                    changed |= before.is_some_and(|before| before.phase != policy.phase);
+                    changed |= before.is_some_and(|before| before.stage != policy.stage);
                     self.policies.insert(name.clone(), Arc::new(policy));
                 }
                 Err(more) => violations.extend(more),
@@ -280,7 +277,7 @@ impl Plan {
     }
 
     /// Compiles routes again after an upstream or policy that they refer to was deleted, or after a
-    /// policy got a new type or phase.
+    /// policy got a new type or stage.
     fn install_dependents(&mut self, config: &Config, violations: &mut Violations) {
         for (name, entry) in &config.routes {
             let Some(route) = self.routes.get(name) else { continue };
@@ -299,12 +296,12 @@ impl Plan {
         config: &Config,
         violations: &mut Violations,
     ) {
-        let compiled = compile_route(name, entry, config);
+        let compiled = compile_route(&self.catalog, name, entry, config);
         let mut route = match compiled {
             Ok(route) => route,
             Err(more) => return violations.extend(more),
         };
-        route.policies.sort_by_key(|name| self.policies.get(name).map(|policy| policy.phase));
+        route.policies.sort_by_key(|name| self.policies.get(name).map(|policy| policy.stage));
         if let Some(old) = self.routes.get(name) {
             // The route keeps its counters.
             route.counter_index = old.counter_index.clone();
@@ -438,14 +435,15 @@ fn dependent_policies<'a>(old: &'a Config, new: &'a Config) -> BTreeSet<&'a Name
 
 /// Compiles a route of `config`.
 pub(crate) fn compile_route(
+    catalog: &Catalog,
     name: &Name,
     entry: &Entry<model::Route>,
     config: &Config,
 ) -> Result<CompiledRoute, Vec<Violation>> {
-    let kind = |policy: &Name| config.policies.get(policy).map(|entry| entry.spec.kind.as_str());
-    let mut route = CompiledRoute::compile(name, entry, kind)?;
+    let kinds = PolicyKinds { catalog, config };
+    let mut route = CompiledRoute::compile(name, entry, &kinds)?;
     if let Some(index) =
-        entry.spec.policies.iter().position(|policy| kind(policy) == Some(token_issuer::KIND))
+        entry.spec.policies.iter().position(|policy| kinds.name(policy) == Some(TokenIssuer::NAME))
     {
         let message =
             "is of the type token-issuer, which needs no route: name a jwt policy that accepts its tokens";

@@ -19,7 +19,7 @@ use prometheus::{
 use crate::{
     observe::metrics::{counter, family, gauge, labels},
     plan::Plan,
-    policy::login,
+    policy::{PolicyType, login::LoginPolicy},
 };
 
 pub(crate) use bodies::BodyMetrics;
@@ -77,15 +77,15 @@ impl Collector for PolicyMetrics {
         let plan = self.plan.load();
         let (mut counters, mut logins) = (Vec::new(), Vec::new());
         let mut refusals = Vec::new();
-        for (name, figures) in plan.figures() {
-            for (reason, value) in figures.reasons() {
+        for (name, stats) in plan.stats() {
+            for (reason, value) in stats.reasons() {
                 refusals.push(counter(&[("policy", name.as_str()), ("reason", reason.as_str())], value));
             }
-            for (outcome, value) in OUTCOMES.into_iter().zip(figures.sums()) {
+            for (outcome, value) in OUTCOMES.into_iter().zip(stats.sums()) {
                 counters.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
             }
-            if plan.config.policies.get(name).is_some_and(|policy| policy.spec.kind == login::KIND) {
-                for (outcome, value) in ["success", "failure"].into_iter().zip(figures.logins()) {
+            if plan.config.policies.get(name).is_some_and(|policy| policy.spec.kind == LoginPolicy::NAME) {
+                for (outcome, value) in ["success", "failure"].into_iter().zip(stats.logins()) {
                     logins.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
                 }
             }

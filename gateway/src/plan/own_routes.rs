@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 use crate::{
     message::{matcher::Head, reading::Reading},
-    plan::{CompiledRoute, Plan, router::Router},
+    plan::{CompiledRoute, Plan, route::PolicyKinds, router::Router},
     policy::{
+        Catalog, PolicyType,
         jwt::{self, resource::MetadataPlace},
         login,
         token_issuer::{self, keys},
@@ -37,13 +38,13 @@ impl Plan {
 }
 
 /// Compiles the routes for all policies of a config.
-pub(super) fn compile(config: &Config) -> Result<Router, Vec<Violation>> {
+pub(super) fn compile(catalog: &Catalog, config: &Config) -> Result<Router, Vec<Violation>> {
     let mut router = Router::new(RandomState::new());
     for (name, policy) in &config.policies {
         let routes = match &*policy.spec.kind {
-            token_issuer::KIND => issuer_routes(config, name, &policy.spec),
-            jwt::KIND => resource_route(config, &policy.spec).into_iter().collect(),
-            login::KIND => vec![login_route(name)],
+            token_issuer::TokenIssuer::NAME => issuer_routes(config, name, &policy.spec),
+            jwt::JwtPolicy::NAME => resource_route(config, &policy.spec).into_iter().collect(),
+            login::LoginPolicy::NAME => vec![login_route(name)],
             _ => continue,
         };
         for spec in routes {
@@ -55,8 +56,7 @@ pub(super) fn compile(config: &Config) -> Result<Router, Vec<Violation>> {
                 doc: Arc::from([]),
                 spec: Arc::new(spec),
             };
-            let kind = |policy: &Name| config.policies.get(policy).map(|entry| &*entry.spec.kind);
-            let route = CompiledRoute::compile(name, &entry, kind);
+            let route = CompiledRoute::compile(name, &entry, &PolicyKinds { catalog, config });
             let route = route.map_err(|all| {
                 // The paths of these violations are in a route that the user does not know.
                 all.into_iter().flat_map(|one| violation(one.message)).collect::<Vec<_>>()

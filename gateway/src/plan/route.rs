@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, StatusCode};
 use model::{
-    Entry, Name, Rare, Revision, Route, Violation,
+    Config, Entry, Name, Rare, Revision, Route, Violation,
     api::ExplainedStep,
     cluster::Role,
     route::{Mirror, RouteTimeout},
@@ -27,7 +27,7 @@ use crate::{
     observe::access::{Condition, LogRule},
     plan::{compose::Composition, metrics::CounterIndex, new_path::PathText},
     policy::{
-        self,
+        Catalog, Registration, Stage,
         facts::{self, FactSet},
     },
 };
@@ -102,10 +102,10 @@ pub struct CompiledResponse {
 
 impl CompiledRoute {
     /// Compiles a route. `kind` returns the type of a policy.
-    pub(crate) fn compile<'k>(
+    pub(crate) fn compile(
         name: &Name,
         entry: &Entry<Route>,
-        kind: impl Fn(&Name) -> Option<&'k str> + 'k,
+        kinds: &PolicyKinds<'_>,
     ) -> Result<Self, Vec<Violation>> {
         let spec = &entry.spec;
         let path = format!("routes.{name}");
@@ -132,15 +132,19 @@ impl CompiledRoute {
             &mut violations,
         );
         let mut rare = RareParts::compile(spec, &path, &matches, [&request, &response], &mut violations);
-        let caches = spec.policies.iter().filter(|name| kind(name) == Some(policy::cache::KIND)).count();
-        if caches > 0 {
+        if spec.policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.stage == Stage::Cache) {
             rare.get_or_insert_default().version = version(spec);
         }
-        if caches > 1 {
-            violations.add(format!("{path}.policies"), "has more than one policy of type cache".to_owned());
+        for kind in kinds.catalog.iter().filter(|kind| kind.is_one_per_route) {
+            if spec.policies.iter().filter(|name| kinds.name(name) == Some(kind.name)).count() > 1 {
+                violations.add(
+                    format!("{path}.policies"),
+                    format!("has more than one policy of type {}", kind.name),
+                );
+            }
         }
-        let policies = policies(&spec.policies, &format!("{path}.policies"), &kind, &mut violations);
-        let action = Action::compile(spec, &path, &kind, &mut violations);
+        let policies = policies(&spec.policies, &format!("{path}.policies"), kinds, &mut violations);
+        let action = Action::compile(spec, &path, kinds, &mut violations);
         match action {
             Some(action) if violations.len() == 0 => Ok(Self {
                 name: name.clone(),
@@ -285,22 +289,37 @@ fn version(spec: &Route) -> u64 {
     SipHasher13::new().hash(&text)
 }
 
-/// Returns the type of a policy, or `None` if there is no such policy.
-pub(super) type PolicyKinds<'k> = dyn Fn(&Name) -> Option<&'k str> + 'k;
+/// Finds the types of the policies in a config.
+pub(crate) struct PolicyKinds<'k> {
+    pub(crate) catalog: &'k Catalog,
+    pub(crate) config: &'k Config,
+}
+
+impl<'k> PolicyKinds<'k> {
+    /// Returns the name of a policy's type, or `None` if there is no such policy.
+    pub(crate) fn name(&self, policy: &Name) -> Option<&'k str> {
+        self.config.policies.get(policy).map(|entry| entry.spec.kind.as_str())
+    }
+
+    /// Returns the type of a policy, or `None` if the policy or its type is unknown.
+    pub(crate) fn get(&self, policy: &Name) -> Option<&'k Registration> {
+        self.catalog.get(self.name(policy)?)
+    }
+}
 
 /// Returns these policies in the order of the catalog. Policies of the same type keep their order.
 /// `path` is the path of the list in the config.
 pub(super) fn policies(
     names: &[Name],
     path: &str,
-    kind: &PolicyKinds<'_>,
+    kinds: &PolicyKinds<'_>,
     violations: &mut Violations,
 ) -> Box<[Name]> {
     let mut ranked = Vec::with_capacity(names.len());
     for (index, name) in names.iter().enumerate() {
-        match kind(name) {
+        match kinds.name(name) {
             // An unknown type is reported as a violation of the policy.
-            Some(kind) => ranked.push((policy::rank(kind), name.clone())),
+            Some(kind) => ranked.push((kinds.catalog.position(kind), name.clone())),
             None => violations.add(format!("{path}[{index}]"), format!("there is no policy {name}")),
         }
     }
@@ -312,7 +331,7 @@ impl Action {
     fn compile(
         spec: &Route,
         path: &str,
-        kind: &PolicyKinds<'_>,
+        kinds: &PolicyKinds<'_>,
         violations: &mut Violations,
     ) -> Option<Self> {
         let forward = spec.upstream.is_some() || !spec.upstreams.is_empty();
@@ -323,7 +342,7 @@ impl Action {
                     .map(|redirect| Self::Redirect(Box::new(redirect)))
             }
             (false, None, None, Some(compose)) => {
-                Composition::compile(compose, spec, &format!("{path}.compose"), kind, violations)
+                Composition::compile(compose, spec, &format!("{path}.compose"), kinds, violations)
                     .map(|composition| Self::Compose(Box::new(composition)))
             }
             (false, None, Some(respond), None) => {
@@ -369,11 +388,17 @@ mod tests {
     use super::*;
 
     fn compile(text: &str) -> Result<CompiledRoute, Vec<Violation>> {
-        let spec = Arc::new(serde_json::from_str(text).unwrap());
+        let spec: Arc<Route> = Arc::new(serde_json::from_str(text).unwrap());
         let entry = Entry { created: Revision(1), changed: Revision(1), doc: text.as_bytes().into(), spec };
-        CompiledRoute::compile(&Name::new("r").unwrap(), &entry, |name| {
-            ["ip", "api-key"].into_iter().find(|kind| name.as_str().starts_with(kind))
-        })
+        // The name of a policy begins with its type.
+        let policies = entry.spec.policies.iter().filter_map(|name| {
+            let docs = [("ip", r#"{"type":"ip"}"#), ("api-key", r#"{"type":"api-key"}"#)];
+            let (_, doc) = docs.into_iter().find(|(kind, _)| name.as_str().starts_with(kind))?;
+            Some((model::Kind::Policy, name.as_str(), doc))
+        });
+        let config = crate::policy::test::config(&policies.collect::<Vec<_>>());
+        let kinds = PolicyKinds { catalog: &crate::standard_policies(), config: &config };
+        CompiledRoute::compile(&Name::new("r").unwrap(), &entry, &kinds)
     }
 
     #[test]

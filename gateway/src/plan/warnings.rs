@@ -10,8 +10,8 @@ use crate::{
         matcher::{Arrival, Head},
         pattern::Address,
     },
-    plan::{CompiledRoute, Plan},
-    policy::{self, Policy},
+    plan::{CompiledRoute, Plan, route::PolicyKinds},
+    policy::{BuildContext, Policy},
 };
 
 /// The most routes of one policy that are examined.
@@ -26,12 +26,14 @@ impl Plan {
         let mut warnings = BTreeSet::new();
         let routed = LazyCell::new(|| self.with_routes_of(after));
         let policies = after.policies.iter().take_while(|_| !put.is_empty());
-        for (name, entry) in policies.filter(|(_, entry)| policy::offers_operations(&entry.spec)) {
+        for (name, entry) in policies.filter(|(_, entry)| {
+            self.catalog.get(&entry.spec.kind).is_some_and(|kind| kind.offers_operations)
+        }) {
             let references = entry.spec.references();
             let is_changed = put.contains(&(Kind::Policy, name))
                 || references.iter().any(|(_, kind, name)| put.contains(&(*kind, name)));
             let compiled = (!is_changed).then_some(&self.policies);
-            let context = policy::Context { config: Some(after), compiled, ..policy::Context::default() };
+            let context = BuildContext { compiled, ..BuildContext::check(&self.catalog, after) };
             let Some(policy) = context.policy(name) else { continue };
             let is_new = |route: &Name| is_changed || put.contains(&(Kind::Route, route));
             let routes = after.routes.iter().filter(|(_, route)| route.spec.policies.contains(name));
@@ -104,14 +106,10 @@ impl Plan {
         policy.operations().find_map(|(operation, addresses)| {
             let other = &self.route_for(host, &Method::POST, operation, &headers)?.name;
             let grpc = &self.config.routes.get(other)?.spec;
-            let missing = grpc.policies.iter().find(|own| {
-                !json.policies.contains(own)
-                    && self
-                        .config
-                        .policies
-                        .get(*own)
-                        .is_some_and(|entry| policy::controls_access(&entry.spec))
-            })?;
+            let kinds = PolicyKinds { catalog: &self.catalog, config: &self.config };
+            let mut missing = grpc.policies.iter().filter(|own| !json.policies.contains(own));
+            let missing =
+                missing.find(|own| kinds.get(own).is_some_and(|kind| kind.stage.controls_access()))?;
             let is_bypassed = !grpc.policies.contains(policy.name())
                 && grpc.calls().any(|call| json.calls().any(|own| own == call))
                 && addresses.iter().any(is_offered);

@@ -9,20 +9,17 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
     exchange::{Exchange, Verdict},
-    figures::Figures,
     place::{self, Place},
     sentence::list,
+    stats::PolicyStats,
 };
 use crate::{
     base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "any-of";
 
 /// The most policies in a list.
 const POLICIES_MAX: usize = 16;
@@ -30,7 +27,7 @@ const POLICIES_MAX: usize = 16;
 /// Accepts callers with any of several credentials.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Names of policies that check a credential, such as `api-key` and `jwt`. The first one whose
     /// credential a request has decides alone.
     #[schemars(length(min = 1, max = POLICIES_MAX))]
@@ -53,7 +50,7 @@ enum Otherwise {
 }
 
 #[derive(Debug)]
-struct AnyOf {
+pub(crate) struct AnyOf {
     name: Name,
     members: Vec<Member>,
     /// The headers that only members may set.
@@ -62,7 +59,7 @@ struct AnyOf {
     reads: Vec<HeaderName>,
     otherwise: Otherwise,
     /// Counts the requests without a credential. The members count the others.
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
 /// A policy that can decide.
@@ -76,60 +73,66 @@ struct Member {
     other_headers: Arc<[HeaderName]>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}.policies");
-    let mut violations = Violations::default();
-    if spec.policies.is_empty() || spec.policies.len() > POLICIES_MAX {
-        violations.add(path.clone(), format!("needs 1 to {POLICIES_MAX} policies"));
-    }
-    let mut policies = Vec::with_capacity(spec.policies.len());
-    for (at, member) in spec.policies.iter().enumerate().take(POLICIES_MAX) {
-        match find(member, context) {
-            Ok(_) if spec.policies[..at].contains(member) => {
-                violations.add(format!("{path}[{at}]"), format!("{member} is in the list already"));
-            }
-            Ok(policy) => policies.push(policy),
-            Err(problem) => violations.add(format!("{path}[{at}]"), problem),
+impl PolicyType for AnyOf {
+    const NAME: &'static str = "any-of";
+    const STAGE: Stage = Stage::Authenticate;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}.policies");
+        let mut violations = Violations::default();
+        if spec.policies.is_empty() || spec.policies.len() > POLICIES_MAX {
+            violations.add(path.clone(), format!("needs 1 to {POLICIES_MAX} policies"));
         }
-    }
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
-    }
-    let mut reads: Vec<HeaderName> = policies.iter().flat_map(|policy| policy.reads()).cloned().collect();
-    reads.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
-    reads.dedup();
-    let headers = |except: Option<usize>| -> Arc<[HeaderName]> {
-        let others = policies.iter().enumerate().filter(|(at, _)| Some(*at) != except);
-        others
-            .flat_map(|(_, policy)| authenticators(policy))
-            .flat_map(|one| one.identity_headers())
-            .cloned()
-            .collect()
-    };
-    let members = policies.iter().enumerate().map(|(at, policy)| {
-        let places = |policy: &Arc<dyn Policy>| -> Vec<Place> {
-            authenticators(policy).flat_map(|one| one.places()).cloned().collect()
+        let mut policies = Vec::with_capacity(spec.policies.len());
+        for (at, member) in spec.policies.iter().enumerate().take(POLICIES_MAX) {
+            match find(member, context) {
+                Ok(_) if spec.policies[..at].contains(member) => {
+                    violations.add(format!("{path}[{at}]"), format!("{member} is in the list already"));
+                }
+                Ok(policy) => policies.push(policy),
+                Err(problem) => violations.add(format!("{path}[{at}]"), problem),
+            }
+        }
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        let mut reads: Vec<HeaderName> = policies.iter().flat_map(|policy| policy.reads()).cloned().collect();
+        reads.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+        reads.dedup();
+        let headers = |except: Option<usize>| -> Arc<[HeaderName]> {
+            let others = policies.iter().enumerate().filter(|(at, _)| Some(*at) != except);
+            others
+                .flat_map(|(_, policy)| authenticators(policy))
+                .flat_map(|one| one.identity_headers())
+                .cloned()
+                .collect()
         };
-        let own = places(policy);
-        let other_places = policies.iter().flat_map(places).filter(|place| !own.contains(place)).collect();
-        Member { policy: policy.clone(), places: own, other_places, other_headers: headers(Some(at)) }
-    });
-    Ok(Arc::new(AnyOf {
-        name: name.clone(),
-        members: members.collect(),
-        identity_headers: headers(None),
-        reads,
-        otherwise: spec.otherwise,
-        figures: context.figures.cloned().unwrap_or_default(),
-    }))
+        let members = policies.iter().enumerate().map(|(at, policy)| {
+            let places = |policy: &Arc<dyn Policy>| -> Vec<Place> {
+                authenticators(policy).flat_map(|one| one.places()).cloned().collect()
+            };
+            let own = places(policy);
+            let other_places =
+                policies.iter().flat_map(places).filter(|place| !own.contains(place)).collect();
+            Member { policy: policy.clone(), places: own, other_places, other_headers: headers(Some(at)) }
+        });
+        Ok(Arc::new(AnyOf {
+            name: name.clone(),
+            members: members.collect(),
+            identity_headers: headers(None),
+            reads,
+            otherwise: spec.otherwise,
+            stats: context.stats(),
+        }))
+    }
 }
 
 /// Returns a policy that can be in the list.
 ///
 /// # Errors
 /// Why it can't.
-fn find(name: &Name, context: Context<'_>) -> Result<Arc<dyn Policy>, String> {
+fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<dyn Policy>, String> {
     let kind = context.config.and_then(|config| Some(&*config.policies.get(name)?.spec.kind));
     let kind = kind.ok_or_else(|| format!("there is no policy {name}"))?;
     let is_shadow = context.config.and_then(|config| config.policies.get(name)?.spec.body.get("shadow"));
@@ -137,7 +140,7 @@ fn find(name: &Name, context: Context<'_>) -> Result<Arc<dyn Policy>, String> {
         return Err(format!("{name} has `shadow: true`, so any credential for it would open the route"));
     }
     // These contain each other in a circle, or could be written as one list.
-    let policy = if kind == KIND { None } else { Some(context.policy(name)) };
+    let policy = if kind == AnyOf::NAME { None } else { Some(context.policy(name)) };
     match policy {
         Some(None) => Err(format!("the policy {name} is not valid")),
         Some(Some(policy)) if policy.authenticator().is_some() => Ok(policy),
@@ -172,8 +175,8 @@ impl Policy for AnyOf {
         &self.reads
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
@@ -232,11 +235,11 @@ impl AnyOf {
     fn decide_without_credential(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if self.otherwise == Otherwise::Anonymous {
             exchange.remove_headers(&self.identity_headers);
-            self.figures.admit();
+            self.stats.admit();
             return Ok(Verdict::Pass);
         }
-        self.figures.refuse();
-        self.figures.count_reason(Reason::CredentialMissing);
+        self.stats.refuse();
+        self.stats.count_reason(Reason::CredentialMissing);
         let mut challenges: Vec<HeaderValue> = Vec::new();
         for challenge in self.members.iter().flat_map(|member| authenticators(&member.policy)) {
             challenges.extend(challenge.challenge().filter(|challenge| !challenges.contains(challenge)));

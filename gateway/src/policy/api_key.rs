@@ -5,16 +5,16 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name, key};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
-    figures::Figures,
-    identity::{self, Identity},
+    identity::{self, Identity, OwnFields, WithShared},
     place::{self, Place, PlaceSpec},
     sentence::span,
+    stats::PolicyStats,
 };
 use crate::{
     base::violations::Violations,
@@ -25,9 +25,6 @@ use crate::{
     },
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "api-key";
-
 /// The shared fields that the policy lacks, because an API key has no claims.
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];
 
@@ -36,7 +33,7 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
 /// Accepts only callers with a valid API key, and tells the upstream the name of the consumer.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Spec {
+pub(crate) struct Spec {
     /// Where the client sends the key.
     #[serde(rename = "in", default = "place_default")]
     place: PlaceSpec,
@@ -62,7 +59,7 @@ fn place_default() -> PlaceSpec {
 }
 
 #[derive(Debug)]
-struct ApiKey {
+pub(crate) struct ApiKey {
     places: [Place; 1],
     /// The header in which clients send the key.
     reads: Option<HeaderName>,
@@ -70,30 +67,34 @@ struct ApiKey {
     identity: Identity,
 }
 
-/// The schema of the policy's body.
-pub(super) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    identity::schema::<Spec>(generator, &LEFT_OUT)
+impl OwnFields for Spec {
+    const LEFT_OUT: &'static [&'static str] = &LEFT_OUT;
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let (spec, shared) = identity::parse::<Spec>(name, policy, &LEFT_OUT)?;
-    let mut violations = Violations::default();
-    let place = spec.place.compile(&format!("policies.{name}.in"), &mut violations);
-    if let Some(allow) = &spec.allow
-        && allow.groups.is_empty()
-        && allow.consumers.is_empty()
-    {
-        violations.add(
-            format!("policies.{name}.allow"),
-            "would refuse every request: name groups or consumers".to_owned(),
-        );
-    }
-    let identity = shared.compile(name, context, &mut violations);
-    match place {
-        Some(place) if violations.len() == 0 => {
-            Ok(Arc::new(ApiKey { reads: place.header(), places: [place], allow: spec.allow, identity }))
+impl PolicyType for ApiKey {
+    const NAME: &'static str = "api-key";
+    const STAGE: Stage = Stage::Authenticate;
+    type Spec = WithShared<Spec>;
+
+    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let place = spec.place.compile(&format!("policies.{name}.in"), &mut violations);
+        if let Some(allow) = &spec.allow
+            && allow.groups.is_empty()
+            && allow.consumers.is_empty()
+        {
+            violations.add(
+                format!("policies.{name}.allow"),
+                "would refuse every request: name groups or consumers".to_owned(),
+            );
         }
-        _ => Err(violations.into_vec()),
+        let identity = shared.compile(name, context, &mut violations);
+        match place {
+            Some(place) if violations.len() == 0 => {
+                Ok(Arc::new(ApiKey { reads: place.header(), places: [place], allow: spec.allow, identity }))
+            }
+            _ => Err(violations.into_vec()),
+        }
     }
 }
 
@@ -117,8 +118,8 @@ impl Policy for ApiKey {
         self.reads.as_slice()
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(self.identity.figures())
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(self.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

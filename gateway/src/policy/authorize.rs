@@ -10,20 +10,17 @@ use model::{Code, Name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     base::{cidr::Cidr, violations::Violations},
     message::{reading, reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
         facts::head_scope,
-        figures::Figures,
         refused,
+        stats::PolicyStats,
     },
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "authorize";
 
 /// The most rules in a list, and the most values in a field of a rule.
 const ENTRIES_MAX: usize = 1_000;
@@ -33,7 +30,7 @@ const METHODS_MAX: usize = 4;
 /// Decides by rules who may send which requests.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Refuse requests that match one of these rules, even if `allow` has them.
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX))]
@@ -71,14 +68,14 @@ struct RuleSpec {
 }
 
 #[derive(Debug)]
-struct Authorize {
+pub(crate) struct Authorize {
     name: Name,
     deny: Box<[Rule]>,
     allow: Option<Box<[Rule]>>,
     /// True if a rule depends on the method.
     reads_method: bool,
     is_shadow: bool,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
 #[derive(Debug)]
@@ -91,32 +88,44 @@ struct Rule {
     when: Option<Program>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}");
-    let mut violations = Violations::default();
-    if spec.deny.is_empty() && spec.allow.is_none() {
-        violations.add(path.clone(), "needs allow or deny, or both".to_owned());
-    }
-    if spec.allow.as_ref().is_some_and(Vec::is_empty) {
-        violations.add(format!("{path}.allow"), "would refuse every request: add a rule".to_owned());
-    }
-    let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
-        let path = format!("{path}.{field}");
-        if rules.len() > ENTRIES_MAX {
-            violations.add(path.clone(), format!("may have {ENTRIES_MAX} rules at most"));
+impl PolicyType for Authorize {
+    const NAME: &'static str = "authorize";
+    const STAGE: Stage = Stage::Authorize;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        if spec.deny.is_empty() && spec.allow.is_none() {
+            violations.add(path.clone(), "needs allow or deny, or both".to_owned());
         }
-        let rules = rules.into_iter().enumerate();
-        rules.map(|(index, rule)| rule.compile(&format!("{path}[{index}]"), &mut violations)).collect()
-    };
-    let deny = compile(spec.deny, "deny");
-    let allow = spec.allow.map(|rules| compile(rules, "allow"));
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
+        if spec.allow.as_ref().is_some_and(Vec::is_empty) {
+            violations.add(format!("{path}.allow"), "would refuse every request: add a rule".to_owned());
+        }
+        let mut compile = |rules: Vec<RuleSpec>, field: &str| -> Box<[Rule]> {
+            let path = format!("{path}.{field}");
+            if rules.len() > ENTRIES_MAX {
+                violations.add(path.clone(), format!("may have {ENTRIES_MAX} rules at most"));
+            }
+            let rules = rules.into_iter().enumerate();
+            rules.map(|(index, rule)| rule.compile(&format!("{path}[{index}]"), &mut violations)).collect()
+        };
+        let deny = compile(spec.deny, "deny");
+        let allow = spec.allow.map(|rules| compile(rules, "allow"));
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        let stats = context.stats();
+        let reads_method = deny.iter().chain(allow.iter().flatten()).any(Rule::reads_method);
+        Ok(Arc::new(Authorize {
+            name: name.clone(),
+            deny,
+            allow,
+            reads_method,
+            is_shadow: spec.shadow,
+            stats,
+        }))
     }
-    let figures = context.figures.cloned().unwrap_or_default();
-    let reads_method = deny.iter().chain(allow.iter().flatten()).any(Rule::reads_method);
-    Ok(Arc::new(Authorize { name: name.clone(), deny, allow, reads_method, is_shadow: spec.shadow, figures }))
 }
 
 impl RuleSpec {
@@ -259,7 +268,7 @@ impl Policy for Authorize {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         match self.find_for_methods(exchange, |method| self.objection(exchange, method)) {
             Ok(None) => {
-                self.figures.admit();
+                self.stats.admit();
                 Ok(Verdict::Pass)
             }
             Ok(Some((reason, scopes))) => self.refuse(reason, scopes),
@@ -267,8 +276,8 @@ impl Policy for Authorize {
         }
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
@@ -322,8 +331,8 @@ impl Authorize {
 
     /// Refuses a request, unless the policy is in shadow mode.
     fn refuse(&self, reason: Reason, scopes: &[Box<str>]) -> Result<Verdict, Refusal> {
-        self.figures.count_reason(reason);
-        refused::refuse(&self.figures, self.is_shadow, || refusal(reason, scopes))
+        self.stats.count_reason(reason);
+        refused::refuse(&self.stats, self.is_shadow, || refusal(reason, scopes))
     }
 }
 

@@ -6,26 +6,23 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
-    Context, Policy, api_key,
+    BuildContext, BuildResult, Policy, PolicyType, Stage, api_key,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     exchange::{Exchange, Verdict},
-    figures::Figures,
-    identity::{self, Identity},
+    identity::{self, Identity, OwnFields, WithShared},
     place::{self, Place},
     sentence::quoted,
+    stats::PolicyStats,
 };
 use crate::{
     base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "basic";
 
 const PLACES: [Place; 1] = [Place::Basic];
 /// A realm is required, but clients only show it.
@@ -35,21 +32,25 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static(r#"Basic realm="restrict
 /// password.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Spec {}
+pub(crate) struct Spec {}
 
 #[derive(Debug)]
-struct Basic(Identity);
+pub(crate) struct Basic(Identity);
 
-/// The schema of the policy's body.
-pub(super) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    identity::schema::<Spec>(generator, &api_key::LEFT_OUT)
+impl OwnFields for Spec {
+    const LEFT_OUT: &'static [&'static str] = &api_key::LEFT_OUT;
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let (Spec {}, shared) = identity::parse(name, policy, &api_key::LEFT_OUT)?;
-    let mut violations = Violations::default();
-    let identity = shared.compile(name, context, &mut violations);
-    if violations.len() > 0 { Err(violations.into_vec()) } else { Ok(Arc::new(Basic(identity))) }
+impl PolicyType for Basic {
+    const NAME: &'static str = "basic";
+    const STAGE: Stage = Stage::Authenticate;
+    type Spec = WithShared<Spec>;
+
+    fn build(name: &Name, WithShared(Spec {}, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let identity = shared.compile(name, context, &mut violations);
+        if violations.len() > 0 { Err(violations.into_vec()) } else { Ok(Arc::new(Basic(identity))) }
+    }
 }
 
 impl Policy for Basic {
@@ -73,8 +74,8 @@ impl Policy for Basic {
         std::slice::from_ref(&AUTHORIZATION)
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(self.0.figures())
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(self.0.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

@@ -11,7 +11,7 @@ use model::{Code, Name, Violation};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     client::upload::Content,
     message::{body::ResponseBody, reason::Reason, refusal::Refusal},
@@ -22,9 +22,6 @@ use crate::{
     },
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "body-digest";
-
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
 /// The algorithms, the strongest first (RFC 9530, section 5).
 static ALGORITHMS: [(&str, &Algorithm); 2] = [("sha-512", &digest::SHA512), ("sha-256", &digest::SHA256)];
@@ -32,7 +29,7 @@ static ALGORITHMS: [(&str, &Algorithm); 2] = [("sha-512", &digest::SHA512), ("sh
 /// Checks the digests of request bodies (`Content-Digest`, RFC 9530), and adds them to responses.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Refuse requests that have a body but no digest.
     #[serde(default)]
     required: bool,
@@ -52,20 +49,26 @@ fn max_default() -> u64 {
 }
 
 #[derive(Debug)]
-struct BodyDigest {
+pub(crate) struct BodyDigest {
     name: Name,
     required: bool,
     response: bool,
     bytes_max: usize,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let Spec { required, response, max } = super::parse_spec(name, policy)?;
-    let Some(bytes_max) = usize::try_from(max).ok().filter(|max| *max <= BYTES_MAX) else {
-        let message = "may be at most 64MiB: the whole body is kept in memory".to_owned();
-        return Err(vec![Violation { path: format!("policies.{name}.max"), message }]);
-    };
-    Ok(Arc::new(BodyDigest { name: name.clone(), required, response, bytes_max }))
+impl PolicyType for BodyDigest {
+    const NAME: &'static str = "body-digest";
+    const STAGE: Stage = Stage::Inspect;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        let Spec { required, response, max } = spec;
+        let Some(bytes_max) = usize::try_from(max).ok().filter(|max| *max <= BYTES_MAX) else {
+            let message = "may be at most 64MiB: the whole body is kept in memory".to_owned();
+            return Err(vec![Violation { path: format!("policies.{name}.max"), message }]);
+        };
+        Ok(Arc::new(BodyDigest { name: name.clone(), required, response, bytes_max }))
+    }
 }
 
 impl Policy for BodyDigest {

@@ -8,35 +8,36 @@ use model::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     message::refusal::Refusal,
     policy::exchange::{Exchange, Verdict},
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "body-limit";
-/// The fields that groups may override.
-pub(crate) const OVERRIDABLE: &[&str] = &["max"];
-
 /// Refuses requests with larger bodies with 413.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The largest body to accept.
     #[serde(with = "model::size::Text")]
     max: u64,
 }
 
 #[derive(Debug)]
-struct BodyLimit {
+pub(crate) struct BodyLimit {
     name: Name,
     bytes_max: u64,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    Ok(Arc::new(BodyLimit { name: name.clone(), bytes_max: spec.max }))
+impl PolicyType for BodyLimit {
+    const NAME: &'static str = "body-limit";
+    const STAGE: Stage = Stage::Limit;
+    const OVERRIDABLE: &'static [&'static str] = &["max"];
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(BodyLimit { name: name.clone(), bytes_max: spec.max }))
+    }
 }
 
 impl Policy for BodyLimit {

@@ -36,15 +36,12 @@ pub use self::{
 };
 use self::{key::Owner, query::QueryRules};
 pub(crate) use self::{outcome::CacheOutcome, spec::Spec};
-use super::{Context, Policy, figures::Figures};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, stats::PolicyStats};
 use crate::{
     base::violations::Violations,
     message::{changed_body::ChangeVersion, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "cache";
 
 /// The compiled settings of a policy.
 #[derive(Debug)]
@@ -71,23 +68,30 @@ struct Cache {
     /// A digest of the settings.
     version: u64,
     settings: Settings,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
 /// The policy itself. Requests hold it, because its Plan may end before them.
 #[derive(Debug)]
-struct CachePolicy(Arc<Cache>);
+pub(crate) struct CachePolicy(Arc<Cache>);
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let mut violations = Violations::default();
-    let settings = spec.compile(&format!("policies.{name}"), &mut violations);
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
+impl PolicyType for CachePolicy {
+    const NAME: &'static str = "cache";
+    const STAGE: Stage = Stage::Cache;
+    const IS_FOR_STEPS: bool = true;
+    const IS_ONE_PER_ROUTE: bool = true;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let settings = spec.compile(&format!("policies.{name}"), &mut violations);
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        let stats = context.stats();
+        let version = ChangeVersion::new(&context.fields_json()).number();
+        Ok(Arc::new(CachePolicy(Arc::new(Cache { name: name.clone(), version, settings, stats }))))
     }
-    let figures = context.figures.cloned().unwrap_or_default();
-    let version = ChangeVersion::new(&serde_json::to_vec(&policy.body).unwrap_or_default()).number();
-    Ok(Arc::new(CachePolicy(Arc::new(Cache { name: name.clone(), version, settings, figures }))))
 }
 
 impl Policy for CachePolicy {
@@ -99,7 +103,7 @@ impl Policy for CachePolicy {
         self.0.request(exchange)
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.0.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.0.stats)
     }
 }

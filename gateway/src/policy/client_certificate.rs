@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Explain, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
     csrf,
     place::Place,
@@ -21,16 +21,13 @@ use crate::{
     tls::{ClientCertificate, distinguished_name},
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "client-certificate";
-
 /// The most entries in a list.
 const TEXTS_MAX: usize = 1_000;
 
 /// Accepts only clients with a certificate that was verified in the TLS handshake.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Accept only these certificates. By default, all that the listener trusts.
     allow: Option<Allow>,
     /// Which part of the certificate is the name of the consumer. By default, the caller is not a
@@ -72,32 +69,44 @@ enum ConsumerBy {
 }
 
 #[derive(Debug)]
-struct ClientCertificatePolicy {
+pub(crate) struct ClientCertificatePolicy {
     name: Name,
     allow: Option<Allow>,
     consumer: Option<ConsumerBy>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let mut spec: Spec = super::parse_spec(name, policy)?;
-    let mut violations = Violations::default();
-    if let Some(allow) = &mut spec.allow {
-        check(name, allow, &mut violations);
-        allow.fingerprints = allow.fingerprints.iter().map(|text| text.to_ascii_lowercase()).collect();
-        // A stored text that is not a name lets nobody through. It must not keep the whole config
-        // from being installed.
-        allow.subjects =
-            allow.subjects.iter().filter_map(|text| distinguished_name::canonical(text)).collect();
+impl PolicyType for ClientCertificatePolicy {
+    const NAME: &'static str = "client-certificate";
+    const STAGE: Stage = Stage::Authenticate;
+    const EXPLAIN: Explain = Explain::Unable("it needs the client's certificate");
+    type Spec = Spec;
+
+    fn build(name: &Name, mut spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        if let Some(allow) = &mut spec.allow {
+            check(name, allow, &mut violations);
+            allow.fingerprints = allow.fingerprints.iter().map(|text| text.to_ascii_lowercase()).collect();
+            // A stored text that is not a name lets nobody through. It must not keep the whole config
+            // from being installed.
+            allow.subjects =
+                allow.subjects.iter().filter_map(|text| distinguished_name::canonical(text)).collect();
+        }
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        Ok(Arc::new(ClientCertificatePolicy {
+            name: name.clone(),
+            allow: spec.allow,
+            consumer: spec.consumer,
+        }))
     }
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
-    }
-    Ok(Arc::new(ClientCertificatePolicy { name: name.clone(), allow: spec.allow, consumer: spec.consumer }))
 }
 
 /// Checks the subjects of a policy that is about to be stored.
 pub(crate) fn check_subjects(name: &Name, policy: &model::Policy) -> Vec<Violation> {
-    let spec = (policy.kind == KIND).then(|| super::parse_spec::<Spec>(name, policy).ok()).flatten();
+    let spec = (policy.kind == ClientCertificatePolicy::NAME)
+        .then(|| super::parse_spec::<ClientCertificatePolicy>(name, policy).ok())
+        .flatten();
     let subjects = spec.and_then(|spec| spec.allow).map(|allow| allow.subjects).unwrap_or_default();
     let wrong = subjects.iter().filter(|text| distinguished_name::canonical(text).is_none());
     let violations = wrong.map(|text| Violation {

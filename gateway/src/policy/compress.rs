@@ -23,7 +23,7 @@ use self::{
     encoding::{Encoding, Levels},
     types::Types,
 };
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     base::violations::Violations,
     message::{body::ResponseBody, changed_body::DIGEST_HEADERS, encoded::Form, refusal::Refusal, vary},
@@ -36,13 +36,10 @@ use crate::{
 pub(crate) use encoding::Memory;
 pub(crate) use metrics::CompressCounts;
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "compress";
-
 /// Compresses response bodies for clients that accept it.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The encodings that the gateway may use. If a client accepts several equally, it gets the
     /// first.
     #[serde(default = "encodings_default")]
@@ -69,7 +66,7 @@ fn min_size_default() -> u64 {
 }
 
 #[derive(Debug)]
-struct Compress {
+pub(crate) struct Compress {
     name: Name,
     settings: Arc<Settings>,
 }
@@ -83,32 +80,37 @@ struct Settings {
     min_size: u64,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}");
-    let mut violations = Violations::default();
-    if spec.encodings.is_empty() {
-        violations.add(format!("{path}.encodings"), "needs at least one of zstd, br and gzip".to_owned());
-    }
-    for (index, encoding) in spec.encodings.iter().enumerate() {
-        if spec.encodings[..index].contains(encoding) {
-            violations.add(
-                format!("{path}.encodings[{index}]"),
-                format!("{} is in the list twice", encoding.name()),
-            );
+impl PolicyType for Compress {
+    const NAME: &'static str = "compress";
+    const STAGE: Stage = Stage::Edge;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        if spec.encodings.is_empty() {
+            violations.add(format!("{path}.encodings"), "needs at least one of zstd, br and gzip".to_owned());
         }
+        for (index, encoding) in spec.encodings.iter().enumerate() {
+            if spec.encodings[..index].contains(encoding) {
+                violations.add(
+                    format!("{path}.encodings[{index}]"),
+                    format!("{} is in the list twice", encoding.name()),
+                );
+            }
+        }
+        spec.levels.check(&format!("{path}.levels"), &mut violations);
+        let types = match &spec.types {
+            Some(types) => Types::compile(types, &format!("{path}.types"), &mut violations),
+            None => Types::default_types(),
+        };
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        let Spec { encodings, levels, min_size, .. } = spec;
+        let settings = Arc::new(Settings { encodings, levels, types, min_size });
+        Ok(Arc::new(Compress { name: name.clone(), settings }))
     }
-    spec.levels.check(&format!("{path}.levels"), &mut violations);
-    let types = match &spec.types {
-        Some(types) => Types::compile(types, &format!("{path}.types"), &mut violations),
-        None => Types::default_types(),
-    };
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
-    }
-    let Spec { encodings, levels, min_size, .. } = spec;
-    let settings = Arc::new(Settings { encodings, levels, types, min_size });
-    Ok(Arc::new(Compress { name: name.clone(), settings }))
 }
 
 impl Policy for Compress {

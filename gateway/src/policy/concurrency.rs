@@ -13,7 +13,7 @@ mod adaptive;
 
 use self::adaptive::Adaptive;
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     partition::{self, By, Partition, Property, group_with_own_counters},
     refused::{self, CustomRefusal, RefusalSpec},
     scope::{Counting, OnPartition},
@@ -23,14 +23,9 @@ use crate::{
     message::{reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
-        figures::Figures,
+        stats::PolicyStats,
     },
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "concurrency";
-/// The fields that groups may override.
-pub(crate) const OVERRIDABLE: &[&str] = &["limit", "shadow", "refusal"];
 
 /// The kind of its counters. 0 is never the length of a window.
 const IN_FLIGHT: u32 = 0;
@@ -48,7 +43,7 @@ const REDUCED_CAPACITY: (&str, &str) = (
 /// Limits how many requests are in flight at the same time. Needs either `limit` or `adaptive`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The most requests in flight at the same time.
     #[schemars(range(min = 1, max = ConcurrencyLimit::LIMIT_MAX))]
     limit: Option<u32>,
@@ -97,12 +92,12 @@ fn tolerance_default() -> f64 {
 }
 
 #[derive(Debug)]
-struct Concurrency {
+pub(crate) struct Concurrency {
     name: Name,
     limit: Limit,
     shadow: bool,
     refused: CustomRefusal,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
 #[derive(Debug)]
@@ -111,52 +106,61 @@ enum Limit {
     Adaptive(Bounds),
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}");
-    let mut violations = Violations::default();
-    let limit = match (spec.limit, &spec.adaptive) {
-        (Some(limit), None) => {
-            let by = spec.by.unwrap_or_default().compile(&format!("{path}.by"), &mut violations);
-            let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &path, &mut violations);
-            let limit = ConcurrencyLimit::new(limit, scope);
-            if limit.is_none() {
-                violations
-                    .add(format!("{path}.limit"), format!("must be 1 to {}", ConcurrencyLimit::LIMIT_MAX));
+impl PolicyType for Concurrency {
+    const NAME: &'static str = "concurrency";
+    const STAGE: Stage = Stage::Forward;
+    const OVERRIDABLE: &'static [&'static str] = &["limit", "shadow", "refusal"];
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        let limit = match (spec.limit, &spec.adaptive) {
+            (Some(limit), None) => {
+                let by = spec.by.unwrap_or_default().compile(&format!("{path}.by"), &mut violations);
+                let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &path, &mut violations);
+                let limit = ConcurrencyLimit::new(limit, scope);
+                if limit.is_none() {
+                    violations.add(
+                        format!("{path}.limit"),
+                        format!("must be 1 to {}", ConcurrencyLimit::LIMIT_MAX),
+                    );
+                }
+                let on_partition = spec.on_partition.unwrap_or_default();
+                limit.map(|limit| Limit::Fixed {
+                    group: group_with_own_counters(&by, context.group),
+                    by,
+                    limit,
+                    on_partition,
+                })
             }
-            let on_partition = spec.on_partition.unwrap_or_default();
-            limit.map(|limit| Limit::Fixed {
-                group: group_with_own_counters(&by, context.group),
-                by,
+            (None, Some(adaptive)) => {
+                let fixed = [spec.by.is_some(), spec.scope.is_some(), spec.on_partition.is_some()];
+                for (field, _) in
+                    ["by", "scope", "on_partition"].iter().zip(fixed).filter(|(_, is_there)| *is_there)
+                {
+                    let message =
+                        "needs a fixed limit: adaptive limits are found by each node for each route";
+                    violations.add(format!("{path}.{field}"), message.to_owned());
+                }
+                Some(Limit::Adaptive(adaptive.compile(&format!("{path}.adaptive"), &mut violations)))
+            }
+            (Some(_), Some(_)) | (None, None) => {
+                violations.add(path.clone(), "needs either limit or adaptive".to_owned());
+                None
+            }
+        };
+        let refused = spec.refusal.compile(&format!("{path}.refusal"), &mut violations);
+        match (limit, refused) {
+            (Some(limit), Some(refused)) if violations.len() == 0 => Ok(Arc::new(Concurrency {
+                name: name.clone(),
                 limit,
-                on_partition,
-            })
+                shadow: spec.shadow,
+                refused,
+                stats: context.stats(),
+            })),
+            _ => Err(violations.into_vec()),
         }
-        (None, Some(adaptive)) => {
-            let fixed = [spec.by.is_some(), spec.scope.is_some(), spec.on_partition.is_some()];
-            for (field, _) in
-                ["by", "scope", "on_partition"].iter().zip(fixed).filter(|(_, is_there)| *is_there)
-            {
-                let message = "needs a fixed limit: adaptive limits are found by each node for each route";
-                violations.add(format!("{path}.{field}"), message.to_owned());
-            }
-            Some(Limit::Adaptive(adaptive.compile(&format!("{path}.adaptive"), &mut violations)))
-        }
-        (Some(_), Some(_)) | (None, None) => {
-            violations.add(path.clone(), "needs either limit or adaptive".to_owned());
-            None
-        }
-    };
-    let refused = spec.refusal.compile(&format!("{path}.refusal"), &mut violations);
-    match (limit, refused) {
-        (Some(limit), Some(refused)) if violations.len() == 0 => Ok(Arc::new(Concurrency {
-            name: name.clone(),
-            limit,
-            shadow: spec.shadow,
-            refused,
-            figures: context.figures.cloned().unwrap_or_default(),
-        })),
-        _ => Err(violations.into_vec()),
     }
 }
 
@@ -210,14 +214,14 @@ impl Policy for Concurrency {
                 }
             }
             Limit::Adaptive(bounds) => {
-                let adaptive_limit = self.figures.adaptive_limit(exchange.route);
+                let adaptive_limit = self.stats.adaptive_limit(exchange.route);
                 match Adaptive::start(adaptive_limit, *bounds) {
                     Some(adaptive) => exchange.hooks.hold(adaptive),
                     None => return self.refuse(exchange, || self.overloaded()),
                 }
             }
         }
-        self.figures.admit();
+        self.stats.admit();
         Ok(Verdict::Pass)
     }
 
@@ -225,8 +229,8 @@ impl Policy for Concurrency {
         matches!(&self.limit, Limit::Fixed { by, .. } if partition::is_by_address(by))
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 }
 
@@ -236,7 +240,7 @@ impl Concurrency {
         exchange: &mut Exchange<'_>,
         refusal: impl FnOnce() -> Refusal,
     ) -> Result<Verdict, Refusal> {
-        refused::refuse_by_limit(exchange, &self.figures, self.shadow, refusal)
+        refused::refuse_by_limit(exchange, &self.stats, self.shadow, refusal)
     }
 
     fn too_many(&self) -> Refusal {

@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use self::origin::{OriginSpec, Origins};
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     csrf::{self, OriginAccess},
 };
 use crate::{
@@ -26,9 +26,6 @@ use crate::{
         hooks::{ResponseFacts, ResponseHook},
     },
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "cors";
 
 /// The most entries in a list.
 const NAMES_MAX: usize = 64;
@@ -50,7 +47,7 @@ const CORS_HEADERS: [HeaderName; 6] = [
 /// Lets web pages of other origins read responses (CORS).
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The origins whose pages may read responses: `https://shop.example`, or
     /// `https://*.shop.example` for all hosts below it, `*` for all origins, or a regular
     /// expression for the whole origin.
@@ -99,7 +96,7 @@ enum Foreign {
 }
 
 #[derive(Debug)]
-struct Cors {
+pub(crate) struct Cors {
     name: Name,
     foreign: Foreign,
     settings: Arc<CorsSettings>,
@@ -126,50 +123,55 @@ enum Allowed {
     Requested,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}");
-    let mut violations = Violations::default();
-    let origins = Origins::compile(&spec.origins, &format!("{path}.origins"), &mut violations);
-    if origins.any && spec.credentials {
-        let message = "would permit every web page to act as the visiting user: list the origins that may use credentials";
-        violations.add(format!("{path}.credentials"), message.to_owned());
-    }
-    if spec.max_age > MAX_AGE_MAX {
-        violations.add(format!("{path}.max_age"), "must be 1d or less".to_owned());
-    }
-    let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
-    let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
-    let mut names = |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
-        let place = format!("{path}.{field}");
-        if names.len() > NAMES_MAX {
-            violations.add(place.clone(), format!("has more than {NAMES_MAX}"));
+impl PolicyType for Cors {
+    const NAME: &'static str = "cors";
+    const STAGE: Stage = Stage::Edge;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        let origins = Origins::compile(&spec.origins, &format!("{path}.origins"), &mut violations);
+        if origins.any && spec.credentials {
+            let message = "would permit every web page to act as the visiting user: list the origins that may use credentials";
+            violations.add(format!("{path}.credentials"), message.to_owned());
         }
-        for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
-            violations.add(format!("{place}[{index}]"), format!("{text:?} is not a {what}"));
+        if spec.max_age > MAX_AGE_MAX {
+            violations.add(format!("{path}.max_age"), "must be 1d or less".to_owned());
         }
-        HeaderValue::try_from(names.join(", ")).ok().filter(|value| !value.is_empty())
-    };
-    let methods = names("methods", &spec.methods, "method", &is_method);
-    let headers = names("headers", &spec.headers, "header name", &is_header);
-    let expose = names("expose", &spec.expose, "header name", &is_header);
-    let any = |names: &[String]| spec.credentials && names.iter().any(|name| name == "*");
-    if any(&spec.expose) {
-        let message = "\"*\" has no effect with credentials: list the headers that pages may read";
-        violations.add(format!("{path}.expose"), message.to_owned());
+        let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
+        let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
+        let mut names = |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
+            let place = format!("{path}.{field}");
+            if names.len() > NAMES_MAX {
+                violations.add(place.clone(), format!("has more than {NAMES_MAX}"));
+            }
+            for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
+                violations.add(format!("{place}[{index}]"), format!("{text:?} is not a {what}"));
+            }
+            HeaderValue::try_from(names.join(", ")).ok().filter(|value| !value.is_empty())
+        };
+        let methods = names("methods", &spec.methods, "method", &is_method);
+        let headers = names("headers", &spec.headers, "header name", &is_header);
+        let expose = names("expose", &spec.expose, "header name", &is_header);
+        let any = |names: &[String]| spec.credentials && names.iter().any(|name| name == "*");
+        if any(&spec.expose) {
+            let message = "\"*\" has no effect with credentials: list the headers that pages may read";
+            violations.add(format!("{path}.expose"), message.to_owned());
+        }
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        let settings = CorsSettings {
+            origins,
+            methods: Allowed::new(methods, any(&spec.methods)),
+            headers: Allowed::new(headers, any(&spec.headers)),
+            expose,
+            credentials: spec.credentials,
+            max_age: HeaderValue::from(spec.max_age.as_secs()),
+        };
+        Ok(Arc::new(Cors { name: name.clone(), foreign: spec.foreign, settings: Arc::new(settings) }))
     }
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
-    }
-    let settings = CorsSettings {
-        origins,
-        methods: Allowed::new(methods, any(&spec.methods)),
-        headers: Allowed::new(headers, any(&spec.headers)),
-        expose,
-        credentials: spec.credentials,
-        max_age: HeaderValue::from(spec.max_age.as_secs()),
-    };
-    Ok(Arc::new(Cors { name: name.clone(), foreign: spec.foreign, settings: Arc::new(settings) }))
 }
 
 impl Allowed {

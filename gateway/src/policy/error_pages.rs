@@ -16,7 +16,7 @@ use serde::Deserialize;
 use smallvec::SmallVec;
 
 use self::page::{Facts, Page, PageSpec};
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     base::violations::Violations,
     message::{body::ResponseBody, refusal::Refusal, vary},
@@ -25,9 +25,6 @@ use crate::{
         hooks::{ResponseFacts, ResponseHook},
     },
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "error-pages";
 
 /// The most pages of a policy.
 const PAGES_MAX: usize = 64;
@@ -50,7 +47,7 @@ const BODY_HEADERS: [HeaderName; 10] = [
 /// Replaces the bodies of errors with your own pages.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Which errors get a page.
     #[serde(default)]
     of: Of,
@@ -72,7 +69,7 @@ enum Of {
 }
 
 #[derive(Debug)]
-struct ErrorPages {
+pub(crate) struct ErrorPages {
     name: Name,
     pages: Arc<Pages>,
 }
@@ -92,30 +89,34 @@ pub(super) fn escape_html(text: &str) -> String {
     escaped
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}.pages");
-    let mut violations = Violations::default();
-    if spec.pages.is_empty() || spec.pages.len() > PAGES_MAX {
-        violations.add(path.clone(), format!("must have 1 to {PAGES_MAX}"));
-    }
-    let mut pages = Pages { of: spec.of, by_status: BTreeMap::new(), by_class: [None, None] };
-    for (of, page) in spec.pages {
-        let place = format!("{path}.{of}");
-        let page = page.compile(&place, &mut violations);
-        match (&of[..], of.parse::<u16>()) {
-            ("4xx", _) => pages.by_class[0] = page,
-            ("5xx", _) => pages.by_class[1] = page,
-            (_, Ok(status @ 400..600)) => drop(page.map(|page| pages.by_status.insert(status, page))),
-            _ => {
-                violations.add(place, "is not an error status: write for example 404, 4xx or 5xx".to_owned())
+impl PolicyType for ErrorPages {
+    const NAME: &'static str = "error-pages";
+    const STAGE: Stage = Stage::Edge;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}.pages");
+        let mut violations = Violations::default();
+        if spec.pages.is_empty() || spec.pages.len() > PAGES_MAX {
+            violations.add(path.clone(), format!("must have 1 to {PAGES_MAX}"));
+        }
+        let mut pages = Pages { of: spec.of, by_status: BTreeMap::new(), by_class: [None, None] };
+        for (of, page) in spec.pages {
+            let place = format!("{path}.{of}");
+            let page = page.compile(&place, &mut violations);
+            match (&of[..], of.parse::<u16>()) {
+                ("4xx", _) => pages.by_class[0] = page,
+                ("5xx", _) => pages.by_class[1] = page,
+                (_, Ok(status @ 400..600)) => drop(page.map(|page| pages.by_status.insert(status, page))),
+                _ => violations
+                    .add(place, "is not an error status: write for example 404, 4xx or 5xx".to_owned()),
             }
         }
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        Ok(Arc::new(ErrorPages { name: name.clone(), pages: Arc::new(pages) }))
     }
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
-    }
-    Ok(Arc::new(ErrorPages { name: name.clone(), pages: Arc::new(pages) }))
 }
 
 impl Policy for ErrorPages {

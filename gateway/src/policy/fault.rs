@@ -14,7 +14,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::panic::PanicSpec;
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage};
 use crate::{
     base::{random, violations::Violations},
     message::{
@@ -26,14 +26,9 @@ use crate::{
     },
     policy::{
         exchange::{Exchange, Verdict},
-        figures::Figures,
+        stats::PolicyStats,
     },
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "fault";
-/// The fields that groups may override.
-pub(crate) const OVERRIDABLE: &[&str] = &["delay", "abort"];
 
 /// The longest delay.
 const DELAY_MAX: Duration = Duration::from_secs(300);
@@ -64,7 +59,7 @@ const GRPC_CODES: [&str; 16] = [
 /// Delays some requests or answers them with an error, to test how clients cope.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Only for requests that fit these conditions. By default, for all.
     #[serde(default)]
     when: When,
@@ -125,13 +120,13 @@ fn all() -> f64 {
 }
 
 #[derive(Debug)]
-struct Fault {
+pub(crate) struct Fault {
     name: Name,
     when: CompiledMatch,
     delay: Option<(f64, Duration)>,
     abort: Option<(f64, Abort)>,
     panic: Option<PanicSpec>,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -140,41 +135,47 @@ enum Abort {
     Grpc(u8),
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    panic::while_compiling(name, context.providers.is_none());
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}");
-    let mut violations = Violations::default();
-    let When { methods, headers, query } = spec.when;
-    let when = Match { methods, headers, query, ..Match::ANY };
-    let when = CompiledMatch::compile(&when, None, false, &format!("{path}.when"), &mut violations);
-    if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
-        violations.add(path.clone(), "needs delay, abort or panic".to_owned());
-    }
-    let percents = [
-        ("delay", spec.delay.as_ref().map(|delay| delay.percent)),
-        ("abort", spec.abort.as_ref().map(|abort| abort.percent)),
-        ("panic", spec.panic.as_ref().map(|panic| panic.percent)),
-    ];
-    for (field, percent) in percents {
-        if percent.is_some_and(|percent| !(0.0..=100.0).contains(&percent)) {
-            violations.add(format!("{path}.{field}.percent"), "must be 0 to 100".to_owned());
+impl PolicyType for Fault {
+    const NAME: &'static str = "fault";
+    const STAGE: Stage = Stage::Forward;
+    const OVERRIDABLE: &'static [&'static str] = &["delay", "abort"];
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        panic::while_compiling(name, context.purpose == Purpose::Check);
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        let When { methods, headers, query } = spec.when;
+        let when = Match { methods, headers, query, ..Match::ANY };
+        let when = CompiledMatch::compile(&when, None, false, &format!("{path}.when"), &mut violations);
+        if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
+            violations.add(path.clone(), "needs delay, abort or panic".to_owned());
         }
-    }
-    if spec.delay.as_ref().is_some_and(|delay| delay.duration > DELAY_MAX) {
-        violations.add(format!("{path}.delay.duration"), "must be 5m or less".to_owned());
-    }
-    let abort = spec.abort.and_then(|abort| abort.compile(&format!("{path}.abort"), &mut violations));
-    match when {
-        Some(when) if violations.len() == 0 => Ok(Arc::new(Fault {
-            name: name.clone(),
-            when,
-            delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
-            abort,
-            panic: spec.panic,
-            figures: context.figures.cloned().unwrap_or_default(),
-        })),
-        _ => Err(violations.into_vec()),
+        let percents = [
+            ("delay", spec.delay.as_ref().map(|delay| delay.percent)),
+            ("abort", spec.abort.as_ref().map(|abort| abort.percent)),
+            ("panic", spec.panic.as_ref().map(|panic| panic.percent)),
+        ];
+        for (field, percent) in percents {
+            if percent.is_some_and(|percent| !(0.0..=100.0).contains(&percent)) {
+                violations.add(format!("{path}.{field}.percent"), "must be 0 to 100".to_owned());
+            }
+        }
+        if spec.delay.as_ref().is_some_and(|delay| delay.duration > DELAY_MAX) {
+            violations.add(format!("{path}.delay.duration"), "must be 5m or less".to_owned());
+        }
+        let abort = spec.abort.and_then(|abort| abort.compile(&format!("{path}.abort"), &mut violations));
+        match when {
+            Some(when) if violations.len() == 0 => Ok(Arc::new(Fault {
+                name: name.clone(),
+                when,
+                delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
+                abort,
+                panic: spec.panic,
+                stats: context.stats(),
+            })),
+            _ => Err(violations.into_vec()),
+        }
     }
 }
 
@@ -231,13 +232,13 @@ impl Policy for Fault {
             return Ok(Verdict::Pass);
         }
         if let Some(panic) = self.panic.as_ref().filter(|panic| is_selected(panic.percent)) {
-            self.figures.refuse();
+            self.stats.refuse();
             return Ok(panic.trigger(exchange));
         }
         let abort = self.abort.as_ref().filter(|(percent, _)| is_selected(*percent)).map(|(_, abort)| *abort);
         match abort {
-            Some(_) => self.figures.refuse(),
-            None => self.figures.admit(),
+            Some(_) => self.stats.refuse(),
+            None => self.stats.admit(),
         }
         let end = move || abort.map_or(Ok(Verdict::Pass), Abort::response);
         match self.delay {
@@ -252,8 +253,8 @@ impl Policy for Fault {
         }
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 }
 
@@ -320,7 +321,7 @@ mod tests {
         let half = with("50.0");
         let stopped = (0..1_000).filter(|_| run(&*half, |_| ()).is_err()).count();
         assert!((350..650).contains(&stopped), "{stopped}");
-        assert_eq!(half.figures().unwrap().sums(), [1_000 - stopped as u64, stopped as u64, 0]);
+        assert_eq!(half.stats().unwrap().sums(), [1_000 - stopped as u64, stopped as u64, 0]);
     }
 
     #[test]

@@ -18,9 +18,9 @@ use self::{
     spec::Spec,
 };
 use super::{
-    Context, Policy, facts,
-    figures::Figures,
-    identity::{self, ClaimedIdentity, Identity},
+    BuildContext, BuildResult, Explain, Policy, PolicyType, Stage, facts,
+    identity::{self, ClaimedIdentity, Identity, WithShared},
+    stats::PolicyStats,
 };
 use crate::{
     base::{task, violations::Violations},
@@ -31,11 +31,6 @@ use crate::{
         outbound::Outcome,
     },
 };
-
-pub(crate) use self::spec::schema;
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "forward-auth";
 
 /// The most bytes of an unwanted response body that are read, so that the connection to the service
 /// can be used again.
@@ -52,7 +47,7 @@ struct ForwardAuth {
 
 /// The policy itself. A request that waits holds it, because its Plan may end before.
 #[derive(Debug)]
-struct ForwardAuthPolicy(Arc<ForwardAuth>);
+pub(crate) struct ForwardAuthPolicy(Arc<ForwardAuth>);
 
 /// The service that decides.
 #[derive(Debug)]
@@ -75,16 +70,22 @@ struct Acceptance {
     identity: ClaimedIdentity,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let (spec, shared) = identity::parse::<Spec>(name, policy, &spec::LEFT_OUT)?;
-    let mut violations = Violations::default();
-    let compiled = spec.compile(&format!("policies.{name}"), &mut violations);
-    let identity = shared.compile(name, context, &mut violations);
-    match compiled {
-        Some((service, decisions)) if violations.len() == 0 => {
-            Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
+impl PolicyType for ForwardAuthPolicy {
+    const NAME: &'static str = "forward-auth";
+    const STAGE: Stage = Stage::Authenticate;
+    const EXPLAIN: Explain = Explain::Unable("it would ask an upstream: see `gwctl route try`");
+    type Spec = WithShared<Spec>;
+
+    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let compiled = spec.compile(&format!("policies.{name}"), &mut violations);
+        let identity = shared.compile(name, context, &mut violations);
+        match compiled {
+            Some((service, decisions)) if violations.len() == 0 => {
+                Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
+            }
+            _ => Err(violations.into_vec()),
         }
-        _ => Err(violations.into_vec()),
     }
 }
 
@@ -122,8 +123,8 @@ impl Policy for ForwardAuthPolicy {
         }))
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(self.0.identity.figures())
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(self.0.identity.stats())
     }
 }
 

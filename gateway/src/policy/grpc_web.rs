@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::body::{Base64Decoder, GrpcWebBody};
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     message::{
         body::ResponseBody,
@@ -24,9 +24,6 @@ use crate::{
         hooks::{ResponseFacts, ResponseHook},
     },
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "grpc-web";
 
 const GRPC: &str = "application/grpc";
 const WEB: &str = "application/grpc-web";
@@ -43,16 +40,21 @@ static REQUEST_HEADERS: [HeaderName; 4] = [
 /// Translates between gRPC-Web, which browsers use, and gRPC.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {}
+pub(crate) struct Spec {}
 
 #[derive(Debug)]
-struct GrpcWeb {
+pub(crate) struct GrpcWeb {
     name: Name,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let Spec {} = super::parse_spec(name, policy)?;
-    Ok(Arc::new(GrpcWeb { name: name.clone() }))
+impl PolicyType for GrpcWeb {
+    const NAME: &'static str = "grpc-web";
+    const STAGE: Stage = Stage::Edge;
+    type Spec = Spec;
+
+    fn build(name: &Name, Spec {}: Spec, _: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(GrpcWeb { name: name.clone() }))
+    }
 }
 
 /// A content type of gRPC-Web.
@@ -102,6 +104,10 @@ impl Policy for GrpcWeb {
         exchange.headers.insert(header::TE, HeaderValue::from_static("trailers"));
         exchange.hooks.on_response(ToGrpcWeb { is_text });
         Ok(Verdict::Pass)
+    }
+
+    fn credential_headers(&self) -> &[HeaderName] {
+        &[]
     }
 
     fn reads(&self) -> &[HeaderName] {

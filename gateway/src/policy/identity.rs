@@ -1,6 +1,6 @@
 //! What policies that find out who the caller is have in common.
 //!
-//! Such a policy reads its config with [`parse`], and compiles the shared fields with
+//! Such a policy has a [`WithShared`] as its config, and compiles the shared fields with
 //! `SharedFields::compile`. The resulting [`Identity`] makes a [`ClaimedIdentity`] of the claims in
 //! a credential, which can be kept for later requests, and accepts or refuses requests.
 
@@ -20,14 +20,14 @@ use self::claims::ConsumerClaim;
 pub(super) use self::{
     claims::ClaimedIdentity,
     explain::explain_consumer,
-    fields::{parse, schema},
+    fields::{OwnFields, WithShared},
 };
 use super::{
     caller::Caller,
     csrf,
     exchange::{Exchange, Verdict},
-    figures::Figures,
     place::{self, Place},
+    stats::PolicyStats,
 };
 use crate::message::{reason::Reason, refusal::Refusal};
 
@@ -38,7 +38,7 @@ const RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");
 #[derive(Debug)]
 pub(super) struct Identity {
     name: Name,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
     consumer: Option<Program>,
     groups: Option<Program>,
     headers: Vec<(HeaderName, Template)>,
@@ -57,8 +57,8 @@ impl Identity {
     }
 
     /// The counts of the policy.
-    pub(super) fn figures(&self) -> &Arc<Figures> {
-        &self.figures
+    pub(super) fn stats(&self) -> &Arc<PolicyStats> {
+        &self.stats
     }
 
     /// The headers for targets that only this policy sets.
@@ -132,7 +132,7 @@ impl Identity {
             place::remove(places, exchange);
         }
         exchange.set_caller(caller, &self.name);
-        self.figures.admit();
+        self.stats.admit();
     }
 
     /// Refuses a request. In shadow mode, the request passes without a caller.
@@ -146,13 +146,13 @@ impl Identity {
     /// Counts a refusal. Returns `true` if the request passes nevertheless, without a caller, because the
     /// policy is in shadow mode.
     pub(super) fn lets_pass(&self, exchange: &mut Exchange<'_>, reason: Reason) -> bool {
-        self.figures.count_reason(reason);
+        self.stats.count_reason(reason);
         if self.is_shadow {
             tracing::debug!(policy = %self.name, reason = reason.as_str(), "the policy would refuse a request");
-            self.figures.would_refuse();
+            self.stats.would_refuse();
             exchange.remove_headers(&self.header_names);
         } else {
-            self.figures.refuse();
+            self.stats.refuse();
         }
         self.is_shadow
     }

@@ -15,28 +15,24 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use model::Name;
 
 use self::answers::{Answer, Answers, Known};
-pub(crate) use self::spec::schema;
 use self::spec::{Client, Spec};
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
-    figures::Figures,
-    identity::{self, Identity},
+    identity::{Identity, WithShared},
     jwt::{self, token::Token},
     place::{self, Place},
     provider::{
         Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers, client::form_encoded,
     },
     sentence::{list, quoted, span},
+    stats::PolicyStats,
 };
 use crate::{
     base::{log_limit::LogLimit, violations::Violations},
     message::{reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "introspect";
 
 /// The longest token, in bytes.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
@@ -61,15 +57,20 @@ struct Introspect {
 
 /// The policy itself. A request that waits holds it, because its Plan may end before.
 #[derive(Debug)]
-struct IntrospectPolicy(Arc<Introspect>);
+pub(crate) struct IntrospectPolicy(Arc<Introspect>);
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let (spec, shared) = identity::parse::<Spec>(name, policy, &[])?;
-    let mut violations = Violations::default();
-    let identity = shared.compile(name, context, &mut violations);
-    let introspect = spec.compile(name, identity, context, &mut violations);
-    let introspect = introspect.ok_or_else(|| violations.into_vec())?;
-    Ok(Arc::new(IntrospectPolicy(Arc::new(introspect))))
+impl PolicyType for IntrospectPolicy {
+    const NAME: &'static str = "introspect";
+    const STAGE: Stage = Stage::Authenticate;
+    type Spec = WithShared<Spec>;
+
+    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let identity = shared.compile(name, context, &mut violations);
+        let introspect = spec.compile(name, identity, context, &mut violations);
+        let introspect = introspect.ok_or_else(|| violations.into_vec())?;
+        Ok(Arc::new(IntrospectPolicy(Arc::new(introspect))))
+    }
 }
 
 impl Policy for IntrospectPolicy {
@@ -97,8 +98,8 @@ impl Policy for IntrospectPolicy {
         &self.0.reads
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(self.0.identity.figures())
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(self.0.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

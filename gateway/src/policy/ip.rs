@@ -6,20 +6,17 @@ use model::{Code, Name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     base::{cidr::Cidr, violations::Violations},
     message::{reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "ip";
-
 /// Accepts or refuses requests by the client's address.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Accept only these addresses and CIDR ranges. By default, all addresses that are not denied.
     #[serde(default)]
     allow: Vec<String>,
@@ -29,33 +26,40 @@ pub(super) struct Spec {
 }
 
 #[derive(Debug)]
-struct Ip {
+pub(crate) struct Ip {
     name: Name,
     allow: Box<[Cidr]>,
     deny: Box<[Cidr]>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let mut violations = Violations::default();
-    if spec.allow.is_empty() && spec.deny.is_empty() {
-        violations.add(format!("policies.{name}"), "needs allow or deny, or both".to_owned());
-    }
-    let mut ranges = |field: &str, texts: &[String]| {
-        let mut ranges = Vec::with_capacity(texts.len());
-        for (index, text) in texts.iter().enumerate() {
-            match text.parse::<Cidr>() {
-                Ok(range) => ranges.push(range),
-                Err(error) => violations.add(format!("policies.{name}.{field}[{index}]"), error.to_string()),
-            }
+impl PolicyType for Ip {
+    const NAME: &'static str = "ip";
+    const STAGE: Stage = Stage::Filter;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        if spec.allow.is_empty() && spec.deny.is_empty() {
+            violations.add(format!("policies.{name}"), "needs allow or deny, or both".to_owned());
         }
-        ranges.into_boxed_slice()
-    };
-    let (allow, deny) = (ranges("allow", &spec.allow), ranges("deny", &spec.deny));
-    if violations.len() > 0 {
-        Err(violations.into_vec())
-    } else {
-        Ok(Arc::new(Ip { name: name.clone(), allow, deny }))
+        let mut ranges = |field: &str, texts: &[String]| {
+            let mut ranges = Vec::with_capacity(texts.len());
+            for (index, text) in texts.iter().enumerate() {
+                match text.parse::<Cidr>() {
+                    Ok(range) => ranges.push(range),
+                    Err(error) => {
+                        violations.add(format!("policies.{name}.{field}[{index}]"), error.to_string())
+                    }
+                }
+            }
+            ranges.into_boxed_slice()
+        };
+        let (allow, deny) = (ranges("allow", &spec.allow), ranges("deny", &spec.deny));
+        if violations.len() > 0 {
+            Err(violations.into_vec())
+        } else {
+            Ok(Arc::new(Ip { name: name.clone(), allow, deny }))
+        }
     }
 }
 

@@ -19,7 +19,6 @@ use std::sync::{
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
 
-pub(crate) use self::spec::schema;
 use self::{
     cache::CheckedToken,
     check::Problem,
@@ -28,21 +27,18 @@ use self::{
     token::{Expected, LEEWAY_S, Token},
 };
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
-    figures::Figures,
-    identity::{self, Identity},
+    identity::{self, Identity, WithShared},
     place::{self, Place},
     provider::{Provider, Providers, Refresh},
+    stats::PolicyStats,
 };
 use crate::{
     base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "jwt";
 
 /// How often the token of a request is checked again because the keys have changed.
 const CHECKS_MAX: usize = 4;
@@ -58,7 +54,7 @@ struct Jwt {
 
 /// The policy itself. A request that waits holds it, because its Plan may end before.
 #[derive(Debug)]
-struct JwtPolicy(Arc<Jwt>);
+pub(crate) struct JwtPolicy(Arc<Jwt>);
 
 /// Which tokens are accepted.
 #[derive(Debug)]
@@ -82,18 +78,23 @@ enum Keys {
     Provider(Arc<Provider>),
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
-    let (spec, shared) = identity::parse::<Spec>(name, policy, &[])?;
-    let providers = context.providers.cloned().unwrap_or_else(Providers::detached);
-    let mut violations = Violations::default();
-    // The cluster issues tokens for consumers.
-    let shared = if spec.is_own_issuer() { shared.with_consumer("claims.sub") } else { shared };
-    let identity = shared.compile(name, context, &mut violations);
-    let rules = spec.compile(&format!("policies.{name}"), &providers, context.config, &mut violations);
-    let Some(rules) = rules else { return Err(violations.into_vec()) };
-    let number = NEXT_NUMBER.fetch_add(1, Relaxed);
-    Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers }))))
+impl PolicyType for JwtPolicy {
+    const NAME: &'static str = "jwt";
+    const STAGE: Stage = Stage::Authenticate;
+    type Spec = WithShared<Spec>;
+
+    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let providers = context.providers.cloned().unwrap_or_else(Providers::detached);
+        let mut violations = Violations::default();
+        // The cluster issues tokens for consumers.
+        let shared = if spec.is_own_issuer() { shared.with_consumer("claims.sub") } else { shared };
+        let identity = shared.compile(name, context, &mut violations);
+        let rules = spec.compile(&format!("policies.{name}"), &providers, context.config, &mut violations);
+        let Some(rules) = rules else { return Err(violations.into_vec()) };
+        let number = NEXT_NUMBER.fetch_add(1, Relaxed);
+        Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers }))))
+    }
 }
 
 impl Policy for JwtPolicy {
@@ -112,8 +113,8 @@ impl Policy for JwtPolicy {
         &self.0.rules.reads
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(self.0.identity.figures())
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(self.0.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {

@@ -32,7 +32,6 @@ use expression::Value;
 use http::{HeaderName, HeaderValue, Method, Response, header};
 use model::{Code, Name};
 
-pub(crate) use self::spec::schema;
 use self::{
     cookies::Cookies,
     refresh::Refreshes,
@@ -42,17 +41,17 @@ use self::{
     spec::Spec,
 };
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
-    figures::Figures,
-    identity::{self, Identity},
+    identity::{self, Identity, WithShared},
     jwt::{
         check::Problem,
         token::{Claims, Expected, Token},
     },
     place::Place,
     provider::{Endpoints, Provider, Providers, Refresh, client::Credentials},
+    stats::PolicyStats,
 };
 use crate::{
     base::{log_limit::LogLimit, violations::Violations},
@@ -63,8 +62,6 @@ use crate::{
     },
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "login";
 /// The paths of the policy itself, below `/.auth/NAME`.
 pub(crate) const PATHS: [&str; 3] = ["/callback", "/logout", "/backchannel-logout"];
 
@@ -103,7 +100,7 @@ struct Warnings {
 
 /// The policy itself. A request that waits holds it, because its Plan may end before.
 #[derive(Debug)]
-struct LoginPolicy(Arc<Login>);
+pub(crate) struct LoginPolicy(Arc<Login>);
 
 /// Why a request has no session that counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,13 +118,18 @@ struct OpenSession {
     caller: AccessToken,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let (spec, shared) = identity::parse::<Spec>(name, policy, spec::LEFT_OUT)?;
-    let mut violations = Violations::default();
-    let identity = shared.compile(name, context, &mut violations);
-    match spec.compile(name, identity, context, &mut violations) {
-        Some(login) if violations.len() == 0 => Ok(Arc::new(LoginPolicy(Arc::new(login)))),
-        _ => Err(violations.into_vec()),
+impl PolicyType for LoginPolicy {
+    const NAME: &'static str = "login";
+    const STAGE: Stage = Stage::Authenticate;
+    type Spec = WithShared<Spec>;
+
+    fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let identity = shared.compile(name, context, &mut violations);
+        match spec.compile(name, identity, context, &mut violations) {
+            Some(login) if violations.len() == 0 => Ok(Arc::new(LoginPolicy(Arc::new(login)))),
+            _ => Err(violations.into_vec()),
+        }
     }
 }
 
@@ -156,8 +158,8 @@ impl Policy for LoginPolicy {
         }
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(self.0.identity.figures())
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(self.0.identity.stats())
     }
 
     fn authenticator(&self) -> Option<&dyn Authenticator> {
@@ -293,8 +295,8 @@ impl Login {
         problem: SessionProblem,
     ) -> Result<Verdict, Refusal> {
         if !self.identity.is_shadow() && site::opens_page(exchange) {
-            self.identity.figures().refuse();
-            self.identity.figures().count_reason(Reason::SessionMissing);
+            self.identity.stats().refuse();
+            self.identity.stats().count_reason(Reason::SessionMissing);
             return self.ask_to_log_in(exchange, problem);
         }
         let text =

@@ -23,7 +23,7 @@ use self::{
     spec::{Cost, Quota, Rate, Spec},
 };
 use super::{
-    Context, Policy,
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     partition::{self, Partition, Property},
     refused::{self, CustomRefusal},
     scope::OnPartition,
@@ -33,17 +33,10 @@ use crate::{
     message::{reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
-        figures::Figures,
         hooks::ResponseHook,
+        stats::PolicyStats,
     },
 };
-
-/// The `type` of rate limits in a config.
-pub(crate) const KIND: &str = "rate-limit";
-/// The `type` of quotas in a config.
-pub(crate) const QUOTA: &str = "quota";
-/// The fields that groups may override.
-pub(crate) const OVERRIDABLE: &[&str] = &["limit", "limits", "cost", "shadow", "refusal", "headers"];
 
 /// One in this many admitted requests reports the name of its counter to the admin API. Quotas
 /// report more often, and also the first request of a period, because nodes agree on used quotas by
@@ -52,7 +45,7 @@ const NAME_INTERVAL: u32 = 64;
 const QUOTA_NAME_INTERVAL: u32 = 16;
 
 #[derive(Debug)]
-struct RateLimit {
+pub(crate) struct RateLimit {
     name: Name,
     by: Box<[Property]>,
     /// The group whose variant this is, if it has separate counters.
@@ -66,7 +59,7 @@ struct RateLimit {
     /// Creates the `RateLimit-Policy` header. `None` if responses have no such headers.
     policy_header: Option<fields::PolicyHeader>,
     refused: CustomRefusal,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
 /// One limit of a policy.
@@ -144,23 +137,38 @@ impl Limit {
     }
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec<Rate> = super::parse_spec(name, policy)?;
-    Ok(Arc::new(spec.compile(name, context)?))
+impl PolicyType for RateLimit {
+    const NAME: &'static str = "rate-limit";
+    const STAGE: Stage = Stage::Limit;
+    const OVERRIDABLE: &'static [&'static str] = &["limit", "limits", "cost", "shadow", "refusal", "headers"];
+    type Spec = Spec<Rate>;
+
+    fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(spec.compile(name, context)?))
+    }
+
+    fn schema(generator: &mut SchemaGenerator) -> Schema {
+        with_summary(Spec::<Rate>::json_schema(generator), "Limits requests per second, minute or hour.")
+    }
 }
 
-pub(super) fn build_quota(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec<Quota> = super::parse_spec(name, policy)?;
-    Ok(Arc::new(spec.compile(name, context)?))
-}
+/// The type `quota`: a [`RateLimit`] over periods of the calendar.
+pub(crate) struct QuotaType;
 
-pub(super) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    with_summary(Spec::<Rate>::json_schema(generator), "Limits requests per second, minute or hour.")
-}
+impl PolicyType for QuotaType {
+    const NAME: &'static str = "quota";
+    const STAGE: Stage = Stage::Limit;
+    const OVERRIDABLE: &'static [&'static str] = RateLimit::OVERRIDABLE;
+    type Spec = Spec<Quota>;
 
-pub(super) fn quota_schema(generator: &mut SchemaGenerator) -> Schema {
-    let summary = "Limits requests per day, week or month, and remembers them after a restart.";
-    with_summary(Spec::<Quota>::json_schema(generator), summary)
+    fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult {
+        Ok(Arc::new(spec.compile(name, context)?))
+    }
+
+    fn schema(generator: &mut SchemaGenerator) -> Schema {
+        let summary = "Limits requests per day, week or month, and remembers them after a restart.";
+        with_summary(Spec::<Quota>::json_schema(generator), summary)
+    }
 }
 
 /// Sets the description of a schema. Rate limits and quotas share [`Spec`], and so its comment.
@@ -211,7 +219,7 @@ impl Policy for RateLimit {
                 }
             }
         }
-        self.figures.admit();
+        self.stats.admit();
         if let Some(now) = limit_header.value() {
             let policy = self.policy_header.as_ref().and_then(|policy| policy.value(&partition));
             if let Some(policy) = policy {
@@ -227,8 +235,8 @@ impl Policy for RateLimit {
         partition::is_by_address(&self.by) && !self.cost.needs_authentication()
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 }
 
@@ -238,7 +246,7 @@ impl RateLimit {
         exchange: &mut Exchange<'_>,
         refusal: impl FnOnce() -> Refusal,
     ) -> Result<Verdict, Refusal> {
-        refused::refuse_by_limit(exchange, &self.figures, self.shadow, refusal)
+        refused::refuse_by_limit(exchange, &self.stats, self.shadow, refusal)
     }
 
     /// Creates the response for a request that exceeds the limit at this index.

@@ -15,7 +15,7 @@ use crate::{
     },
     policy::{
         exchange::{Exchange, Verdict},
-        figures::Figures,
+        stats::PolicyStats,
     },
 };
 
@@ -57,27 +57,26 @@ pub(super) struct CustomRefusal {
 
 /// Refuses a request. In shadow mode, only counts the refusal and lets the request pass.
 pub(super) fn refuse(
-    figures: &Figures,
+    stats: &PolicyStats,
     is_shadow: bool,
     refusal: impl FnOnce() -> Refusal,
 ) -> Result<Verdict, Refusal> {
     if is_shadow {
-        figures.would_refuse();
+        stats.would_refuse();
         return Ok(Verdict::Pass);
     }
-    figures.refuse();
+    stats.refuse();
     Err(refusal())
 }
 
 /// Refuses a request that exceeds a limit, like [`refuse`]. Earlier limits get their refund.
 pub(super) fn refuse_by_limit(
     exchange: &mut Exchange<'_>,
-    figures: &Figures,
+    stats: &PolicyStats,
     is_shadow: bool,
     refusal: impl FnOnce() -> Refusal,
 ) -> Result<Verdict, Refusal> {
-    refuse(figures, is_shadow, refusal)
-        .inspect_err(|_| exchange.hooks.refund(exchange.rates, exchange.now_us))
+    refuse(stats, is_shadow, refusal).inspect_err(|_| exchange.hooks.refund(exchange.rates, exchange.now_us))
 }
 
 impl CustomRefusal {

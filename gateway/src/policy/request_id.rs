@@ -8,7 +8,7 @@ use model::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     base::violations::Violations,
     message::{body::ResponseBody, changes, error::X_REQUEST_ID, forwarded, refusal::Refusal},
@@ -18,13 +18,10 @@ use crate::{
     },
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "request-id";
-
 /// Shows clients the id of their request, or takes over an id.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The header with the id. Upstreams also get the id in `X-Request-Id`.
     #[serde(default = "header_default")]
     header: String,
@@ -45,32 +42,38 @@ fn response_default() -> bool {
 }
 
 #[derive(Debug)]
-struct RequestId {
+pub(crate) struct RequestId {
     name: Name,
     header: HeaderName,
     accept: bool,
     response: bool,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, _: Context<'_>) -> super::BuildResult {
-    let Spec { header, accept, response } = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}");
-    let mut violations = Violations::default();
-    let header = changes::header_name(&header, format!("{path}.header"), &mut violations);
-    let is_default = header.as_ref() == Some(&X_REQUEST_ID);
-    if accept && is_default {
-        let message = "needs another header: X-Request-Id is only accepted from trusted proxies";
-        violations.add(format!("{path}.accept"), message.to_owned());
-    }
-    if !response && is_default {
-        let message = "the policy would do nothing: targets always get X-Request-Id";
-        violations.add(format!("{path}.response"), message.to_owned());
-    }
-    match header {
-        Some(header) if violations.len() == 0 => {
-            Ok(Arc::new(RequestId { name: name.clone(), header, accept, response }))
+impl PolicyType for RequestId {
+    const NAME: &'static str = "request-id";
+    const STAGE: Stage = Stage::Edge;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+        let Spec { header, accept, response } = spec;
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        let header = changes::header_name(&header, format!("{path}.header"), &mut violations);
+        let is_default = header.as_ref() == Some(&X_REQUEST_ID);
+        if accept && is_default {
+            let message = "needs another header: X-Request-Id is only accepted from trusted proxies";
+            violations.add(format!("{path}.accept"), message.to_owned());
         }
-        _ => Err(violations.into_vec()),
+        if !response && is_default {
+            let message = "the policy would do nothing: targets always get X-Request-Id";
+            violations.add(format!("{path}.response"), message.to_owned());
+        }
+        match header {
+            Some(header) if violations.len() == 0 => {
+                Ok(Arc::new(RequestId { name: name.clone(), header, accept, response }))
+            }
+            _ => Err(violations.into_vec()),
+        }
     }
 }
 

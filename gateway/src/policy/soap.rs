@@ -8,12 +8,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{
-    Context,
+    BuildContext, BuildResult, PolicyType, Stage,
     transform::{self, MappingSpec, RequestSpec, soap::SoapRequest},
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "soap";
 
 /// Offers a SOAP service as a JSON API. Requests become a POST with an envelope, and the content of the
 /// returned envelope becomes JSON.
@@ -68,24 +65,35 @@ fn empty<T: DeserializeOwned>() -> Option<T> {
     serde_json::from_str("{}").ok()
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let Spec { version, action, namespaces, request, response } = super::parse_spec(name, policy)?;
-    let wrong =
-        |field: &str, message: String| vec![Violation { path: format!("policies.{name}.{field}"), message }];
-    let version = match version {
-        VersionSpec::Text(VersionName::V1_1) => SoapVersion::V1_1,
-        VersionSpec::Text(VersionName::V1_2) => SoapVersion::V1_2,
-        VersionSpec::Number(1.1) => SoapVersion::V1_1,
-        VersionSpec::Number(1.2) => SoapVersion::V1_2,
-        VersionSpec::Number(_) => return Err(wrong("version", "must be 1.1 or 1.2".to_owned())),
-    };
-    let head = SoapRequest::new(version, &action).map_err(|problem| wrong("action", problem.message))?;
-    let (mut request, mut response) = (request.or_else(empty), response.or_else(empty));
-    if let Some(request) = &mut request {
-        request.wrap(version, &namespaces);
+/// The type `soap`. Its policies are those of `transform`, with other defaults.
+pub(crate) struct Soap;
+
+impl PolicyType for Soap {
+    const NAME: &'static str = "soap";
+    const STAGE: Stage = Stage::Transform;
+    const IS_FOR_STEPS: bool = true;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let Spec { version, action, namespaces, request, response } = spec;
+        let wrong = |field: &str, message: String| {
+            vec![Violation { path: format!("policies.{name}.{field}"), message }]
+        };
+        let version = match version {
+            VersionSpec::Text(VersionName::V1_1) => SoapVersion::V1_1,
+            VersionSpec::Text(VersionName::V1_2) => SoapVersion::V1_2,
+            VersionSpec::Number(1.1) => SoapVersion::V1_1,
+            VersionSpec::Number(1.2) => SoapVersion::V1_2,
+            VersionSpec::Number(_) => return Err(wrong("version", "must be 1.1 or 1.2".to_owned())),
+        };
+        let head = SoapRequest::new(version, &action).map_err(|problem| wrong("action", problem.message))?;
+        let (mut request, mut response) = (request.or_else(empty), response.or_else(empty));
+        if let Some(request) = &mut request {
+            request.wrap(version, &namespaces);
+        }
+        if let Some(response) = &mut response {
+            response.unwrap_envelope(version, &namespaces);
+        }
+        transform::compile(name, transform::Spec { request, response }, Some(head), context)
     }
-    if let Some(response) = &mut response {
-        response.unwrap_envelope(version, &namespaces);
-    }
-    transform::compile(name, policy, transform::Spec { request, response }, Some(head), context)
 }

@@ -13,7 +13,7 @@ use model::{Config, Kind, Name, Violation};
 use serde_json::{Value, json};
 
 use super::{
-    Policy,
+    BuildContext, Catalog, Policy,
     cache::NodeCache,
     caller::Caller,
     compress,
@@ -39,13 +39,16 @@ static ID: HeaderValue = HeaderValue::from_static("id");
 /// A memory budget without a limit.
 pub(crate) static MEMORY: LazyLock<Arc<Memory>> = LazyLock::new(|| Memory::new(usize::MAX));
 
+/// The context for a policy that is not part of a config.
+pub(crate) fn context() -> BuildContext<'static> {
+    static EMPTY: LazyLock<(Catalog, Config)> =
+        LazyLock::new(|| (super::standard_policies(), Config::default()));
+    BuildContext { config: None, ..BuildContext::check(&EMPTY.0, &EMPTY.1) }
+}
+
 /// The policy `p` of this JSON. If it is good, its schema must accept it too.
 pub(crate) fn policy(doc: &str) -> Result<Arc<dyn Policy>, Vec<Violation>> {
-    let policy = super::build(
-        &Name::new("p").unwrap(),
-        &serde_json::from_str(doc).unwrap(),
-        super::Context::default(),
-    )?;
+    let policy = context().build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
     let document = json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
     let (schemas, index) = &*SCHEMA;
     schemas.validate(&document, *index).unwrap_or_else(|error| panic!("{doc}: {error}"));
@@ -55,7 +58,7 @@ pub(crate) fn policy(doc: &str) -> Result<Arc<dyn Policy>, Vec<Violation>> {
 /// The schema of the config document.
 static SCHEMA: LazyLock<(Schemas, SchemaIndex)> = LazyLock::new(|| {
     let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
-    compiler.add_resource("config.json", model::schema::document(&super::types())).unwrap();
+    compiler.add_resource("config.json", model::schema::document(&context().catalog.schemas())).unwrap();
     let index = compiler.compile("config.json", &mut schemas).unwrap();
     (schemas, index)
 });

@@ -16,12 +16,12 @@ use model::{Code, Consumer, Name};
 use serde::Serialize;
 use serde_json::json;
 
-pub(crate) use self::spec::{OVERRIDABLE, Spec};
+use self::spec::Spec;
 use self::{
     keys::SigningKey,
     spec::{AllTerms, Terms},
 };
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     base::helper,
     client::upload::Content,
@@ -29,14 +29,11 @@ use crate::{
     policy::exchange::{Exchange, Verdict},
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "token-issuer";
-
 /// The largest request for a token, in bytes.
 const FORM_BYTES_MAX: usize = 8 * 1024;
 
 #[derive(Debug)]
-struct TokenIssuer {
+pub(crate) struct TokenIssuer {
     name: Name,
     issuer: Box<str>,
     audience: Box<[Box<str>]>,
@@ -45,17 +42,23 @@ struct TokenIssuer {
     keys: Vec<Arc<SigningKey>>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let terms = spec.compile(name, context.config)?;
-    let keys = context.config.map(|config| keys::of_policy(config, name)).unwrap_or_default();
-    Ok(Arc::new(TokenIssuer {
-        name: name.clone(),
-        issuer: policy.token_issuer(name).unwrap_or_default().into(),
-        audience: spec.audience.into_iter().map(Box::from).collect(),
-        terms,
-        keys: keys.into_iter().map(Arc::new).collect(),
-    }))
+impl PolicyType for TokenIssuer {
+    const NAME: &'static str = "token-issuer";
+    const STAGE: Stage = Stage::Authenticate;
+    const OVERRIDABLE: &'static [&'static str] = &["scopes", "lifetime"];
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let terms = spec.compile(name, context.config)?;
+        let keys = context.config.map(|config| keys::of_policy(config, name)).unwrap_or_default();
+        Ok(Arc::new(TokenIssuer {
+            name: name.clone(),
+            issuer: format!("https://{}/.auth/{name}", spec.host).into(),
+            audience: spec.audience.into_iter().map(Box::from).collect(),
+            terms,
+            keys: keys.into_iter().map(Arc::new).collect(),
+        }))
+    }
 }
 
 /// The claims of a token (RFC 9068, section 2.2).

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, UnknownQuery};
 
 use self::{addresses::Addresses, budget::Limits, reply::ToJson};
-use super::{Context, Policy, figures::Figures, rest::Effect};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, rest::Effect, stats::PolicyStats};
 use crate::{
     base::{
         helper::{self, Waiter},
@@ -34,16 +34,13 @@ use crate::{
     policy::exchange::{Exchange, Verdict},
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "transcode";
-
 /// The largest `max`.
 const BYTES_MAX: u64 = 16 << 20;
 
 /// Offers a gRPC service as a JSON API, at the paths that its `google.api.http` options name.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The `.proto` files of the service, which `gwctl schema set` has stored.
     schema: Name,
     /// The path before the paths of the service, such as `/v1`.
@@ -84,7 +81,7 @@ fn max_default() -> u64 {
 }
 
 #[derive(Debug, Clone)]
-struct Transcode {
+pub(crate) struct Transcode {
     name: Name,
     schema: Arc<Schema>,
     base: String,
@@ -94,51 +91,60 @@ struct Transcode {
     has_defaults: bool,
     bytes_max: usize,
     version: ChangeVersion,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let mut violations = Violations::default();
-    if spec.max > BYTES_MAX {
-        let message = "may be at most 16MiB: the whole body is kept in memory";
-        violations.add(format!("policies.{name}.max"), message.to_owned());
-    }
-    if !spec.base.is_empty() && (!spec.base.starts_with('/') || spec.base.ends_with('/')) {
-        violations
-            .add(format!("policies.{name}.base"), "must begin with a slash, and not end with one".to_owned());
-    }
-    let compiled = compile(&spec.schema, context).unwrap_or_else(|problems| {
-        for problem in problems {
-            violations.add(format!("policies.{name}.schema"), problem);
+impl PolicyType for Transcode {
+    const NAME: &'static str = "transcode";
+    const STAGE: Stage = Stage::Transform;
+    const IS_FOR_STEPS: bool = true;
+    const OFFERS_OPERATIONS: bool = true;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        if spec.max > BYTES_MAX {
+            let message = "may be at most 16MiB: the whole body is kept in memory";
+            violations.add(format!("policies.{name}.max"), message.to_owned());
         }
-        None
-    });
-    let Some((schema, version)) = compiled.filter(|_| violations.len() == 0) else {
-        return Err(violations.into_vec());
-    };
-    Ok(Arc::new(Transcode {
-        name: name.clone(),
-        addresses: Arc::new(addresses::collect(&schema, &spec.base)),
-        allows_grpc: spec.grpc,
-        schema: Arc::new(schema),
-        base: spec.base,
-        options: Options {
-            unknown_query: match spec.unknown_query {
-                UnknownQuerySpec::Refuse => UnknownQuery::Refuse,
-                UnknownQuerySpec::Ignore => UnknownQuery::Ignore,
+        if !spec.base.is_empty() && (!spec.base.starts_with('/') || spec.base.ends_with('/')) {
+            violations.add(
+                format!("policies.{name}.base"),
+                "must begin with a slash, and not end with one".to_owned(),
+            );
+        }
+        let compiled = compile(&spec.schema, context).unwrap_or_else(|problems| {
+            for problem in problems {
+                violations.add(format!("policies.{name}.schema"), problem);
+            }
+            None
+        });
+        let Some((schema, version)) = compiled.filter(|_| violations.len() == 0) else {
+            return Err(violations.into_vec());
+        };
+        Ok(Arc::new(Transcode {
+            name: name.clone(),
+            addresses: Arc::new(addresses::collect(&schema, &spec.base)),
+            allows_grpc: spec.grpc,
+            schema: Arc::new(schema),
+            base: spec.base,
+            options: Options {
+                unknown_query: match spec.unknown_query {
+                    UnknownQuerySpec::Refuse => UnknownQuery::Refuse,
+                    UnknownQuerySpec::Ignore => UnknownQuery::Ignore,
+                },
+                has_strict_names: spec.strict_names,
             },
-            has_strict_names: spec.strict_names,
-        },
-        has_defaults: spec.defaults,
-        bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-        version,
-        figures: context.figures.cloned().unwrap_or_default(),
-    }))
+            has_defaults: spec.defaults,
+            bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
+            version,
+            stats: context.stats(),
+        }))
+    }
 }
 
 /// Compiles the files with this name. Returns `None` if there are none, which is reported elsewhere.
-fn compile(name: &Name, context: Context<'_>) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
+fn compile(name: &Name, context: BuildContext<'_>) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(name)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{name} {problem}")])?;
     // A folder can have other files too, such as `buf.yaml`.
@@ -161,16 +167,16 @@ impl Policy for Transcode {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if grpc::Call::from_request(exchange.method, exchange.headers).is_some() {
-            self.check_grpc_call(exchange).inspect_err(|_| self.figures.refuse())?;
+            self.check_grpc_call(exchange).inspect_err(|_| self.stats.refuse())?;
             // A rewrite must not turn the call into one of another method.
             exchange.new_path = Some(exchange.path.to_owned());
             return Ok(Verdict::Pass);
         }
-        let call = self.find(exchange.method, exchange.path).inspect_err(|_| self.figures.refuse())?;
+        let call = self.find(exchange.method, exchange.path).inspect_err(|_| self.stats.refuse())?;
         let body = match exchange.body_content(self.bytes_max) {
             Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
             Content::TooLarge(_) => {
-                self.figures.refuse();
+                self.stats.refuse();
                 return Err(Refusal::body_too_large(self.bytes_max as u64));
             }
             Content::Whole(body) => body,
@@ -195,8 +201,8 @@ impl Policy for Transcode {
         }))
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn operations(&self) -> Box<dyn Iterator<Item = (&str, &[Address])> + '_> {
@@ -280,8 +286,8 @@ impl Transcode {
     ) -> Result<Verdict, Refusal> {
         let too_costly = || refusal(&Exceeded::Work.into(), self.bytes_max);
         let messages = converted.and_then(|messages| messages.ok_or_else(too_costly));
-        let messages = messages.inspect_err(|_| self.figures.refuse())?;
-        self.figures.admit();
+        let messages = messages.inspect_err(|_| self.stats.refuse())?;
+        self.stats.admit();
         let accepts = |kind| accept::weight(exchange.headers.get_all(header::ACCEPT).iter(), kind);
         let lists = accepts(("application", "json"));
         let format = match () {

@@ -24,7 +24,7 @@ use self::{
     mapping::{Changes, Mapping, Work},
     soap::SoapRequest,
 };
-use super::{Context, Policy};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
     base::{helper, violations::Violations},
     client::upload::{Content, Upload},
@@ -36,19 +36,16 @@ use crate::{
     policy::{
         exchange::{Exchange, Verdict},
         facts::{self, MessageFacts, RequestCopy},
-        figures::Figures,
         rest::Effect,
+        stats::PolicyStats,
     },
 };
-
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "transform";
 
 /// The `Accept` for targets whose responses get another format.
 const READABLE: HeaderValue = HeaderValue::from_static("application/json, application/xml;q=0.9, */*;q=0.8");
 
 #[derive(Debug)]
-struct Transform {
+pub(crate) struct Transform {
     name: Name,
     request: Option<Arc<Mapping>>,
     response: Option<Arc<Mapping>>,
@@ -56,39 +53,45 @@ struct Transform {
     versions: [ChangeVersion; 4],
     /// Set if requests become SOAP envelopes.
     soap: Option<Arc<SoapRequest>>,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    compile(name, policy, super::parse_spec(name, policy)?, None, context)
+impl PolicyType for Transform {
+    const NAME: &'static str = "transform";
+    const STAGE: Stage = Stage::Transform;
+    const IS_FOR_STEPS: bool = true;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        compile(name, spec, None, context)
+    }
 }
 
 /// Compiles a policy that transforms messages. With `soap`, requests become envelopes.
 pub(super) fn compile(
     name: &Name,
-    policy: &model::Policy,
     spec: Spec,
     soap: Option<SoapRequest>,
-    context: Context<'_>,
-) -> super::BuildResult {
+    context: BuildContext<'_>,
+) -> BuildResult {
     let path = format!("policies.{name}");
     let mut violations = Violations::default();
     if spec.request.is_none() && spec.response.is_none() {
         violations.add(path.clone(), "needs request, response or both".to_owned());
     }
-    let figures: Arc<Figures> = context.figures.cloned().unwrap_or_default();
+    let stats: Arc<PolicyStats> = context.stats();
     let request = spec.request.map(|request| {
         let path = format!("{path}.request");
-        Mapping::compile(request.into(), facts::request_scope(), &path, &figures, &mut violations)
+        Mapping::compile(request.into(), facts::request_scope(), &path, &stats, &mut violations)
     });
     let response = spec.response.map(|response| {
         let path = format!("{path}.response");
-        Mapping::compile(response, facts::response_scope(), &path, &figures, &mut violations)
+        Mapping::compile(response, facts::response_scope(), &path, &stats, &mut violations)
     });
     if violations.len() > 0 {
         return Err(violations.into_vec());
     }
-    let description = serde_json::to_vec(&policy.body).unwrap_or_default();
+    let description = context.fields_json();
     let versions = ["", "json", "xml", "form"]
         .map(|format| ChangeVersion::new(&[&*description, format.as_bytes()].concat()));
     Ok(Arc::new(Transform {
@@ -97,7 +100,7 @@ pub(super) fn compile(
         response: response.flatten().map(Arc::new),
         versions,
         soap: soap.map(Arc::new),
-        figures,
+        stats,
     }))
 }
 
@@ -150,7 +153,7 @@ impl Policy for Transform {
             request: None,
             response: self.response.clone(),
             soap: self.soap.clone(),
-            figures: self.figures.clone(),
+            stats: self.stats.clone(),
             ..*self
         };
         Ok(Verdict::wait(async move {
@@ -159,8 +162,8 @@ impl Policy for Transform {
         }))
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn effect(&self) -> Effect {
@@ -179,12 +182,12 @@ impl Transform {
     ) -> Result<Verdict, Refusal> {
         let changes = outcome.map_err(|error| {
             tracing::debug!(policy = %self.name, %error, "a request can't be transformed");
-            self.figures.refuse();
+            self.stats.refuse();
             refusal(error)
         })?;
         self.prepare_response(exchange);
         let Changes { body, format, headers, query, .. } = changes;
-        self.figures.admit();
+        self.stats.admit();
         if let Some(body) = body {
             changed_body::correct_request(exchange.headers, body.len());
             if let Some(format) = format {

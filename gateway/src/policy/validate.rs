@@ -17,7 +17,7 @@ use self::{
     budget::{Budget, Overloaded},
     response::CheckResponse,
 };
-use super::{Context, Policy, figures::Figures, place};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, place, stats::PolicyStats};
 use crate::{
     base::{packed, violations::Violations},
     client::upload::Content,
@@ -30,16 +30,13 @@ use crate::{
     policy::exchange::{Exchange, Verdict},
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "validate";
-
 /// The largest `max`.
 const BYTES_MAX: u64 = 16 << 20;
 
 /// Refuses messages that the description of an API does not allow.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The description, which `gwctl schema set` has stored: an OpenAPI document, or a JSON Schema for all
     /// bodies.
     schema: Name,
@@ -61,44 +58,54 @@ fn max_default() -> u64 {
 }
 
 #[derive(Debug, Clone)]
-struct Validate {
+pub(crate) struct Validate {
     name: Name,
     contract: Arc<Contract>,
     is_shadow: bool,
     checks_responses: bool,
     bytes_max: usize,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let mut violations = Violations::default();
-    if spec.max > BYTES_MAX {
-        let message = "may be at most 16MiB: the whole body is kept in memory";
-        violations.add(format!("policies.{name}.max"), message.to_owned());
-    }
-    let options = Options { base: spec.base, has_responses: spec.responses };
-    let contract = compile(&spec.schema, &options, context).unwrap_or_else(|problems| {
-        for problem in problems {
-            violations.add(format!("policies.{name}.schema"), problem);
+impl PolicyType for Validate {
+    const NAME: &'static str = "validate";
+    const STAGE: Stage = Stage::Inspect;
+    const IS_FOR_STEPS: bool = true;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        if spec.max > BYTES_MAX {
+            let message = "may be at most 16MiB: the whole body is kept in memory";
+            violations.add(format!("policies.{name}.max"), message.to_owned());
         }
-        None
-    });
-    let Some(contract) = contract.filter(|_| violations.len() == 0) else {
-        return Err(violations.into_vec());
-    };
-    Ok(Arc::new(Validate {
-        name: name.clone(),
-        contract: Arc::new(contract),
-        is_shadow: spec.shadow,
-        checks_responses: spec.responses,
-        bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-        figures: context.figures.cloned().unwrap_or_default(),
-    }))
+        let options = Options { base: spec.base, has_responses: spec.responses };
+        let contract = compile(&spec.schema, &options, context).unwrap_or_else(|problems| {
+            for problem in problems {
+                violations.add(format!("policies.{name}.schema"), problem);
+            }
+            None
+        });
+        let Some(contract) = contract.filter(|_| violations.len() == 0) else {
+            return Err(violations.into_vec());
+        };
+        Ok(Arc::new(Validate {
+            name: name.clone(),
+            contract: Arc::new(contract),
+            is_shadow: spec.shadow,
+            checks_responses: spec.responses,
+            bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
+            stats: context.stats(),
+        }))
+    }
 }
 
 /// Compiles the description with this name. Returns `None` if there is none, which is reported elsewhere.
-fn compile(schema: &Name, options: &Options, context: Context<'_>) -> Result<Option<Contract>, Vec<String>> {
+fn compile(
+    schema: &Name,
+    options: &Options,
+    context: BuildContext<'_>,
+) -> Result<Option<Contract>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(schema)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{schema} {problem}")])?;
     let [document] = files.values().collect::<Vec<_>>()[..] else {
@@ -143,8 +150,8 @@ impl Policy for Validate {
         }))
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 }
 
@@ -238,13 +245,13 @@ impl Validate {
         outcome: Result<(), Refusal>,
     ) -> Result<Verdict, Refusal> {
         match outcome {
-            Ok(()) => self.figures.admit(),
+            Ok(()) => self.stats.admit(),
             Err(refusal) if self.is_shadow => {
                 tracing::debug!(policy = %self.name, reason = %refusal.detail, "a request would be refused");
-                self.figures.would_refuse();
+                self.stats.would_refuse();
             }
             Err(refusal) => {
-                self.figures.refuse();
+                self.stats.refuse();
                 return Err(refusal);
             }
         }

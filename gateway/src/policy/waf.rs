@@ -24,7 +24,7 @@ use self::{
     turns::Turn,
 };
 pub(crate) use self::{log::AttackMetrics, spec::Spec};
-use super::{Context, Policy, figures::Figures};
+use super::{BuildContext, BuildResult, Explain, Policy, PolicyType, Stage, stats::PolicyStats};
 use crate::{
     base::violations::Violations,
     client::upload::{BEGINNING_MAX, Content, Upload},
@@ -37,16 +37,11 @@ use crate::{
     policy::exchange::{Exchange, Verdict},
 };
 
-/// The `type` of the policy in a config.
-pub(crate) const KIND: &str = "waf";
-/// The fields that groups may override.
-pub(crate) const OVERRIDABLE: &[&str] = &["shadow", "threshold"];
-
 /// Headers for parts and charsets of a response. Without them, nothing in it can hide from the rules.
 const HIDING_HEADERS: [header::HeaderName; 3] = [header::RANGE, header::IF_RANGE, header::ACCEPT_CHARSET];
 
 #[derive(Debug, Clone)]
-struct Waf {
+pub(crate) struct Waf {
     name: Name,
     engine: Engine,
     is_shadow: bool,
@@ -55,43 +50,50 @@ struct Waf {
     bytes_max: usize,
     passes_larger: bool,
     inspects_responses: bool,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
-pub(super) fn build(name: &Name, policy: &model::Policy, context: Context<'_>) -> super::BuildResult {
-    let spec: Spec = super::parse_spec(name, policy)?;
-    let path = format!("policies.{name}");
-    let mut violations = Violations::default();
-    let exceptions = spec.check(&path, &mut violations);
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
-    }
-    let engine = match &spec.rules {
-        None => Engine::BuiltIn,
-        Some(rules) => {
-            let set = context.config.and_then(|config| config.rule_sets.get(rules));
-            // A missing rule set is reported elsewhere.
-            let Some(set) = set else { return Err(Vec::new()) };
-            let usage = Use { paranoia: spec.paranoia.unwrap_or(1), has_responses: spec.responses };
-            Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
-                problems.iter().for_each(|problem| {
-                    violations.add(format!("{path}.rules"), format!("{rules}: {problem}"));
-                });
-                violations.into_vec()
-            })?)
+impl PolicyType for Waf {
+    const NAME: &'static str = "waf";
+    const STAGE: Stage = Stage::Inspect;
+    const OVERRIDABLE: &'static [&'static str] = &["shadow", "threshold"];
+    const EXPLAIN: Explain = Explain::Run;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        let exceptions = spec.check(&path, &mut violations);
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
         }
-    };
-    Ok(Arc::new(Waf {
-        name: name.clone(),
-        engine,
-        is_shadow: spec.shadow,
-        threshold: spec.threshold,
-        exceptions,
-        bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
-        passes_larger: spec.passes_larger(),
-        inspects_responses: spec.responses,
-        figures: context.figures.cloned().unwrap_or_default(),
-    }))
+        let engine = match &spec.rules {
+            None => Engine::BuiltIn,
+            Some(rules) => {
+                let set = context.config.and_then(|config| config.rule_sets.get(rules));
+                // A missing rule set is reported elsewhere.
+                let Some(set) = set else { return Err(Vec::new()) };
+                let usage = Use { paranoia: spec.paranoia.unwrap_or(1), has_responses: spec.responses };
+                Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
+                    problems.iter().for_each(|problem| {
+                        violations.add(format!("{path}.rules"), format!("{rules}: {problem}"));
+                    });
+                    violations.into_vec()
+                })?)
+            }
+        };
+        Ok(Arc::new(Waf {
+            name: name.clone(),
+            engine,
+            is_shadow: spec.shadow,
+            threshold: spec.threshold,
+            exceptions,
+            bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
+            passes_larger: spec.passes_larger(),
+            inspects_responses: spec.responses,
+            stats: context.stats(),
+        }))
+    }
 }
 
 impl Policy for Waf {
@@ -109,8 +111,8 @@ impl Policy for Waf {
         )
     }
 
-    fn figures(&self) -> Option<&Arc<Figures>> {
-        Some(&self.figures)
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.stats)
     }
 
     fn explain(&self, exchange: &Exchange<'_>, _: Option<Reason>) -> Option<String> {
@@ -278,11 +280,11 @@ impl Waf {
         }
         match (refusal, outcome) {
             (Some(refusal), WafOutcome::Refused) => {
-                self.figures.refuse();
+                self.stats.refuse();
                 return Err(refusal);
             }
-            (_, WafOutcome::WouldRefuse) => self.figures.would_refuse(),
-            _ => self.figures.admit(),
+            (_, WafOutcome::WouldRefuse) => self.stats.would_refuse(),
+            _ => self.stats.admit(),
         }
         if let (true, Engine::Rules(program)) = (self.inspects_responses, &self.engine) {
             HIDING_HEADERS.iter().for_each(|name| drop(exchange.headers.remove(name)));

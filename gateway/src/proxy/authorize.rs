@@ -11,7 +11,7 @@ use crate::{
     message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
     plan::{Action, CompiledRoute, Matched, Plan},
     policy::{
-        GroupedPolicy, Phase, Policy,
+        GroupedPolicy, Policy, Stage,
         caller::{Caller, CallerId},
         exchange::{Exchange, Verdict},
         facts::RequestCopy,
@@ -131,7 +131,7 @@ fn policies_to_run<'p>(
     });
     let names = limiting.map_or(&[][..], |limiting| &limiting.policies[..]);
     let limits = names.iter().filter_map(move |name| plan.policies.get(name));
-    let limits = limits.filter(|policy| policy.phase == Phase::EarlyLimit).map(|policy| Some(&**policy));
+    let limits = limits.filter(|policy| policy.stage == Stage::EarlyLimit).map(|policy| Some(&**policy));
     let skipped =
         after.map_or(0, |after| route.policies.iter().take_while(|name| *name != after).count() + 1);
     limits.chain(plan.policies(route).skip(skipped))

@@ -656,7 +656,7 @@ async fn gwctl_uses_up_no_refresh_token() {
         ..TrialRequest::default()
     };
     let config = gateway.config.borrow().as_ref().clone();
-    let tried = trial::run(settings(), config, &request).await.unwrap();
+    let tried = trial::run(settings(), gateway::standard_policies(), config, &request).await.unwrap();
     assert_eq!(tried.response.status, Some(200), "{tried:?}");
     assert_eq!(provider.grants(), 1);
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);

@@ -302,7 +302,8 @@ async fn two_gateways_can_not_use_the_same_address() {
     let mut taken = settings();
     taken.listen = gateway.inner.address();
     let (_config, config) = tokio::sync::watch::channel(Default::default());
-    let started = gateway::Gateway::start(taken, config, &gateway::Registry::new());
+    let started =
+        gateway::Gateway::start(taken, gateway::standard_policies(), config, &gateway::Registry::new());
     assert!(matches!(started, Err(gateway::Error::Listen { .. })));
     wait_until(|| gateway.metric("phalanx_connections ") == Some(0.0)).await;
 }

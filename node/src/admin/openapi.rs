@@ -227,7 +227,7 @@ pub(super) fn describe() -> Value {
         "paths": paths,
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
-            "schemas": schema::components(&gateway::policy_types()),
+            "schemas": schema::components(&gateway::standard_policies().schemas()),
         },
     })
 }

@@ -53,12 +53,15 @@ pub(super) async fn run(node: Arc<Node>, call: Call) -> Answer {
     };
     let revision = config.revision;
     let settings = proxy_settings(&node.settings, &node.descriptors);
-    let outcome = trial::run(settings, config, &request).await.map_err(|error| match error {
-        TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
-        TrialError::Failed(_) => {
-            Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
-        }
-    })?;
+    let outcome =
+        trial::run(settings, gateway::standard_policies(), config, &request).await.map_err(|error| {
+            match error {
+                TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
+                TrialError::Failed(_) => {
+                    Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
+                }
+            }
+        })?;
     reply::tagged(StatusCode::OK, &outcome, revision, revision)
 }
 

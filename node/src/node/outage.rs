@@ -36,8 +36,13 @@ pub(super) async fn serve_last_config(
          the disk has space again"
     );
     let (_config, configs) = watch::channel(Arc::new(config));
-    let gateway = Gateway::start(proxy_settings(settings, &descriptors), configs, &gateway::Registry::new())
-        .with_context(|| format!("serve clients on {}", settings.proxy))?;
+    let gateway = Gateway::start(
+        proxy_settings(settings, &descriptors),
+        gateway::standard_policies(),
+        configs,
+        &gateway::Registry::new(),
+    )
+    .with_context(|| format!("serve clients on {}", settings.proxy))?;
     let stop = CancellationToken::new();
     let listener = TcpListener::bind(settings.admin).await;
     let listener = listener.with_context(|| format!("serve the admin API on {}", settings.admin))?;

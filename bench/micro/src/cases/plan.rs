@@ -23,7 +23,7 @@ pub(super) fn run(bench: &Bench) {
     let change = Change { base: config.revision, ops: vec![op] };
     bench.measure("check a new route", || {
         assert!(model::check::check(&config, &change).is_empty());
-        assert!(gateway::check(&config, &change).is_empty());
+        assert!(gateway::check(&gateway::standard_policies(), &config, &change).is_empty());
     });
     put(&mut config, Kind::Route, "added", &added);
     bench.measure("install a new route", || plan.install(&config).expect("the config compiles"));

@@ -1,11 +1,16 @@
 //! The registry of metrics.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use prometheus::{
     core::{Collector, Desc},
-    proto::MetricFamily,
+    proto::{Metric, MetricFamily, MetricType},
 };
+
+use super::family;
 
 /// The metrics of a process. Unlike [`prometheus::Registry`], it can also list metrics that have no
 /// values yet. Clones share their metrics.
@@ -32,6 +37,22 @@ impl Registry {
         Ok(())
     }
 
+    /// Adds a metric with this name and help text. Each scrape calls `read` for its values.
+    ///
+    /// # Errors
+    /// Fails if the name is not valid, or if the registry already has it.
+    pub fn add(
+        &self,
+        kind: MetricType,
+        (name, help): (&str, &str),
+        labels: &[&str],
+        read: impl Fn() -> Vec<Metric> + Send + Sync + 'static,
+    ) -> Result<(), prometheus::Error> {
+        let labels = labels.iter().map(|label| (*label).to_owned()).collect();
+        let desc = Desc::new(name.into(), help.into(), labels, HashMap::new())?;
+        self.register(Box::new(ReadOnScrape { desc, kind, read: Box::new(read) }))
+    }
+
     /// Returns the current values. Metrics without values are left out.
     pub fn gather(&self) -> Vec<MetricFamily> {
         self.collectors.gather()
@@ -40,5 +61,22 @@ impl Registry {
     /// Returns the name, help text and labels of every metric.
     pub fn descs(&self) -> Vec<Desc> {
         self.descs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// A metric whose values a function returns.
+struct ReadOnScrape {
+    desc: Desc,
+    kind: MetricType,
+    read: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
+}
+
+impl Collector for ReadOnScrape {
+    fn desc(&self) -> Vec<&Desc> {
+        vec![&self.desc]
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        vec![family((&self.desc.fq_name, &self.desc.help), self.kind, (self.read)())]
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     base::violations::Violations,
     message::changes::HeaderText,
     plan::route::{self, PolicyKinds},
-    policy::{self, facts::Fact},
+    policy::facts::Fact,
 };
 
 /// Compiles expressions. Collects their mistakes and the names that they read.
@@ -143,11 +143,11 @@ impl<'r, 'k> Reader<'r, 'k> {
 
     /// Returns the policies of a step in the order in which they run.
     pub(super) fn policies(&mut self, path: &str, names: &[model::Name]) -> Box<[model::Name]> {
-        let allowed: Vec<&str> = policy::types_for_steps().collect();
         for (at, name) in names.iter().enumerate() {
             // An unknown type is reported as a violation of the policy.
-            let kind = (self.kinds)(name).filter(|kind| policy::rank(kind).is_some());
-            if let Some(kind) = kind.filter(|kind| !allowed.contains(kind)) {
+            if let Some(kind) = self.kinds.get(name).filter(|kind| !kind.is_for_steps).map(|kind| kind.name) {
+                let allowed = self.kinds.catalog.iter().filter(|kind| kind.is_for_steps);
+                let allowed: Vec<&str> = allowed.map(|kind| kind.name).collect();
                 let message = format!(
                     "{name} has the type {kind}, but steps can only have {}: write {name} in the policies of the route",
                     allowed.join(", ")

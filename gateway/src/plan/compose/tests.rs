@@ -20,7 +20,7 @@ fn violations_of_route(route: &str) -> Vec<Violation> {
     let config = Config::default();
     let change = document.change(&config, false);
     violations.extend(model::check::check(&config, &change));
-    violations.extend(crate::plan::check::check(&config, &change));
+    violations.extend(crate::plan::check::check(&crate::standard_policies(), &config, &change));
     violations.sort();
     violations.dedup();
     violations

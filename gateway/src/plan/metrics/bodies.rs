@@ -12,7 +12,7 @@ use crate::{
     base::memory::Memory,
     observe::metrics::{counter, family, gauge, histogram, labels},
     plan::Plan,
-    policy::figures::{FAILURE_REASONS, MAPPING_BOUNDS_US},
+    policy::stats::{FAILURE_REASONS, MAPPING_BOUNDS_US},
 };
 
 const MEMORY: (&str, &str) = (
@@ -63,8 +63,8 @@ impl Collector for BodyMetrics {
         let used = budgets.map(|(budget, memory)| gauge(&[("budget", budget)], memory.used_bytes() as f64));
         let plan = self.plan.load();
         let (mut failures, mut seconds) = (Vec::new(), Vec::new());
-        for (name, figures) in plan.figures() {
-            let Some(sums) = figures.mappings() else { continue };
+        for (name, stats) in plan.stats() {
+            let Some(sums) = stats.mappings() else { continue };
             let policy = ("policy", name.as_str());
             for (reason, count) in FAILURE_REASONS.into_iter().zip(sums.failures) {
                 failures.push(counter(&[policy, ("reason", reason.as_str())], count));

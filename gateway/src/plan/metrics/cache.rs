@@ -16,8 +16,9 @@ use crate::{
     observe::metrics::{counter, family, gauge},
     plan::Plan,
     policy::{
-        cache::{self, CacheOutcome, NodeCache},
-        figures::Figures,
+        PolicyType,
+        cache::{CacheOutcome, CachePolicy, NodeCache},
+        stats::PolicyStats,
     },
 };
 
@@ -45,8 +46,8 @@ const WAITING: (&str, &str) =
 /// Returns the number of requests by what caches have done for them.
 pub(crate) fn cache_requests(plan: &Plan) -> BTreeMap<String, u64> {
     let mut requests = BTreeMap::new();
-    for (_, figures) in caches(plan) {
-        for (outcome, count) in CacheOutcome::ALL.iter().zip(figures.cache_requests()) {
+    for (_, stats) in caches(plan) {
+        for (outcome, count) in CacheOutcome::ALL.iter().zip(stats.cache_requests()) {
             *requests.entry(outcome.as_str().to_owned()).or_default() += count;
         }
     }
@@ -54,10 +55,11 @@ pub(crate) fn cache_requests(plan: &Plan) -> BTreeMap<String, u64> {
 }
 
 /// Returns the policies of the type `cache` with their counts.
-fn caches(plan: &Plan) -> impl Iterator<Item = (&Name, &Arc<Figures>)> {
-    let is_cache =
-        |name: &Name| plan.config.policies.get(name).is_some_and(|policy| policy.spec.kind == cache::KIND);
-    plan.figures().filter(move |(name, _)| is_cache(name))
+fn caches(plan: &Plan) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
+    let is_cache = |name: &Name| {
+        plan.config.policies.get(name).is_some_and(|policy| policy.spec.kind == CachePolicy::NAME)
+    };
+    plan.stats().filter(move |(name, _)| is_cache(name))
 }
 
 /// Exports the metrics of the cache, and of the policies that use it.
@@ -89,11 +91,11 @@ impl Collector for CacheMetrics {
     fn collect(&self) -> Vec<MetricFamily> {
         let plan = self.plan.load();
         let (mut requests, mut saved) = (Vec::new(), Vec::new());
-        for (name, figures) in caches(&plan) {
-            for (outcome, count) in CacheOutcome::ALL.iter().zip(figures.cache_requests()) {
+        for (name, stats) in caches(&plan) {
+            for (outcome, count) in CacheOutcome::ALL.iter().zip(stats.cache_requests()) {
                 requests.push(counter(&[("policy", name.as_str()), ("outcome", outcome.as_str())], count));
             }
-            saved.push(counter(&[("policy", name.as_str())], figures.cache_sent_bytes()));
+            saved.push(counter(&[("policy", name.as_str())], stats.cache_sent_bytes()));
         }
         let usage = self.cache.usage();
         vec![

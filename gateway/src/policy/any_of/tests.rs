@@ -23,7 +23,8 @@ fn violations(ops: Vec<Op>) -> Vec<String> {
         put("callers", json!({"type": "any-of", "policies": ["keys", "logins"]})),
     ];
     config.apply(&Change { base: config.revision, ops: policies });
-    let violations = plan::check::check(&config, &Change { base: config.revision, ops });
+    let violations =
+        plan::check::check(&crate::standard_policies(), &config, &Change { base: config.revision, ops });
     violations.iter().map(|violation| violation.to_string()).collect()
 }
 

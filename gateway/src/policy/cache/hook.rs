@@ -142,7 +142,7 @@ impl StoreResponse {
         if self.is_in_background {
             return;
         }
-        self.policy.figures.count_cache(outcome, 0);
+        self.policy.stats.count_cache(outcome, 0);
         facts.cache_outcome.set(Some(outcome));
         if self.policy.settings.has_status_header {
             let status = status.map(|status| status.as_u16());

@@ -54,7 +54,7 @@ impl Cache {
 
     /// Records what the cache has done for a request.
     pub(super) fn count(&self, exchange: &mut Exchange<'_>, outcome: CacheOutcome, sent_bytes: u64) {
-        self.figures.count_cache(outcome, sent_bytes);
+        self.stats.count_cache(outcome, sent_bytes);
         exchange.hooks.set_cache_outcome(outcome);
     }
 

@@ -10,7 +10,7 @@ use std::{
 
 use limits::Bounds;
 
-use crate::policy::{figures::AdaptiveLimit, hooks::Guard};
+use crate::policy::{hooks::Guard, stats::AdaptiveLimit};
 
 /// A request in flight on a route with an adaptive limit.
 #[derive(Debug)]

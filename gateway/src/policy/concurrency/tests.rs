@@ -63,7 +63,7 @@ fn shadow_mode_admits_all_requests() {
     let node = Node::new();
     let built = policy(r#"{"type":"concurrency","shadow":true,"scope":"node","limit":2}"#).unwrap();
     assert_eq!(node.in_flight(&*built, 5).len(), 5);
-    assert_eq!(built.figures().unwrap().sums(), [2, 0, 3]);
+    assert_eq!(built.stats().unwrap().sums(), [2, 0, 3]);
 }
 
 #[test]
@@ -83,12 +83,8 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
     // A change of the policy keeps the limit that was found.
     let narrower: model::Policy =
         serde_json::from_str(r#"{"type":"concurrency","adaptive":{"min":1,"max":30}}"#).unwrap();
-    let changed = build(
-        &Name::new("p").unwrap(),
-        &narrower,
-        Context { figures: built.figures(), ..Context::default() },
-    )
-    .unwrap();
+    let context = BuildContext { previous_stats: built.stats(), ..crate::policy::test::context() };
+    let changed = context.build(&Name::new("p").unwrap(), &narrower).unwrap();
     assert!((20..=30).contains(&node.in_flight(&*changed, 100).len()));
 }
 

@@ -4,17 +4,14 @@ use std::time::Duration;
 
 use http::{HeaderName, Uri};
 use model::Name;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
     Service,
     cache::{Decisions, KeyPart},
 };
-use crate::{base::violations::Violations, message::changes, policy::identity};
-
-/// The shared fields that the policy lacks: the service says what to do with credentials.
-pub(super) const LEFT_OUT: [&str; 1] = ["hide"];
+use crate::{base::violations::Violations, message::changes, policy::identity::OwnFields};
 
 /// The most headers in a list.
 const HEADERS_MAX: usize = 64;
@@ -24,7 +21,7 @@ const CACHED_MAX: Duration = Duration::from_secs(3_600);
 /// Asks another service whether to accept each request.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// Name of the upstream with the service.
     upstream: Name,
     /// The path for requests to the service, with a query if needed.
@@ -74,9 +71,9 @@ fn timeout_default() -> Duration {
     Duration::from_secs(2)
 }
 
-/// The schema of the policy's body.
-pub(crate) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    identity::schema::<Spec>(generator, &LEFT_OUT)
+impl OwnFields for Spec {
+    /// The shared fields that the policy lacks: the service says what to do with credentials.
+    const LEFT_OUT: &'static [&'static str] = &["hide"];
 }
 
 impl Spec {

@@ -19,11 +19,15 @@ fn response(status: u16, headers: &[(&'static str, &'static str)]) -> Outcome {
 fn compile(fields: &str) -> ForwardAuth {
     let doc = format!(r#"{{"type": "forward-auth", "upstream": "a", {fields}}}"#);
     let name = Name::new("p").unwrap();
-    let (spec, shared) =
-        identity::parse::<Spec>(&name, &serde_json::from_str(&doc).unwrap(), &spec::LEFT_OUT).unwrap();
+    let WithShared(spec, shared) =
+        crate::policy::parse_spec::<ForwardAuthPolicy>(&name, &serde_json::from_str(&doc).unwrap()).unwrap();
     let mut violations = Violations::default();
     let (service, decisions) = spec.compile("policies.p", &mut violations).unwrap();
-    ForwardAuth { identity: shared.compile(&name, Context::default(), &mut violations), service, decisions }
+    ForwardAuth {
+        identity: shared.compile(&name, crate::policy::test::context(), &mut violations),
+        service,
+        decisions,
+    }
 }
 
 #[test]

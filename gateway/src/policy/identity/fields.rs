@@ -7,10 +7,14 @@ use http::HeaderName;
 use model::{Name, Violation, document};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::Identity;
-use crate::{base::violations::Violations, message::changes, policy::Context};
+use crate::{
+    base::violations::Violations,
+    message::changes,
+    policy::{BuildContext, PolicySpec},
+};
 
 /// The most headers for targets.
 const HEADERS_MAX: usize = 64;
@@ -20,7 +24,7 @@ const ISOLATION_AFTER_MIN: Duration = Duration::from_secs(5);
 /// The fields that policies share if they find out who the caller is.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(in crate::policy) struct SharedFields {
+pub(crate) struct SharedFields {
     /// An expression for the name or an alias of the consumer, such as `claims.client_id`. By default,
     /// the caller is no consumer.
     consumer: Option<String>,
@@ -66,28 +70,31 @@ fn isolation_default() -> Duration {
     Duration::from_secs(30)
 }
 
-/// Parses the config of a policy: its own fields, and the shared fields except those in `left_out`.
-pub(in crate::policy) fn parse<T: DeserializeOwned>(
-    name: &Name,
-    policy: &model::Policy,
-    left_out: &[&str],
-) -> Result<(T, SharedFields), Vec<Violation>> {
-    document::read_parts(&format!("policies.{name}"), &policy.body, left_out)
+/// The fields that a policy has besides the [`SharedFields`].
+pub(crate) trait OwnFields: DeserializeOwned + JsonSchema {
+    /// The shared fields that the policy does not have.
+    const LEFT_OUT: &'static [&'static str] = &[];
 }
 
-/// Returns the schema for a policy with these fields of its own, and the shared fields except those
-/// in `left_out`.
-pub(in crate::policy) fn schema<T: JsonSchema>(generator: &mut SchemaGenerator, left_out: &[&str]) -> Schema {
-    let mut schema = T::json_schema(generator);
-    let shared = SharedFields::json_schema(generator).to_value();
-    let shared = shared["properties"].as_object().into_iter().flatten();
-    let shared = shared.filter(|(name, _)| !left_out.contains(&name.as_str()));
-    let fields =
-        schema.ensure_object().entry("properties").or_insert_with(|| Value::Object(Default::default()));
-    if let Value::Object(fields) = fields {
-        fields.extend(shared.map(|(name, schema)| (name.clone(), schema.clone())));
+/// The config of a policy: its own fields, and the shared fields.
+pub(crate) struct WithShared<T>(pub(crate) T, pub(crate) SharedFields);
+
+impl<T: OwnFields> PolicySpec for WithShared<T> {
+    fn parse(path: &str, fields: &Map<String, Value>) -> Result<Self, Vec<Violation>> {
+        document::read_parts(path, fields, T::LEFT_OUT).map(|(own, shared)| Self(own, shared))
     }
-    schema
+
+    fn schema(generator: &mut SchemaGenerator) -> Schema {
+        let mut schema = T::json_schema(generator);
+        let shared = SharedFields::json_schema(generator).to_value();
+        let shared = shared["properties"].as_object().into_iter().flatten();
+        let shared = shared.filter(|(name, _)| !T::LEFT_OUT.contains(&name.as_str()));
+        let fields = schema.ensure_object().entry("properties").or_insert_with(|| Value::Object(Map::new()));
+        if let Value::Object(fields) = fields {
+            fields.extend(shared.map(|(name, schema)| (name.clone(), schema.clone())));
+        }
+        schema
+    }
 }
 
 /// What the expressions see.
@@ -106,7 +113,7 @@ impl SharedFields {
     pub(in crate::policy) fn compile(
         self,
         name: &Name,
-        context: Context<'_>,
+        context: BuildContext<'_>,
         violations: &mut Violations,
     ) -> Identity {
         let path = format!("policies.{name}");
@@ -116,7 +123,7 @@ impl SharedFields {
         let headers = templates(&self.headers, &format!("{path}.headers"), violations);
         Identity {
             name: name.clone(),
-            figures: context.figures.cloned().unwrap_or_default(),
+            stats: context.stats(),
             consumer: program(self.consumer, &format!("{path}.consumer"), violations),
             groups: program(self.groups, &format!("{path}.groups"), violations),
             header_names: headers.iter().map(|(name, _)| name.clone()).collect(),

@@ -3,7 +3,7 @@
 use std::{sync::atomic::AtomicBool, time::Duration};
 
 use model::Name;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{
@@ -13,8 +13,8 @@ use super::{
 use crate::{
     base::{log_limit::LogLimit, violations::Violations},
     policy::{
-        Context,
-        identity::{self, Identity},
+        BuildContext,
+        identity::{Identity, OwnFields},
         place::{Place, PlacesSpec},
         provider::{
             KeySource, Providers, TlsSpec,
@@ -30,7 +30,7 @@ const CACHE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Asks the identity provider about each token. For tokens that only the provider can read.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The address of the provider.
     #[schemars(length(min = 1))]
     issuer: String,
@@ -82,10 +82,7 @@ pub(super) struct Client {
     pub(super) credentials: Credentials,
 }
 
-/// The schema of the policy's body.
-pub(crate) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    identity::schema::<Spec>(generator, &[])
-}
+impl OwnFields for Spec {}
 
 impl Spec {
     /// Compiles the config. Returns `None` if there are violations.
@@ -93,7 +90,7 @@ impl Spec {
         self,
         name: &Name,
         identity: Identity,
-        context: Context<'_>,
+        context: BuildContext<'_>,
         violations: &mut Violations,
     ) -> Option<Introspect> {
         let path = format!("policies.{name}");

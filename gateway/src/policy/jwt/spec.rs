@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use model::{Config, Name};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     base::violations::Violations,
     policy::{
-        identity,
+        identity::OwnFields,
         place::{Place, PlacesSpec},
         provider::{KeySource, Providers, TlsSpec, parse_url},
         token_issuer::keys::published,
@@ -29,7 +29,7 @@ const ENTRIES_MAX: usize = 64;
 /// Accepts only callers with a valid JSON Web Token of an identity provider.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The value of `iss` in the tokens. Without `keys`, the address of the provider, too. For tokens
     /// that this cluster issues: `{policy: NAME}` with the name of a `token-issuer` policy.
     issuer: IssuerSpec,
@@ -86,10 +86,7 @@ enum KeysSpec {
     Secret(Name),
 }
 
-/// The schema of the policy's body.
-pub(crate) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    identity::schema::<Spec>(generator, &[])
-}
+impl OwnFields for Spec {}
 
 impl Spec {
     /// True if a policy of this cluster issues the tokens.

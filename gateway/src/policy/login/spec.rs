@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use model::{Name, rotating_key::SESSION_IDLE_S_MAX};
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{Login, Warnings, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
 use crate::{
     base::violations::Violations,
     policy::{
-        Context,
-        identity::{self, Identity},
+        BuildContext,
+        identity::{Identity, OwnFields},
         jwt::token::Expected,
         provider::{
             KeySource, Providers, TlsSpec,
@@ -21,8 +21,6 @@ use crate::{
     },
 };
 
-/// Shared fields that this policy does not have. Targets never get its cookies.
-pub(super) const LEFT_OUT: &[&str] = &["hide"];
 /// The most scopes, and the most claims.
 const ENTRIES_MAX: usize = 64;
 /// The shortest times for a session, in seconds.
@@ -46,7 +44,7 @@ const RESERVED_PARAMETERS: [&str; 10] = [
 /// Lets people log in with a browser at an identity provider (OpenID Connect).
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Spec {
+pub(crate) struct Spec {
     /// The address of the provider, exactly as in its tokens (`iss`).
     #[schemars(length(min = 1))]
     issuer: String,
@@ -108,9 +106,9 @@ fn scopes_default() -> Vec<String> {
     vec!["openid".to_owned(), "email".to_owned()]
 }
 
-/// The schema of the policy's body.
-pub(crate) fn schema(generator: &mut SchemaGenerator) -> Schema {
-    identity::schema::<Spec>(generator, LEFT_OUT)
+impl OwnFields for Spec {
+    /// Shared fields that this policy does not have. Targets never get its cookies.
+    const LEFT_OUT: &'static [&'static str] = &["hide"];
 }
 
 impl Spec {
@@ -146,7 +144,7 @@ impl Spec {
         self,
         name: &Name,
         identity: Identity,
-        context: Context<'_>,
+        context: BuildContext<'_>,
         violations: &mut Violations,
     ) -> Option<Login> {
         let path = format!("policies.{name}");
@@ -188,7 +186,7 @@ impl Spec {
             cookies,
             sealer,
             newest_key: newest_key.map(|(id, _)| id.as_str().into()),
-            refreshes: Refreshes::new(context.is_trial),
+            refreshes: Refreshes::new(context.is_trial()),
             warnings: Warnings::default(),
             providers,
         })

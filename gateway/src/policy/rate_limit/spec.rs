@@ -20,7 +20,7 @@ use crate::{
     base::violations::Violations,
     message::reading,
     policy::{
-        Context,
+        BuildContext,
         exchange::Exchange,
         facts::{self, head_scope},
         parse_part,
@@ -38,7 +38,7 @@ const WINDOW_MS_MIN: u64 = 100;
 /// The fields of a rate limit or quota.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, bound(deserialize = "A: Deserialize<'de>"))]
-pub(super) struct Spec<A> {
+pub(crate) struct Spec<A> {
     /// Count requests separately for each of these. By default, all requests are counted together.
     #[serde(default)]
     by: By,
@@ -80,7 +80,7 @@ pub(super) trait CompileLimit {
 /// A number of requests in each day, week or month.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "a quota, as {requests: 10000, per: month}")]
-pub(super) struct Quota {
+pub(crate) struct Quota {
     /// The number of requests in each period.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
     requests: u32,
@@ -117,7 +117,7 @@ impl CompileLimit for Quota {
 /// A number of requests in a time.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "a rate, as {requests: 100, per: 1s}")]
-pub(super) struct Rate {
+pub(crate) struct Rate {
     /// The number of requests in this time.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
     requests: u32,
@@ -251,7 +251,7 @@ impl<A: CompileLimit> Spec<A> {
     pub(super) fn compile(
         self,
         name: &Name,
-        context: Context<'_>,
+        context: BuildContext<'_>,
     ) -> Result<RateLimit, Vec<model::Violation>> {
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
@@ -299,7 +299,7 @@ impl<A: CompileLimit> Spec<A> {
                 on_partition: self.on_partition.unwrap_or_default(),
                 shadow: self.shadow,
                 refused,
-                figures: context.figures.cloned().unwrap_or_default(),
+                stats: context.stats(),
             }),
             _ => Err(violations.into_vec()),
         }

@@ -121,7 +121,7 @@ fn requests_above_the_limit_are_refused_with_headers() {
     assert_eq!(last.header("ratelimit-policy"), r#""p";q=3;w=60"#);
     let form = refusal.form.as_ref().unwrap();
     assert_eq!(form.members["violated-policies"], serde_json::json!(["p"]));
-    assert_eq!(built.figures().unwrap().sums(), [3, 4, 0]);
+    assert_eq!(built.stats().unwrap().sums(), [3, 4, 0]);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn shadow_mode_refuses_nothing_and_adds_no_headers() {
     let node = Node::new();
     let built = policy(r#"{"type":"rate-limit","shadow":true,"limit":{"requests":1,"per":"1m"}}"#).unwrap();
     assert_eq!(node.admits(&*built, 3, |_| ()), 3);
-    assert_eq!(built.figures().unwrap().sums(), [1, 0, 2]);
+    assert_eq!(built.stats().unwrap().sums(), [1, 0, 2]);
     assert!(node.run(&*built, |_| ()).hooks.headers().is_empty());
 }
 
@@ -339,8 +339,8 @@ fn groups_have_their_own_limits_and_config_changes_keep_the_counts() {
     )]);
     let plan = plan.install(&without).unwrap();
     assert_eq!((admits(&plan, &[], 9), admits(&plan, &["gold"], 9)), (2, 0));
-    let (_, figures) = plan.figures().next().unwrap();
-    assert_eq!(figures.sums()[0], 14, "of all forms, before and after");
+    let (_, stats) = plan.stats().next().unwrap();
+    assert_eq!(stats.sums()[0], 14, "of all forms, before and after");
 }
 
 #[test]

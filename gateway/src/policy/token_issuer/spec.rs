@@ -8,9 +8,6 @@ use serde::Deserialize;
 
 use crate::{base::violations::Violations, policy::jwt::token::is_scope};
 
-/// The fields that groups may override.
-pub(crate) const OVERRIDABLE: &[&str] = &["scopes", "lifetime"];
-
 /// The most audiences, and the most scopes.
 const ENTRIES_MAX: usize = 64;
 /// The shortest lifetime of a token, in seconds.
@@ -24,7 +21,7 @@ pub(crate) struct Spec {
     /// The host for requests to the issuer, as `api.example`. Clients get tokens at
     /// `https://HOST/.auth/NAME/token`.
     #[schemars(length(min = 1))]
-    host: String,
+    pub(super) host: String,
     /// The services for which the tokens are (`aud`).
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     pub(super) audience: Vec<String>,

@@ -11,7 +11,7 @@ use transcode::Schema;
 use super::Transcode;
 use crate::{
     message::{matcher::Head, pattern::Address, reason::Reason, refusal::Refusal},
-    policy::{authorize, exchange::Exchange, forward_auth, transform, validate, waf},
+    policy::{PolicyType, authorize, exchange::Exchange, forward_auth, transform, validate, waf},
 };
 
 /// The standard methods for reflection and health checks. They change nothing, and have no JSON form.
@@ -66,13 +66,15 @@ impl Transcode {
         let body = serde_json::to_string(&other.body).unwrap_or_default();
         let mentions = |words: &[&str]| words.iter().any(|word| body.contains(word));
         let (judges_request, names_fields) = match &*other.kind {
-            authorize::KIND => (
+            authorize::Authorize::NAME => (
                 mentions(&["\"methods\"", "request.method", "request.path", "request.query"]),
                 mentions(&["request.query"]),
             ),
-            transform::KIND => (other.body.contains_key("request"), other.body.contains_key("request")),
-            validate::KIND => (true, true),
-            waf::KIND | forward_auth::KIND => (true, false),
+            transform::Transform::NAME => {
+                (other.body.contains_key("request"), other.body.contains_key("request"))
+            }
+            validate::Validate::NAME => (true, true),
+            waf::Waf::NAME | forward_auth::ForwardAuthPolicy::NAME => (true, false),
             _ => (false, false),
         };
         let own = &self.name;
@@ -86,7 +88,7 @@ impl Transcode {
             return None;
         }
         // Edits and checks cover all spellings of a name, but an expression reads exactly one member.
-        let reads_body = &*other.kind == transform::KIND && mentions(&["body.", "body["]);
+        let reads_body = &*other.kind == transform::Transform::NAME && mentions(&["body.", "body["]);
         let (field, json) = if reads_body {
             ("page_size", "pageSize")
         } else {

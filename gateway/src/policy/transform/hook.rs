@@ -26,8 +26,8 @@ use crate::{
     },
     policy::{
         facts::{MessageFacts, RequestCopy},
-        figures::Figures,
         hooks::{ResponseFacts, ResponseHook},
+        stats::PolicyStats,
     },
 };
 
@@ -35,7 +35,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct TransformResponse {
     policy: Name,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
     mapping: Arc<Mapping>,
     request: RequestCopy,
     /// Set if the mapping may depend on the body.
@@ -53,8 +53,8 @@ impl TransformResponse {
         version: Option<ChangeVersion>,
         to: Option<Format>,
     ) -> Self {
-        let (figures, mapping) = (policy.figures.clone(), mapping.clone());
-        Self { policy: policy.name.clone(), figures, mapping, request, version, to, outcome: None }
+        let (stats, mapping) = (policy.stats.clone(), mapping.clone());
+        Self { policy: policy.name.clone(), stats, mapping, request, version, to, outcome: None }
     }
 
     /// True if the mapping may change the response. Its condition is decided as far as possible.
@@ -143,7 +143,7 @@ impl ResponseHook for TransformResponse {
     fn failure(&self) -> Option<Fault> {
         let Some(Err(error)) = &self.outcome else { return None };
         tracing::debug!(policy = %self.policy, %error, "a response can't be transformed");
-        self.figures.refuse();
+        self.stats.refuse();
         Some(match error {
             MappingError::NoMemory => {
                 let text = "The gateway has no memory left to transform the response. Try again later.";

@@ -26,7 +26,7 @@ use crate::{
     },
     policy::{
         facts::{Decision, FactSet, MessageFacts},
-        figures::Figures,
+        stats::PolicyStats,
     },
 };
 
@@ -58,7 +58,7 @@ pub(super) struct Mapping {
     /// True if bodies that are not what their type says pass unchanged.
     passes_invalid: bool,
     passes_other: bool,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
 }
 
 #[derive(Debug)]
@@ -149,7 +149,7 @@ impl Mapping {
         spec: MappingSpec,
         scope: &Scope,
         path: &str,
-        figures: &Arc<Figures>,
+        stats: &Arc<PolicyStats>,
         violations: &mut Violations,
     ) -> Option<Self> {
         let before = violations.len();
@@ -199,7 +199,7 @@ impl Mapping {
             passes_larger: spec.larger == Otherwise::Pass,
             passes_invalid: spec.invalid == Otherwise::Pass,
             passes_other: spec.other == Otherwise::Pass,
-            figures: figures.clone(),
+            stats: stats.clone(),
         })
     }
 
@@ -267,7 +267,7 @@ impl Mapping {
             Err(MappingError::Expression(failure)) => &[failure.reason()],
             Err(_) => &[],
         };
-        self.figures.count_mapping(began.elapsed(), failures);
+        self.stats.count_mapping(began.elapsed(), failures);
         outcome
     }
 

@@ -17,8 +17,8 @@ use crate::{
         reason::Reason,
     },
     policy::{
-        figures::Figures,
         hooks::{ResponseFacts, ResponseHook},
+        stats::PolicyStats,
     },
 };
 
@@ -30,7 +30,7 @@ pub(super) struct CheckResponse {
     method: Method,
     is_shadow: bool,
     bytes_max: usize,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
     /// Why the response is wrong.
     problem: Option<String>,
 }
@@ -43,7 +43,7 @@ impl CheckResponse {
             method: method.clone(),
             is_shadow: policy.is_shadow,
             bytes_max: policy.bytes_max,
-            figures: policy.figures.clone(),
+            stats: policy.stats.clone(),
             problem: None,
         }
     }
@@ -110,10 +110,10 @@ impl ResponseHook for CheckResponse {
         let problem = self.problem.as_ref()?;
         tracing::debug!(policy = %self.policy, problem, "a response does not match the description of its API");
         if self.is_shadow {
-            self.figures.would_refuse();
+            self.stats.would_refuse();
             return None;
         }
-        self.figures.refuse();
+        self.stats.refuse();
         Some(Fault::from_target(Reason::ContractBrokenByTarget))
     }
 

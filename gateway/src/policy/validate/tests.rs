@@ -12,7 +12,7 @@ paths:
 "#;
 
 /// Compiles a policy with this schema.
-fn compiled(files: &[(&str, &str)], fields: &str) -> super::super::BuildResult {
+fn compiled(files: &[(&str, &str)], fields: &str) -> BuildResult {
     let files = files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect();
     let set = packed::pack(&files).unwrap();
     let name = |name| Name::new(name).unwrap();
@@ -22,7 +22,7 @@ fn compiled(files: &[(&str, &str)], fields: &str) -> super::super::BuildResult {
     config.apply(&Change { base: config.revision, ops });
     let policy =
         serde_json::from_str(&format!(r#"{{"type": "validate", "schema": "shop"{fields}}}"#)).unwrap();
-    super::super::build(&name("p"), &policy, Context { config: Some(&config), ..Context::default() })
+    BuildContext::check(&crate::standard_policies(), &config).build(&name("p"), &policy)
 }
 
 #[test]

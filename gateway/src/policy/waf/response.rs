@@ -25,8 +25,8 @@ use crate::{
     },
     policy::{
         exchange::Exchange,
-        figures::Figures,
         hooks::{ResponseFacts, ResponseHook},
+        stats::PolicyStats,
     },
 };
 
@@ -44,7 +44,7 @@ pub(super) struct InspectResponse {
     method: Method,
     is_shadow: bool,
     bytes_max: usize,
-    figures: Arc<Figures>,
+    stats: Arc<PolicyStats>,
     attacks: Arc<AttackLog>,
     failure: Option<Failure>,
 }
@@ -90,7 +90,7 @@ impl InspectResponse {
             method: exchange.method.clone(),
             is_shadow: policy.is_shadow,
             bytes_max: policy.bytes_max,
-            figures: policy.figures.clone(),
+            stats: policy.stats.clone(),
             attacks: exchange.attacks.clone(),
             failure: None,
         }
@@ -126,9 +126,9 @@ impl InspectResponse {
         }
         match outcome {
             WafOutcome::Passed => {}
-            WafOutcome::WouldRefuse => self.figures.would_refuse(),
+            WafOutcome::WouldRefuse => self.stats.would_refuse(),
             WafOutcome::Refused => {
-                self.figures.refuse();
+                self.stats.refuse();
                 self.failure = Some(Failure::Leak);
             }
         }

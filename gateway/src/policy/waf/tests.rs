@@ -84,7 +84,7 @@ fn in_shadow_mode_requests_are_only_counted_and_recorded() {
     let built = policy(r#"{"type": "waf", "shadow": true}"#).unwrap();
     assert_eq!(run(&world, &*built, ATTACK, FORM, b""), None);
     assert_eq!(run(&world, &*built, "", JSON, b"{"), None);
-    assert_eq!(built.figures().unwrap().sums(), [0, 0, 2]);
+    assert_eq!(built.stats().unwrap().sums(), [0, 0, 2]);
     let reports = world.attacks.explain("id");
     assert_eq!(reports.len(), 1, "both requests have the same id here");
     let found: Vec<_> =
@@ -170,7 +170,7 @@ fn groups_can_have_another_threshold() {
     let (name, group) = (Name::new("p").unwrap(), Name::new("partners").unwrap());
     let with = |field: &str, value: u32| {
         let fields = [(field.to_owned(), value.into())].into_iter().collect();
-        crate::policy::build_override(&name, &spec, &group, &fields, Context::default())
+        crate::policy::build_override(&name, &spec, &group, &fields, crate::policy::test::context())
     };
     assert_eq!(run(&World::default(), &*with("threshold", 10).unwrap(), ATTACK, FORM, b""), None);
     assert!(with("max", 10).unwrap_err()[0].message.contains("shadow, threshold"));

@@ -211,7 +211,8 @@ proptest! {
         let route = config(&steps);
         let mut violations = Violations::default();
         let spec = route.compose.as_ref().unwrap();
-        let composition = Composition::compile(spec, &route, "compose", &|_| None, &mut violations);
+        let kinds = crate::plan::route::PolicyKinds { catalog: &Default::default(), config: &Default::default() };
+        let composition = Composition::compile(spec, &route, "compose", &kinds, &mut violations);
         let composition = composition.unwrap_or_else(|| panic!("{:?}", violations.into_vec()));
         let view = RequestView {
             method: &Method::GET,

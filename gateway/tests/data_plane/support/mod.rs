@@ -63,7 +63,7 @@ pub fn start(settings: Settings, objects: &[(Kind, &str, Value)]) -> TestGateway
 pub fn start_config(settings: Settings, config: Config) -> TestGateway {
     let (sender, receiver) = watch::channel(Arc::new(config));
     let registry = gateway::Registry::new();
-    let inner = Gateway::start(settings, receiver, &registry).unwrap();
+    let inner = Gateway::start(settings, gateway::standard_policies(), receiver, &registry).unwrap();
     TestGateway { inner, registry, config: sender }
 }
 

@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -14,7 +14,7 @@ use imbl::OrdMap;
 use limits::Gradient;
 use model::Name;
 
-use super::cache::CacheOutcome;
+use super::{StateMap, cache::CacheOutcome};
 use crate::{
     base::stripes::{self, STRIPES},
     message::reason::Reason,
@@ -22,9 +22,10 @@ use crate::{
 
 /// The counts of a policy.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct PolicyStats {
     // Separate cache lines, so that threads rarely write to the same one.
     stripes: [Stripe; STRIPES],
+    extensions: Mutex<StateMap>,
     /// The state of adaptive concurrency limits for each route.
     adaptive_limit: ArcSwap<OrdMap<Name, Arc<AdaptiveLimit>>>,
     /// Logins of people that have succeeded, and that have failed. They are rare.
@@ -82,7 +83,7 @@ struct Stripe {
     would_refuse: AtomicU64,
 }
 
-impl Figures {
+impl PolicyStats {
     /// Counts an admitted request.
     pub(crate) fn admit(&self) {
         self.stripe().admitted.fetch_add(1, Ordering::Relaxed);
@@ -109,6 +110,20 @@ impl Figures {
         let counts = self.reasons.get().into_iter().flat_map(|counts| counts.iter());
         let counts = counts.map(|count| count.load(Ordering::Relaxed));
         Reason::ALL.iter().copied().zip(counts).filter(|(_, count)| *count > 0)
+    }
+
+    /// Returns the policy's own counters or state of this type, and creates them at the first call. They
+    /// last through changes of the policy. This takes a lock, so call it while the policy is compiled.
+    pub(crate) fn extension<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+        let mut extensions = self.extensions.lock().unwrap_or_else(PoisonError::into_inner);
+        let value = extensions.get::<T>().unwrap_or_default();
+        extensions.insert(value.clone());
+        value
+    }
+
+    /// Returns the [extension](Self::extension) of this type, if the policy has one.
+    pub(crate) fn find_extension<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.extensions.lock().unwrap_or_else(PoisonError::into_inner).get()
     }
 
     /// Counts a login of a person.

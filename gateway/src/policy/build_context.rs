@@ -1,0 +1,113 @@
+//! What a policy is compiled with besides its own config.
+
+use std::sync::Arc;
+
+use model::{Config, Name, Violation, document};
+use serde_json::{Map, Value};
+
+use super::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, provider::Providers, stats::PolicyStats};
+use crate::base::Map as PersistentMap;
+
+/// Why a policy is compiled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// To find the errors in a change. The policy gets no requests.
+    Check,
+    /// To serve clients.
+    Serve,
+    /// To serve one request of `route try`, in a data plane of its own.
+    Trial,
+    /// To explain one request, next to the policies that serve clients.
+    Explain,
+}
+
+/// What a policy is compiled with besides its own config.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BuildContext<'a> {
+    /// The types of policies.
+    pub(crate) catalog: &'a Catalog,
+    /// Why the policy is compiled.
+    pub(crate) purpose: Purpose,
+    /// The config with the policy, for the objects that the policy names.
+    pub(crate) config: Option<&'a Config>,
+    /// The group for which fields of the policy are overridden.
+    pub(crate) group: Option<&'a Name>,
+    /// The identity providers of this node. `None` if the policy is only checked.
+    pub(crate) providers: Option<&'a Arc<Providers>>,
+    /// The policies that are compiled already, for policies that contain others. `None`: these are
+    /// compiled again.
+    pub(crate) compiled: Option<&'a PersistentMap<Name, Arc<GroupedPolicy>>>,
+    /// The statistics of the previous version of the policy.
+    pub(crate) previous_stats: Option<&'a Arc<PolicyStats>>,
+    /// The state of the running data plane. `None` in a check.
+    pub(crate) node: Option<&'a StateMap>,
+    /// The fields of the policy, as the config has them.
+    pub(crate) fields: Option<&'a Map<String, Value>>,
+}
+
+impl<'a> BuildContext<'a> {
+    /// Creates the context for checking the policies of a config.
+    pub(crate) fn check(catalog: &'a Catalog, config: &'a Config) -> Self {
+        Self {
+            catalog,
+            purpose: Purpose::Check,
+            config: Some(config),
+            group: None,
+            providers: None,
+            compiled: None,
+            previous_stats: None,
+            node: None,
+            fields: None,
+        }
+    }
+
+    /// True for requests of gwctl. No browser gets their responses, so its session must stay valid.
+    pub(crate) fn is_trial(self) -> bool {
+        matches!(self.purpose, Purpose::Trial | Purpose::Explain)
+    }
+
+    /// Returns the statistics for the policy. They continue those of its previous version. Call this
+    /// once, and return the result from [`Policy::stats`].
+    pub(crate) fn stats(self) -> Arc<PolicyStats> {
+        self.previous_stats.cloned().unwrap_or_default()
+    }
+
+    /// Returns the state that [`PolicyType::start`](super::PolicyType::start) has created. Checks and
+    /// explanations get a new default value, so they leave no trace in the running data plane.
+    pub(crate) fn state<T: Default + Send + Sync + 'static>(self) -> Arc<T> {
+        self.node_state().filter(|_| self.purpose != Purpose::Explain).unwrap_or_default()
+    }
+
+    /// Like [`state`](Self::state), but explanations also get the state of the running data plane.
+    /// Returns `None` if no data plane runs.
+    pub(crate) fn node_state<T: Send + Sync + 'static>(self) -> Option<Arc<T>> {
+        self.node?.get()
+    }
+
+    /// Returns the fields of the policy as JSON, from which a policy can derive a version.
+    pub(crate) fn fields_json(self) -> Vec<u8> {
+        serde_json::to_vec(&self.fields).unwrap_or_default()
+    }
+
+    /// Returns another policy of the config, or `None` if it is missing or not valid.
+    pub(crate) fn policy(self, name: &Name) -> Option<Arc<dyn Policy>> {
+        match self.compiled {
+            Some(compiled) => compiled.get(name).map(|policy| policy.base.clone()),
+            None => {
+                let spec = &self.config?.policies.get(name)?.spec;
+                Self { previous_stats: None, group: None, ..self }.build(name, spec).ok()
+            }
+        }
+    }
+
+    /// Compiles a policy of any type, or returns the errors in its config.
+    pub(crate) fn build(self, name: &Name, policy: &model::Policy) -> BuildResult {
+        let Some(kind) = self.catalog.get(&policy.kind) else {
+            let known: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
+            let message = document::unknown_word(&policy.kind, &known);
+            return Err(vec![Violation { path: format!("policies.{name}.type"), message }]);
+        };
+        let context = BuildContext { fields: Some(&policy.body), ..self };
+        panics::with_label("policy", || name.as_str(), || (kind.build)(name, policy, context))
+    }
+}

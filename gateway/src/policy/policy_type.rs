@@ -1,0 +1,130 @@
+//! The interface of a policy type: its name, its place in the order, its config, and how to compile it.
+
+use std::sync::Arc;
+
+use model::{Name, Violation, document};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::{BuildContext, Policy, StartContext};
+use crate::message::error::Error;
+
+/// A compiled policy, or the errors in its config.
+pub(crate) type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
+
+/// A type of policy, such as `rate-limit`. Add it to a [`Catalog`](super::Catalog) to make it
+/// available in configs.
+///
+/// The trait has no `self`, so it is usually implemented on the struct of the compiled policy.
+pub(crate) trait PolicyType: 'static {
+    /// The value of `type` in the config.
+    const NAME: &'static str;
+    /// When policies of this type run.
+    const STAGE: Stage;
+    /// The fields that groups may override.
+    const OVERRIDABLE: &'static [&'static str] = &[];
+    /// True if steps of a composition can have such policies.
+    const IS_FOR_STEPS: bool = false;
+    /// True if a route can have at most one such policy.
+    const IS_ONE_PER_ROUTE: bool = false;
+    /// True if such policies have [`Policy::operations`] and [`Policy::bypasses`].
+    const OFFERS_OPERATIONS: bool = false;
+    /// What `route explain` does with such policies. By default, it runs the stages up to
+    /// [`Stage::Authorize`].
+    const EXPLAIN: Explain =
+        if Self::STAGE as u8 <= Stage::Authorize as u8 { Explain::Run } else { Explain::Skip };
+
+    /// The fields of the policy in the config, without `type`.
+    type Spec: PolicySpec;
+
+    /// Compiles a policy. This also runs for each check of a change, so it must have no side effects.
+    ///
+    /// # Errors
+    /// All errors in the config, with paths that begin with `policies.NAME`.
+    fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult;
+
+    /// Returns the JSON schema of the config, from which the reference and the checks of editors are made.
+    fn schema(generator: &mut SchemaGenerator) -> Schema {
+        <Self::Spec as PolicySpec>::schema(generator)
+    }
+
+    /// Creates the state that all policies of this type share, registers metrics and starts threads.
+    /// A data plane calls this once, before it compiles its first config. Checks never call it.
+    ///
+    /// # Errors
+    /// The data plane does not start after an error.
+    fn start(_node: &mut StartContext<'_>) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// The config of a policy. Each type that derives `Deserialize` and `JsonSchema` is one.
+pub(crate) trait PolicySpec: Sized {
+    /// Parses the fields of the policy at `path`. Unknown fields are errors.
+    fn parse(path: &str, fields: &Map<String, Value>) -> Result<Self, Vec<Violation>>;
+
+    /// Returns the JSON schema of the fields.
+    fn schema(generator: &mut SchemaGenerator) -> Schema;
+}
+
+impl<T: DeserializeOwned + JsonSchema> PolicySpec for T {
+    fn parse(path: &str, fields: &Map<String, Value>) -> Result<Self, Vec<Violation>> {
+        document::read_as(path, &Value::Object(fields.clone()))
+    }
+
+    fn schema(generator: &mut SchemaGenerator) -> Schema {
+        T::json_schema(generator)
+    }
+}
+
+/// When a policy runs. A request passes the stages in this order, and its response in the reverse
+/// order. Within a stage, types run in the order in which they were added to the catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    /// Adapts the exchange to the client. These policies also shape all later refusals.
+    Edge,
+    /// Refuses clients by their connection, such as their address.
+    Filter,
+    /// Limits that protect authentication: see [`Policy::is_early_limit`].
+    EarlyLimit,
+    /// Finds out who the caller is.
+    Authenticate,
+    /// Decides what the caller may do.
+    Authorize,
+    /// Limits the size and the number of requests.
+    Limit,
+    /// Answers requests from stored responses. Later stages don't see these requests.
+    Cache,
+    /// Checks the content of messages.
+    Inspect,
+    /// Changes messages.
+    Transform,
+    /// Runs directly before the action of the route.
+    Forward,
+}
+
+impl Stage {
+    /// True if policies of this stage decide who may send requests.
+    pub(crate) fn controls_access(self) -> bool {
+        matches!(self, Self::Filter | Self::Authenticate | Self::Authorize)
+    }
+}
+
+/// What `route explain` does with a policy. It must not count a request or send one to a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Explain {
+    /// Runs a separate copy of the policy, and shows its decision.
+    Run,
+    /// Only lists the policy.
+    Skip,
+    /// The policy may find the caller, but can't run for this reason.
+    Unable(&'static str),
+}
+
+/// Parses a part of a config that can have several forms, after its form is known.
+pub(crate) fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Result<T, E> {
+    document::read_as("", value).map_err(|violations| {
+        E::custom(violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; "))
+    })
+}

@@ -1,0 +1,77 @@
+//! The policy types that Phalanx comes with.
+
+use super::{
+    Catalog, any_of, api_key, authorize, basic, body_digest, body_limit, cache, client_certificate, compress,
+    concurrency, cors, error_pages, fault, forward_auth, grpc_web, introspect, ip, jwt, login, rate_limit,
+    request_id, soap, token_issuer, transcode, transform, validate, waf,
+};
+
+/// Returns the catalog of the standard policy types.
+pub fn standard_policies() -> Catalog {
+    Catalog::default()
+        .with::<cors::Cors>()
+        .with::<request_id::RequestId>()
+        .with::<grpc_web::GrpcWeb>()
+        .with::<compress::Compress>()
+        .with::<error_pages::ErrorPages>()
+        .with::<ip::Ip>()
+        .with::<client_certificate::ClientCertificatePolicy>()
+        .with::<api_key::ApiKey>()
+        .with::<token_issuer::TokenIssuer>()
+        .with::<basic::Basic>()
+        .with::<jwt::JwtPolicy>()
+        .with::<introspect::IntrospectPolicy>()
+        .with::<login::LoginPolicy>()
+        .with::<any_of::AnyOf>()
+        .with::<forward_auth::ForwardAuthPolicy>()
+        .with::<authorize::Authorize>()
+        .with::<body_limit::BodyLimit>()
+        .with::<rate_limit::RateLimit>()
+        .with::<rate_limit::QuotaType>()
+        .with::<cache::CachePolicy>()
+        .with::<waf::Waf>()
+        .with::<body_digest::BodyDigest>()
+        .with::<validate::Validate>()
+        .with::<transform::Transform>()
+        .with::<soap::Soap>()
+        .with::<transcode::Transcode>()
+        .with::<concurrency::Concurrency>()
+        .with::<fault::Fault>()
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Name;
+
+    use super::*;
+    use crate::policy::{BuildContext, BuildResult, PolicyType, Stage};
+
+    struct Added;
+
+    impl PolicyType for Added {
+        const NAME: &'static str = "added";
+        const STAGE: Stage = Stage::Limit;
+        type Spec = ();
+
+        fn build(_: &Name, (): (), _: BuildContext<'_>) -> BuildResult {
+            Err(Vec::new())
+        }
+    }
+
+    #[test]
+    fn types_run_by_stage_and_then_in_the_order_in_which_they_were_added() {
+        let catalog = standard_policies().with::<Added>();
+        assert_eq!(
+            catalog.iter().map(|one| one.name).collect::<Vec<_>>().join(" "),
+            "cors request-id grpc-web compress error-pages ip client-certificate api-key token-issuer basic \
+             jwt introspect login any-of forward-auth authorize body-limit rate-limit quota added cache waf \
+             body-digest validate transform soap transcode concurrency fault"
+        );
+    }
+
+    #[test]
+    #[should_panic(expected = "two policy types have the name added")]
+    fn a_name_can_be_registered_only_once() {
+        let _ = Catalog::default().with::<Added>().with::<Added>();
+    }
+}

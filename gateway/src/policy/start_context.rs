@@ -1,0 +1,63 @@
+//! What a policy type gets when a data plane starts.
+
+use std::sync::Arc;
+
+use http::Extensions;
+use model::Name;
+
+use super::stats::PolicyStats;
+use crate::{base::limits::Limits, observe::metrics::Registry};
+
+/// The data plane, as [`PolicyType::start`](super::PolicyType::start) sees it.
+pub(crate) struct StartContext<'a> {
+    /// The limits for clients and memory.
+    pub(crate) limits: &'a Limits,
+    /// The number of worker threads.
+    pub(crate) workers: usize,
+    /// Values that the owner of the data plane has set for policy types, such as channels to other nodes.
+    pub(crate) inputs: &'a Extensions,
+    /// The registry for the metrics of the type.
+    pub(crate) registry: &'a Registry,
+    /// The policies that are installed, for metrics with a value for each policy.
+    pub(crate) policies: InstalledPolicies,
+    /// The state that policy types share with their policies, with each other and with the owner of
+    /// the data plane.
+    pub(crate) state: &'a mut StateMap,
+}
+
+/// Shared values, at most one of each Rust type.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct StateMap(Extensions);
+
+impl StateMap {
+    /// Adds a value, or replaces the value of the same type.
+    pub(crate) fn insert<T: Send + Sync + 'static>(&mut self, value: Arc<T>) {
+        self.0.insert(value);
+    }
+
+    /// Returns the value of this type.
+    pub(crate) fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        self.0.get().cloned()
+    }
+}
+
+/// A function that visits the name and the statistics of a policy.
+pub(crate) type StatsVisitor<'v> = &'v mut dyn FnMut(&Name, &PolicyStats);
+
+/// A handle to the policies of the config that is installed at the time of each call.
+#[derive(Clone)]
+pub(crate) struct InstalledPolicies(Arc<dyn Fn(StatsVisitor<'_>) + Send + Sync>);
+
+impl InstalledPolicies {
+    /// Creates a handle from a function that visits all installed policies with statistics.
+    pub(crate) fn new(visit_all: impl Fn(StatsVisitor<'_>) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(visit_all))
+    }
+
+    /// Returns the policies that have an [extension](PolicyStats::extension) of this type, and its value.
+    pub(crate) fn with<T: Send + Sync + 'static>(&self) -> Vec<(Name, Arc<T>)> {
+        let mut found = Vec::new();
+        (self.0)(&mut |name, stats| found.extend(stats.find_extension().map(|value| (name.clone(), value))));
+        found
+    }
+}
