@@ -7,9 +7,10 @@ mod backup;
 mod cache;
 mod certificates;
 mod cluster;
-mod console;
+pub(crate) mod console;
 mod content;
-mod credentials;
+#[doc(hidden)]
+pub mod credentials;
 mod files;
 mod health;
 mod history;

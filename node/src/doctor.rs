@@ -32,7 +32,7 @@ use traffic::Trace;
 
 pub(crate) use self::settings::compare;
 use self::{config::Lag, disk::SyncWindow};
-use crate::{admin::Spans, identity, member::Member, node::Node, traffic::now_s};
+use crate::{admin::Spans, cluster::member::Member, identity, node::Node, traffic::now_s};
 
 /// How often the node looks whether it uses the newest config.
 const TICK: Duration = Duration::from_secs(5);

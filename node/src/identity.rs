@@ -2,7 +2,9 @@
 //! creates the CA of a new cluster.
 
 mod ca;
-mod csr;
+#[doc(hidden)]
+pub mod csr;
+pub(crate) mod renew;
 mod store;
 mod tls;
 

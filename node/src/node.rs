@@ -1,11 +1,10 @@
 //! Runs a node. The functions are in the order in which a node uses them, from its start to its
 //! end.
 
-pub(crate) mod address;
-mod disk;
 mod forming;
 mod hangup;
 mod outage;
+pub(crate) mod refusals;
 mod rejoin;
 
 use std::{
@@ -30,20 +29,20 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    acme, admin, audit_log, certificates,
-    counters::{self, Counters},
-    descriptors::Descriptors,
+    admin,
+    auth_failures::RefusedLogins,
+    cluster::{
+        counters::{self, Counters},
+        gossip::Facts,
+        health_gossip::Findings,
+        member::{Member, PeerPort, first_reason},
+    },
     doctor::{self, Doctor},
-    findings::Findings,
-    folder,
-    gossip::Facts,
     identity::{self, NodeIdentity},
-    logins::RefusedLogins,
-    logouts,
-    member::{Member, PeerPort, first_reason},
-    purges, refreshes,
-    refusals::Refusals,
+    node::refusals::Refusals,
+    os::{data_dir, descriptors::Descriptors, disk},
     settings::{Bootstrap, Settings},
+    tasks::{acme, audit_log, certificates, logouts, purges, refreshes},
     tokens,
     traffic::{self, Traffic},
 };
@@ -359,7 +358,7 @@ pub(crate) fn proxy_settings(settings: &Settings, descriptors: &Descriptors) -> 
 pub(crate) fn lock(settings: &Settings) -> anyhow::Result<std::fs::File> {
     let data = &settings.data;
     let what = || format!("use the data folder {}", data.display());
-    folder::make_private(data).with_context(what)?;
+    data_dir::make_private(data).with_context(what)?;
     let file = std::fs::File::create(data.join("lock")).with_context(what)?;
     match file.try_lock() {
         Ok(()) => Ok(file),

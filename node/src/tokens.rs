@@ -8,7 +8,7 @@ use model::{
     cluster::{AdminToken, Cluster, GossipKey, JoinToken, Role, Secret},
 };
 
-pub(crate) use model::hexadecimal::format as hex;
+pub use model::hexadecimal::format as hex;
 
 const ADMIN: &str = "gwa1";
 const JOIN: &str = "gwj1";
@@ -19,7 +19,7 @@ const SECRET_BYTES: usize = 20;
 
 /// The reason why a text is not a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadToken {
+pub enum BadToken {
     /// The text does not begin like a token of this kind.
     #[error("this is no {sort} token: one begins with {prefix}.")]
     Prefix {
@@ -35,31 +35,31 @@ pub(crate) enum BadToken {
 
 /// An admin token with its secret.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Admin {
+pub struct Admin {
     /// The id, by which the token is found and deleted.
-    pub(crate) id: String,
+    pub id: String,
     secret: String,
 }
 
 /// A join token with its secret.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Join {
+pub struct Join {
     /// SHA-256 of the CA's certificate (DER).
     pub(crate) ca_sha256: [u8; 32],
     /// The id, by which the token is found and deleted.
-    pub(crate) id: String,
+    pub id: String,
     /// The secret. It is sent to a member only after the CA of that member was checked.
-    pub(crate) secret: String,
+    pub secret: String,
 }
 
 impl Admin {
     /// Creates a token.
-    pub(crate) fn generate() -> Self {
+    pub fn generate() -> Self {
         Self { id: hex(&random::<5>()), secret: hex(&random::<SECRET_BYTES>()) }
     }
 
     /// Reads a token.
-    pub(crate) fn parse(text: &str) -> Result<Self, BadToken> {
+    pub fn parse(text: &str) -> Result<Self, BadToken> {
         match split(text, "admin", ADMIN)?[..] {
             [id, secret] => Ok(Self { id: id.to_owned(), secret: secret.to_owned() }),
             _ => Err(BadToken::Checksum),
@@ -67,24 +67,24 @@ impl Admin {
     }
 
     /// The text of the token, which is shown only once.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         seal(format!("{ADMIN}.{}.{}", self.id, self.secret))
     }
 
     /// The part of the token that is stored.
-    pub(crate) fn stored(&self, role: Role, label: String, expires_at_ms: Option<u64>) -> AdminToken {
+    pub fn stored(&self, role: Role, label: String, expires_at_ms: Option<u64>) -> AdminToken {
         AdminToken { digest: sha256_hex(self.secret.as_bytes()), role, label, expires_at_ms }
     }
 }
 
 impl Join {
     /// Creates a token for the cluster with this CA.
-    pub(crate) fn generate(ca_sha256: [u8; 32]) -> Self {
+    pub fn generate(ca_sha256: [u8; 32]) -> Self {
         Self { ca_sha256, id: hex(&random::<5>()), secret: hex(&random::<SECRET_BYTES>()) }
     }
 
     /// Reads a token.
-    pub(crate) fn parse(text: &str) -> Result<Self, BadToken> {
+    pub fn parse(text: &str) -> Result<Self, BadToken> {
         match split(text, "join", JOIN)?[..] {
             [ca, id, secret] => Ok(Self {
                 ca_sha256: unhex(ca).and_then(|ca| ca.try_into().ok()).ok_or(BadToken::Checksum)?,
@@ -96,7 +96,7 @@ impl Join {
     }
 
     /// The text of the token, which is shown only once.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         seal(format!("{JOIN}.{}.{}.{}", hex(&self.ca_sha256), self.id, self.secret))
     }
 
@@ -106,7 +106,7 @@ impl Join {
     }
 
     /// The part of the token that is stored.
-    pub(crate) fn stored(&self, expires_at_ms: u64, uses: u32) -> JoinToken {
+    pub fn stored(&self, expires_at_ms: u64, uses: u32) -> JoinToken {
         JoinToken { digest: self.digest(), expires_at_ms, uses_left: uses, used_by: BTreeSet::new() }
     }
 }
@@ -150,11 +150,7 @@ impl JoinSecret {
 
 /// Returns the id and the stored form of the admin token `text`, or `None` if it is invalid at
 /// `now_ms` (milliseconds since the Unix epoch). A wrong secret takes as long as the right one.
-pub(crate) fn verify_admin<'c>(
-    cluster: &'c Cluster,
-    text: &str,
-    now_ms: u64,
-) -> Option<(&'c str, &'c AdminToken)> {
+pub fn verify_admin<'c>(cluster: &'c Cluster, text: &str, now_ms: u64) -> Option<(&'c str, &'c AdminToken)> {
     let token = Admin::parse(text).ok()?;
     let (id, known) = cluster.admin_tokens.get_key_value(&token.id)?;
     let shown = sha256_hex(token.secret.as_bytes());
@@ -191,12 +187,12 @@ pub(crate) fn key_digest(pepper: &[u8; 32], credential: &str) -> [u8; 32] {
 }
 
 /// A new gossip key with this id.
-pub(crate) fn gossip_key(id: u8) -> GossipKey {
+pub fn gossip_key(id: u8) -> GossipKey {
     GossipKey { id, secret: secret() }
 }
 
 /// 256 random bits: 64 hexadecimal digits.
-pub(crate) fn secret() -> Secret<String> {
+pub fn secret() -> Secret<String> {
     Secret(hex(&random::<32>()))
 }
 
@@ -213,7 +209,7 @@ pub(crate) fn same(one: &str, other: &str) -> bool {
 }
 
 /// The bytes of hexadecimal digits; `None` if the text has other characters.
-pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
+pub fn unhex(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let (pairs, rest) = text.as_bytes().as_chunks::<2>();
     rest.is_empty().then_some(())?;

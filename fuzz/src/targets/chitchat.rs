@@ -14,14 +14,14 @@ use chitchat::{
     transport::{Socket, Transport},
 };
 use model::NodeId;
-use tokio::sync::Notify;
-
-use crate::{
-    Input,
+use node::fuzzing::{
     address::made_up,
     content::{Content, FACTS, Start, id},
     forge::{self, Delta, Known},
 };
+use tokio::sync::Notify;
+
+use crate::Input;
 
 const CLUSTER: &str = "c";
 const ME: Start = (NodeId(1), 1);

@@ -7,23 +7,29 @@ use std::time::{Duration, Instant};
 
 use limits::wire;
 use model::{NodeId, cluster::GossipKey};
-
-use crate::{
-    Input, findings,
-    open::Opener,
-    seal::{self, Boot, Drop, Keyring, Kind, LocalBoot, Sealer},
+use node::{
+    fuzzing::{
+        health_gossip,
+        open::Opener,
+        seal::{self, Boot, Drop, Keyring, Kind, LocalBoot, Sealer},
+        window::WINDOW,
+    },
     tokens,
-    window::WINDOW,
 };
 
-/// The node that opens the datagrams.
+use crate::Input;
+
 const RECEIVER: NodeId = NodeId(9);
 const CLUSTER: &str = "00112233445566778899aabbccddeeff";
 
 pub(super) fn fuzz(data: &[u8]) {
     counters(data);
-    if let Some(read) = findings::decode(data) {
-        assert_eq!(findings::encode(&read), data, "findings change when they are written again");
+    if let Some(read) = health_gossip::decode(data) {
+        assert_eq!(
+            health_gossip::encode(&read),
+            data,
+            "health check results change when they are written again"
+        );
     }
     let (mut input, mut world) = (Input(data), World::new());
     while !input.is_empty() {

@@ -8,8 +8,7 @@ use aws_lc_rs::{
     rand::SystemRandom,
     signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair},
 };
-
-use crate::csr;
+use node::fuzzing::csr;
 
 /// DER tags.
 const SEQUENCE: u8 = 0x30;

@@ -6,8 +6,12 @@
 
 use http::{HeaderValue, Request};
 use model::cluster::{Cluster, Founding, Role, Secret};
+use node::{
+    fuzzing::{credentials, encoding},
+    tokens,
+};
 
-use crate::{Input, credentials, encoding, tokens};
+use crate::Input;
 
 pub(super) fn fuzz(data: &[u8]) {
     let mut input = Input(data);

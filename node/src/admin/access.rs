@@ -11,11 +11,10 @@ use model::{
 
 use super::{Origin, credentials, openapi::Operation, reply::Refusal, session};
 use crate::{
+    auth_failures::ADMIN_PORT,
+    cluster::member::Member,
     identity,
-    logins::ADMIN_PORT,
-    member::Member,
-    node::Node,
-    refusals::RefusalReason,
+    node::{Node, refusals::RefusalReason},
     tokens::{admin_label, verify_admin},
 };
 

@@ -17,9 +17,11 @@ use crate::{
         history::{self, Filter},
         reply::{self, Refusal},
     },
-    member::Member,
+    cluster::{
+        member::Member,
+        questions::{self, Answers, Question},
+    },
     node::Node,
-    questions::{self, Answers, Question},
 };
 
 /// How long an action that changes nothing waits until the audit log has it.

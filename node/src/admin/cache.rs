@@ -16,8 +16,8 @@ use crate::{
         reply::{self, Refusal},
         write::{self, Goal, WriteOptions},
     },
+    cluster::questions::{self, Answers, Question},
     node::Node,
-    questions::{self, Answers, Question},
 };
 
 /// The most names in one purge.

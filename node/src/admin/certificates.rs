@@ -4,7 +4,7 @@ use gateway::CertificateInfo;
 use model::{Kind, config::StoredObject};
 use serde_json::Value;
 
-use crate::acme;
+use crate::tasks::acme;
 
 /// Adds facts from the certificate, such as its names and validity.
 pub(super) fn add_facts(spec: &mut Value) {

@@ -15,7 +15,7 @@ use crate::{
         reply::{self, Refusal},
         write::{WriteOptions, catch_up, check_still_allowed},
     },
-    member::Member,
+    cluster::member::Member,
     node::Node,
 };
 

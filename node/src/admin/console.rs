@@ -1,7 +1,8 @@
 //! Serves the files of the web console. They contain no data of the cluster: the page asks the
 //! admin API for that.
 
-mod encoding;
+#[doc(hidden)]
+pub mod encoding;
 
 use std::{
     io::Write,

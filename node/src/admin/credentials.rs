@@ -17,26 +17,26 @@ use model::cluster::{AdminToken, Cluster};
 use crate::tokens;
 
 /// The prefix keeps other hosts of the same domain from setting the cookie.
-pub(super) const COOKIE: &str = "__Host-phalanx";
+pub const COOKIE: &str = "__Host-phalanx";
 /// The header with the key of a session: in the response to a login, and in all later requests.
-pub(super) const KEY_HEADER: &str = "x-phalanx-session-key";
+pub const KEY_HEADER: &str = "x-phalanx-session-key";
 
 /// Each key encrypts only one token, so the nonce can be fixed.
 const NONCE: [u8; 12] = [0; 12];
 
 /// The halves of a new session.
-pub(super) struct Issued {
-    pub(super) cookie: String,
-    pub(super) key: String,
+pub struct Issued {
+    pub cookie: String,
+    pub key: String,
 }
 
 /// The admin token of a request.
-pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
+pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
 }
 
 /// The value of the session cookie. Proxies may split cookies into several lines.
-pub(super) fn cookie(headers: &HeaderMap) -> Option<&str> {
+pub fn cookie(headers: &HeaderMap) -> Option<&str> {
     let lines = headers.get_all(header::COOKIE).into_iter();
     let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let mut pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok());
@@ -45,7 +45,7 @@ pub(super) fn cookie(headers: &HeaderMap) -> Option<&str> {
 
 /// True if a page of this node has sent the request. Browsers also add the cookie to requests from other
 /// ports and hosts of the same site.
-pub(super) fn is_same_origin<B>(request: &Request<B>) -> bool {
+pub fn is_same_origin<B>(request: &Request<B>) -> bool {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = header("sec-fetch-site") {
         return site == "same-origin";
@@ -56,12 +56,12 @@ pub(super) fn is_same_origin<B>(request: &Request<B>) -> bool {
 }
 
 /// The key of a session, or an empty text.
-pub(super) fn key(headers: &HeaderMap) -> &str {
+pub fn key(headers: &HeaderMap) -> &str {
     headers.get(KEY_HEADER).and_then(|key| key.to_str().ok()).unwrap_or_default()
 }
 
 /// Returns a session for the admin token with this text. `None` if the cluster is not formed.
-pub(super) fn issue(cluster: &Cluster, token: &str, ends_s: u64) -> Option<Issued> {
+pub fn issue(cluster: &Cluster, token: &str, ends_s: u64) -> Option<Issued> {
     let (key, ends_s, mut sealed) = (tokens::secret().0, ends_s.to_string(), token.as_bytes().to_vec());
     let nonce = Nonce::assume_unique_for_key(NONCE);
     derive_cipher(cluster, &key)?.seal_in_place_append_tag(nonce, Aad::from(&ends_s), &mut sealed).ok()?;
@@ -69,7 +69,7 @@ pub(super) fn issue(cluster: &Cluster, token: &str, ends_s: u64) -> Option<Issue
 }
 
 /// Returns the session's token with its id, or `None` if the session is invalid at `now_ms`.
-pub(super) fn verify<'c>(
+pub fn verify<'c>(
     cluster: &'c Cluster,
     cookie: &str,
     key: &str,

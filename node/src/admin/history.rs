@@ -20,8 +20,8 @@ use crate::{
         reply::{self, Refusal},
         steps, write,
     },
+    cluster::member::Member,
     identity,
-    member::Member,
     node::Node,
 };
 

@@ -18,9 +18,9 @@ use crate::{
         reply::{self, Refusal},
         write,
     },
+    cluster::questions::{self, Answers, KeyUses, Question},
     identity,
     node::Node,
-    questions::{self, Answers, KeyUses, Question},
     tokens,
 };
 

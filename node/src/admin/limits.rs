@@ -12,7 +12,7 @@ use crate::{
         Answer, Call, content,
         reply::{self, Refusal},
     },
-    counters::Used,
+    cluster::counters::Used,
     node::Node,
 };
 

@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::{Body, Origin, STOP_GRACE, answer, places::Places};
-use crate::{descriptors::Descriptors, node::Node};
+use crate::{node::Node, os::descriptors::Descriptors};
 
 /// The most concurrent connections to the local socket. Further ones wait.
 const SOCKET_CONNECTIONS_MAX: usize = 64;

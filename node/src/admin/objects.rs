@@ -266,7 +266,8 @@ pub(super) async fn apply(node: Arc<Node>, mut call: Call) -> Answer {
                 let detail = format!("the config is at revision {}{since}", config.revision);
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));
             }
-            let violations = tokio::task::block_in_place(|| crate::member::violations(&config, &change));
+            let violations =
+                tokio::task::block_in_place(|| crate::cluster::member::violations(&config, &change));
             if !violations.is_empty() {
                 return Err(Refusal::violations(violations));
             }

@@ -5,7 +5,7 @@ use hyper::body::Incoming;
 use model::Revision;
 
 use super::{Body, Origin, listen::Api, reply, reply::Refusal};
-use crate::{descriptors::Descriptors, tokens};
+use crate::{os::descriptors::Descriptors, tokens};
 
 /// Tells load balancers that the node serves clients, and refuses all other requests.
 #[derive(Clone)]

@@ -13,10 +13,10 @@ use crate::{
         Answer, Call,
         reply::{self, Refusal},
     },
+    cluster::questions::{self, Answers, Question},
     doctor::{self, Examined},
     identity,
     node::Node,
-    questions::{self, Answers, Question},
 };
 
 /// How long the nodes may take. A node that does not answer is a result, too.

@@ -6,8 +6,8 @@ use gateway::{Gateway, MatchedNames, RecentRequest};
 use model::{Change, Config, Kind, Op, api::Reroute};
 
 use crate::{
+    cluster::questions::{self, Question},
     node::Node,
-    questions::{self, Question},
 };
 
 /// How long a plan waits for the requests of other nodes. Late nodes are left out.

@@ -10,10 +10,15 @@ use model::{
 };
 
 use crate::{
-    admin::{Answer, Call, objects, reply, reply::Refusal, write},
+    admin::{
+        Answer, Call, objects,
+        reply::{self, Refusal},
+        write,
+    },
     identity,
     node::Node,
-    rotation, tokens,
+    tasks::rotation,
+    tokens,
 };
 
 /// The longest duration of a revocation, in seconds.

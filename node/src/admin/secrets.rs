@@ -13,12 +13,16 @@ use panics::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    acme,
-    admin::{Answer, Call, cluster, reply, reply::Refusal, write, write::WriteOptions},
+    admin::{
+        Answer, Call, cluster,
+        reply::{self, Refusal},
+        write::{self, WriteOptions},
+    },
+    cluster::member::Member,
     identity,
-    member::Member,
     node::Node,
-    rotation, tokens,
+    tasks::{acme, rotation},
+    tokens,
 };
 
 /// The longest wait until every reachable member has a certificate of the new CA.

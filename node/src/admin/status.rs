@@ -19,8 +19,7 @@ use crate::{
         Answer, Call,
         reply::{self, Refusal},
     },
-    gossip::Facts,
-    member::Member,
+    cluster::{gossip::Facts, member::Member},
     node::Node,
 };
 

@@ -23,9 +23,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
     admin::{Answer, Call, Caller, audit, reply::Refusal},
-    node::Node,
-    questions::{self, Answers, Question},
-    refusals::RefusalReason,
+    cluster::questions::{self, Answers, Question},
+    node::{Node, refusals::RefusalReason},
     tokens,
 };
 

@@ -27,9 +27,8 @@ use crate::{
         reply::{self, Refusal},
         search,
     },
-    member::Member,
+    cluster::{member::Member, questions::Answers},
     node::Node,
-    questions::Answers,
     traffic::{Received, STEP_S, Span, Steps, TrafficQuestion, ask, ask_except, installed_at, now_s},
 };
 

@@ -106,7 +106,7 @@ async fn config_with(node: &Node, call: &Call, what: &str, document: &str) -> Re
 fn applied(config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
     let change = document.change(config, false);
-    let violations = crate::member::violations(config, &change);
+    let violations = crate::cluster::member::violations(config, &change);
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }

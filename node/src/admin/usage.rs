@@ -14,7 +14,7 @@ use crate::{
         Answer, Call, content, limits,
         reply::{self, Refusal},
     },
-    counters::now_us,
+    cluster::counters::now_us,
     node::Node,
 };
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{Config, Violation, document::Document};
 
-use crate::member;
+use crate::cluster::member;
 
 /// Returns all violations in `document`: those in `found`, from reading it, and those that its
 /// objects would cause in `config`. Violations that only follow from the ones in `found` are left

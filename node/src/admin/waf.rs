@@ -13,8 +13,8 @@ use crate::{
         Answer, Call, content,
         reply::{self, Refusal},
     },
+    cluster::questions::{self, Answers, Question},
     node::Node,
-    questions::{self, Answers, Question},
 };
 
 /// `GET /v1/waf/requests/{id}`

@@ -16,11 +16,13 @@ use raft::{Edit, Error, Expect};
 
 use crate::{
     admin::{Call, history, reply::Refusal, warnings},
-    logouts::REVOCATION_WAIT,
-    member::{Member, others},
+    cluster::{
+        member::{Member, others},
+        peer_service,
+        questions::Question,
+    },
     node::Node,
-    peer_service,
-    questions::Question,
+    tasks::logouts::REVOCATION_WAIT,
 };
 
 /// Default time limit for a write.

@@ -4,7 +4,7 @@ use gateway::CertificateInfo;
 use model::{Name, api::ProblemKind};
 
 use super::{Finding, Visit};
-use crate::{acme, certificates};
+use crate::tasks::{acme, certificates};
 
 /// The certificate of a node is renewed long before this time, in milliseconds.
 const NODE_SOON_MS: u64 = 5 * 86_400_000;

@@ -3,7 +3,7 @@
 use model::api::ProblemKind;
 
 use super::{Finding, Visit};
-use crate::clocks::OFFSET_MAX_MS;
+use crate::tasks::clocks::OFFSET_MAX_MS;
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
     let offsets = visit.member.consensus.clock_offsets().borrow().clone();

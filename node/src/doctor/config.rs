@@ -8,7 +8,7 @@ use std::{
 use model::{Revision, api::ProblemKind};
 
 use super::{Finding, Visit};
-use crate::{member::Member, node::Node};
+use crate::{cluster::member::Member, node::Node};
 
 /// How long a node may take to use a new revision.
 const LAG_MAX: Duration = Duration::from_secs(10);

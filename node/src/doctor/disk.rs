@@ -6,7 +6,7 @@ use model::api::ProblemKind;
 use raft::SyncCounts;
 
 use super::{Finding, Visit};
-use crate::{member::Member, node::Node};
+use crate::{cluster::member::Member, node::Node};
 
 /// With less free space, a problem is reported, in bytes.
 const FREE_BYTES_MIN: u64 = 1 << 30;

@@ -7,7 +7,7 @@ use x509_parser::{
 };
 
 /// The size limit for a signing request. The requests of nodes have some 200 bytes.
-pub(crate) const BYTES_MAX: usize = 1 << 10;
+pub const BYTES_MAX: usize = 1 << 10;
 /// How the DER encoding of every uncompressed P-256 key begins (RFC 5480, section 2).
 const P256_PREFIX: [u8; 27] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86,
@@ -17,7 +17,7 @@ const P256_BYTES: usize = 91;
 
 /// Returns the P-256 key in a signing request (DER, SubjectPublicKeyInfo) after checking that the
 /// request is signed with that key.
-pub(crate) fn public_key(request: &[u8]) -> Result<&[u8], &'static str> {
+pub fn public_key(request: &[u8]) -> Result<&[u8], &'static str> {
     if request.len() > BYTES_MAX {
         return Err("the signing request is larger than 1 KiB");
     }

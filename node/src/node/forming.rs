@@ -18,14 +18,17 @@ use model::{
 };
 use tokio::net::TcpListener;
 
-use super::{MemberParts, Node, address};
+use super::{MemberParts, Node};
 use crate::{
     admin,
-    gossip::Facts,
+    cluster::{
+        address,
+        gossip::Facts,
+        join::{self, Invitation},
+        member::{Member, MemberContext},
+        questions,
+    },
     identity::{self, NodeIdentity, Place},
-    join::{self, Invitation},
-    member::{Member, MemberContext},
-    questions,
     settings::{Bootstrap, Settings, address_towards},
     tokens,
 };

@@ -8,11 +8,11 @@ use raft::Storage;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{SOCKET_FILE, disk, listen_locally, proxy_settings, signal};
+use super::{SOCKET_FILE, listen_locally, proxy_settings, signal};
 use crate::{
     admin::{self, Outage},
-    descriptors::Descriptors,
     identity::NodeIdentity,
+    os::{descriptors::Descriptors, disk},
     settings::Settings,
 };
 

@@ -16,9 +16,11 @@ use traffic::{Counts, Parts, Summary};
 
 use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
 use crate::{
-    member::Member,
+    cluster::{
+        member::Member,
+        questions::{self, Answers, Question},
+    },
     node::Node,
-    questions::{self, Answers, Question},
 };
 
 /// How far back revisions are looked for.

@@ -19,11 +19,13 @@ use super::{
     store::{DAY_PARTS, DAY_S},
 };
 use crate::{
+    cluster::{
+        member::{Member, others},
+        peer_service,
+        questions::Question,
+    },
     identity::NodeIdentity,
-    member::{Member, others},
     node::Node,
-    peer_service,
-    questions::Question,
 };
 
 /// How often a node asks the others for the days that it lacks.

@@ -66,6 +66,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "journal",
             "limits",
             "model",
+            "node",
             "raft",
             "traffic",
             "transcode",

@@ -1,0 +1,197 @@
+//! The commands of `gwnode`.
+
+mod demo;
+mod describe;
+mod local;
+mod origin;
+mod restore;
+mod terminal;
+
+use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
+
+use clap::{CommandFactory, FromArgMatches, Parser};
+use rustix::fs::Mode;
+
+use crate::{identity, node, settings};
+
+/// A node of a Phalanx cluster.
+#[derive(Parser)]
+#[command(name = "gwnode", version, term_width = 100)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Run a node
+    Run {
+        /// File with settings, in TOML; flags and the environment override it
+        #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
+        config: Option<PathBuf>,
+        #[command(flatten)]
+        given: Box<settings::RawSettings>,
+    },
+    /// Run three nodes and two origins on this machine, to try Phalanx
+    Demo {
+        /// Keep the data in this folder; without it, everything is deleted at the end
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
+    },
+    /// Restore a cluster into an empty data folder, from a backup or from the data folder of a
+    /// member
+    Restore {
+        /// Backup from `gwctl cluster backup` (`-` for the standard input), or the data folder of a
+        /// member that is not running
+        source: PathBuf,
+        /// Check the source, list its contents and secrets, and change nothing
+        #[arg(long)]
+        check: bool,
+        #[command(flatten)]
+        key: restore::Key,
+        /// File with settings, in TOML; flags and the environment override it
+        #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
+        config: Option<PathBuf>,
+        #[command(flatten)]
+        given: Box<settings::RawSettings>,
+    },
+    /// Say whether the node on this machine is ready: exit code 0 or 1
+    Health {
+        /// The node's data folder
+        #[arg(long, env = "PHALANX_DATA", value_name = "DIR", default_value = "phalanx-data")]
+        data: PathBuf,
+    },
+    /// Run an origin that answers every request with a description of it
+    Origin {
+        /// Name of the origin in its answers
+        #[arg(long, default_value = "origin")]
+        name: String,
+        /// Address at which the origin listens
+        #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7091")]
+        listen: std::net::SocketAddr,
+    },
+    /// Write the manual pages of all commands into a folder, for packages
+    #[command(hide = true)]
+    Manual {
+        /// Existing folder for the pages
+        folder: PathBuf,
+    },
+    /// Print the schema of the config, the settings and the metrics as JSON, for the docs
+    #[command(hide = true)]
+    Describe {
+        /// New folder for the data of a temporary node
+        data: PathBuf,
+    },
+}
+
+/// The exit code if the data is damaged, belongs to something else, or was written by a newer
+/// version (EX_CONFIG of sysexits.h). A restart does not help.
+const EXIT_STORAGE: u8 = 78;
+/// The exit code for invalid settings.
+const EXIT_USAGE: u8 = 2;
+
+/// Runs the command in the arguments of this process, and returns the exit code of `gwnode`.
+pub fn main() -> ExitCode {
+    panics::install_hook();
+    // Most files of a node contain secrets or traffic, so only its user may read them, in any
+    // folder.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    let command = || terminal::without_links(Arguments::command());
+    let matches = terminal::without_empty_variables(command()).get_matches();
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    match arguments.command {
+        Command::Run { config, given } => {
+            match given.over_file(config).and_then(settings::RawSettings::check) {
+                Ok(settings) => {
+                    start_log(&settings);
+                    finish(node::run(settings, gateway::Registry::new()))
+                }
+                Err(error) => {
+                    terminal::print_error(format_args!("{error:#}"));
+                    ExitCode::from(EXIT_USAGE)
+                }
+            }
+        }
+        Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None)),
+        Command::Restore { source, key, config, given, .. } => {
+            match given.over_file(config).and_then(settings::RawSettings::check) {
+                Ok(settings) => finish(restore::run(source, key, Some(settings))),
+                Err(error) => {
+                    terminal::print_error(format_args!("{error:#}"));
+                    ExitCode::from(EXIT_USAGE)
+                }
+            }
+        }
+        Command::Manual { folder } => finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) }),
+        Command::Describe { data } => finish(describe::run(data)),
+        Command::Demo { dir } => finish(demo::run(dir)),
+        Command::Health { data } => finish(async move {
+            let ready: serde_json::Value = local::ask(&data, http::Method::GET, "/readyz", &()).await?;
+            terminal::print(ready["status"].as_str().unwrap_or_default());
+            Ok(())
+        }),
+        Command::Origin { name, listen } => finish(async move {
+            let listener = origin::bind(listen).await?;
+            tokio::select! {
+                () = origin::serve(name, listener) => {}
+                () = node::signal() => {}
+            }
+            Ok(())
+        }),
+    }
+}
+
+/// Runs a future to completion on the threads of the control plane. The data plane has its own
+/// threads.
+fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .thread_name("control")
+        .thread_stack_size(panics::STACK_BYTES)
+        .enable_all()
+        .build();
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            terminal::print_error(format_args!("start threads: {error}"));
+            return ExitCode::FAILURE;
+        }
+    };
+    let ended = runtime.block_on(running);
+    runtime.shutdown_timeout(std::time::Duration::from_secs(2));
+    let Err(error) = ended else { return ExitCode::SUCCESS };
+    terminal::print_error(format_args!("{error:#}"));
+    let damaged = matches!(error.downcast_ref(), Some(raft::Error::Storage { .. }))
+        || matches!(error.downcast_ref(), Some(identity::Error::Corrupt { .. }));
+    if matches!(error.downcast_ref(), Some(raft::Error::TooOld(_))) {
+        return ExitCode::from(EXIT_STORAGE);
+    }
+    if !damaged {
+        return ExitCode::FAILURE;
+    }
+    terminal::print_error(
+        "this node's data can't be trusted, so it does not start. To rejoin as a new node:\n  \
+         gwctl cluster remove ID      on a healthy node, with this node's id\n  \
+         move the data folder away    on this node, and start it again\n  \
+         gwctl cluster join HOST:PORT --token-file FILE --data DIR",
+    );
+    ExitCode::from(EXIT_STORAGE)
+}
+
+fn start_log(settings: &settings::Settings) {
+    // h2 logs a warning for each unexpected frame, so any client could fill the log. The setting
+    // `log` can override this.
+    let filter = tracing_subscriber::EnvFilter::try_new(format!("h2=off,{}", settings.log))
+        .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
+    let log = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_ansi(std::io::stderr().is_terminal())
+        // Otherwise the subscriber panics if the log can't be written.
+        .log_internal_errors(false)
+        .with_writer(std::io::stderr);
+    if settings.log_json {
+        log.json().init();
+    } else {
+        log.init();
+    }
+}

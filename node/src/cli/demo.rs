@@ -1,0 +1,437 @@
+//! `gwnode demo`: runs three nodes on this machine, each in its own process, with two origins, some
+//! routes and an API key.
+
+mod context;
+mod greeter;
+mod visitors;
+
+use std::{
+    fs::{File, OpenOptions, Permissions},
+    io::{ErrorKind, Write},
+    net::{SocketAddr, TcpListener},
+    os::unix::{
+        fs::{OpenOptionsExt, PermissionsExt},
+        process::CommandExt,
+    },
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, bail};
+use http::Method;
+use model::{
+    Name,
+    api::{
+        ApplyRequest, ClusterStatus, FilesRequest, InitRequest, JoinRequest, JoinResult, KeyRequest,
+        NewCluster, NewKey, WriteResult,
+    },
+};
+use rustix::process::{Pid, Signal, kill_process};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tempfile::TempDir;
+
+use self::context::{Context as GwctlContext, Installed};
+use crate::{
+    cli::{local, origin, terminal},
+    os::data_dir,
+};
+
+const NODES: u16 = 3;
+/// Node n serves clients on this port plus n.
+const PROXY: u16 = 8080;
+/// The admin API of node n has this port plus n.
+const ADMIN: u16 = 9080;
+/// The peer port of node n is this port plus n.
+const PEER: u16 = 7080;
+/// The two origins use this port and the next one.
+const ORIGIN: u16 = 7091;
+/// The port of the gRPC service.
+const GREETER: u16 = 7093;
+/// Lines of a node's log that are shown if the demo fails.
+const LOG_LINES: usize = 10;
+/// The time limit for each step of the demo.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+const DOCUMENT: &str = r#"
+version: 1
+upstreams:
+  demo:
+    targets: [{address: "127.0.0.1:7091"}, {address: "127.0.0.1:7092"}]
+  demo-greeter: {protocol: http2, targets: [{address: "127.0.0.1:7093"}]}
+policies:
+  keys: {type: api-key, in: {header: x-api-key}}
+  demo-cache: {type: cache, ttl: {"200": 30s}}
+  demo-short: {type: transform, response: {body: "{'answered_by': body.origin, 'asked_for': body.target}"}}
+  demo-json: {type: transcode, schema: demo-greeter}
+  demo-shield: {type: waf, shadow: false}
+  demo-tokens: {type: token-issuer, host: 127.0.0.1, audience: [demo]}
+  demo-machines: {type: jwt, issuer: {policy: demo-tokens}, audience: [demo]}
+consumers:
+  alice: {}
+routes:
+  demo:
+    match: [{path: {prefix: /}}]
+    upstream: demo
+    response: {headers: {set: {x-demo: phalanx}}}
+  orders:
+    match: [{path: {template: "/orders/{id}"}, methods: [GET]}]
+    labels: {version: v2}
+    request: {headers: {add: {x-route: orders}}}
+    upstream: demo
+  # One response from several requests.
+  overview:
+    match: [{path: {template: "/overview/{id}"}, methods: [GET]}]
+    compose:
+      steps:
+        user: {upstream: demo, path: "/users/{id}", pick: [origin, target]}
+        orders: {upstream: demo, path: /orders, query: {user: "{id}"}, pick: [origin, target]}
+  # Asks a target only every 30 seconds.
+  news:
+    match: [{path: {exact: /news}}]
+    policies: [demo-cache]
+    upstream: demo
+  # A shorter response than that of the target.
+  short:
+    match: [{path: {prefix: /short}}]
+    policies: [demo-short]
+    upstream: demo
+  # A gRPC service as a JSON API.
+  greetings:
+    match: [{path: {prefix: /greetings}}]
+    policies: [demo-json]
+    upstream: demo-greeter
+  # Refuses SQL injection and cross-site scripting.
+  search:
+    match: [{path: {prefix: /search}}]
+    policies: [demo-shield]
+    upstream: demo
+  private:
+    match: [{path: {prefix: /private}}]
+    labels: {version: v1}
+    policies: [keys]
+    upstream: demo
+  # Accepts tokens that the cluster issues for API keys.
+  machines:
+    match: [{path: {prefix: /machines}}]
+    policies: [demo-machines]
+    upstream: demo
+  hello:
+    match: [{path: {exact: /hello}}]
+    respond: {status: 200, headers: {content-type: text/plain}, body: "hello from the gateway\n"}
+  maintenance:
+    match: [{path: {exact: /maintenance}}]
+    respond: {status: 503, headers: {retry-after: "60"}, body: "back soon\n"}
+  docs:
+    match: [{path: {exact: /docs}}]
+    redirect: {status: 302, path: {full: /hello}}
+"#;
+
+fn at(port: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], port))
+}
+
+/// A node of the demo. Killed if the demo ends without stopping it.
+struct Node {
+    number: u16,
+    data: PathBuf,
+    child: Child,
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // An error means that the process has already ended.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Runs the demo until Ctrl-C.
+pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
+    let mut ports: Vec<u16> = (1..=NODES).flat_map(|n| [PROXY + n, ADMIN + n, PEER + n]).collect();
+    ports.extend([ORIGIN, ORIGIN + 1, GREETER]);
+    for port in ports {
+        // The listener is closed at once. This only reports early that a port is in use.
+        TcpListener::bind(at(port)).with_context(|| {
+            format!("the demo needs port {port} on 127.0.0.1, but another program uses it")
+        })?;
+    }
+    // The folder is removed even if the demo fails, because it contains the CA's key.
+    let temporary = if dir.is_none() { Some(temporary_folder()?) } else { None };
+    let dir = match (&temporary, dir) {
+        (Some(temporary), _) => temporary.path().to_owned(),
+        (None, dir) => {
+            let dir = dir.unwrap_or_default();
+            data_dir::make_private(&dir).with_context(|| format!("use {}", dir.display()))?;
+            dir
+        }
+    };
+    let mut origins = tokio::task::JoinSet::new();
+    for (n, name) in [(0, "origin-1"), (1, "origin-2")] {
+        origins.spawn(origin::serve(name.to_owned(), origin::bind(at(ORIGIN + n)).await?));
+    }
+    origins.spawn(greeter::serve(origin::bind(at(GREETER)).await?));
+    terminal::print(format_args!("Starting three nodes; their data and logs are in {}", dir.display()));
+    let nodes: Vec<Node> = (1..=NODES).map(|number| start(number, &dir)).collect::<anyhow::Result<_>>()?;
+    let ended = tokio::select! {
+        ended = play(&nodes, &dir) => ended,
+        () = crate::node::signal() => Ok(()),
+    };
+    if ended.is_err() && temporary.is_some() {
+        nodes.iter().for_each(print_end_of_log);
+    }
+    terminal::print("\nStopping.");
+    let stopped = stop(nodes).await;
+    ended.and(stopped)
+}
+
+/// Creates a folder with a random name that only this user can enter. Other users can't create it
+/// first or guess its name.
+fn temporary_folder() -> anyhow::Result<TempDir> {
+    let private = Permissions::from_mode(0o700);
+    let made = tempfile::Builder::new().prefix("phalanx-demo-").permissions(private).tempdir();
+    made.context("make a temporary folder")
+}
+
+/// Shows why the demo failed, before its folder is removed.
+fn print_end_of_log(node: &Node) {
+    let log = std::fs::read_to_string(node.data.with_extension("log")).unwrap_or_default();
+    let lines: Vec<&str> = log.lines().collect();
+    let last = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+    terminal::print(format_args!("\nThe end of the log of node{}:\n{last}", node.number));
+}
+
+fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
+    let data = dir.join(format!("node{number}"));
+    let log = create_private(&dir.join(format!("node{number}.log"))).context("make a node's log")?;
+    let child = Command::new(std::env::current_exe().context("find this program")?)
+        .arg("run")
+        .args(["--name", &format!("node{number}"), "--promote-after", "1s", "--workers", "1"])
+        .args(["--proxy", &at(PROXY + number).to_string(), "--admin", &at(ADMIN + number).to_string()])
+        .args(["--peer", &at(PEER + number).to_string()])
+        // The default needs more open files than many systems allow, which `gwctl doctor` would report.
+        .args(["--connections-max", "1000"])
+        .arg("--data")
+        .arg(&data)
+        .env_remove("PHALANX_SETTINGS")
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log)
+        // Ctrl-C must only reach the demo, which then stops its nodes in order.
+        .process_group(0)
+        .spawn()
+        .context("start a node")?;
+    Ok(Node { number, data, child })
+}
+
+/// Repeats a request until it succeeds, for at most [`STEP_TIMEOUT`].
+async fn request_until_success<T: DeserializeOwned>(
+    node: &Node,
+    method: Method,
+    path: &str,
+    body: &impl serde::Serialize,
+) -> anyhow::Result<T> {
+    let until = Instant::now() + STEP_TIMEOUT;
+    loop {
+        let error = match local::ask(&node.data, method.clone(), path, body).await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        if Instant::now() > until {
+            let log = node.data.with_extension("log");
+            return Err(error.context(format!("node{}: {path}; its log is {}", node.number, log.display())));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// The data that the demo stores in its folder for later starts.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    context: GwctlContext,
+    /// The API key that was issued; `None` until the first start is finished.
+    #[serde(default)]
+    key: Option<String>,
+}
+
+impl Stored {
+    fn write(&self, file: &Path) -> anyhow::Result<()> {
+        let text = serde_json::to_vec(self).context("write down the admin token")?;
+        write_private(file, &text).with_context(|| format!("write {}", file.display()))
+    }
+}
+
+async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
+    let [first, others @ ..] = nodes else { bail!("the demo has no nodes") };
+    let nothing = serde_json::Map::new();
+    let known: Result<ClusterStatus, _> = local::ask(&first.data, Method::GET, "/v1/cluster", &nothing).await;
+    let again = known.is_ok() || first.data.join("identity.json").exists();
+    let file = dir.join("context.json");
+    if !again {
+        let formed: NewCluster =
+            request_until_success(first, Method::POST, "/v1/cluster/init", &InitRequest { advertise: None })
+                .await?;
+        let context = GwctlContext {
+            addresses: admins(),
+            token: formed.admin_token.clone(),
+            ca: formed.ca_certificate,
+        };
+        Stored { context, key: None }.write(&file)?;
+        for node in others {
+            let request = JoinRequest {
+                address: formed.join_address.clone(),
+                token: formed.join_token.clone(),
+                advertise: None,
+            };
+            let _: JoinResult =
+                request_until_success(node, Method::POST, "/v1/cluster/join", &request).await?;
+        }
+    }
+    let what = || format!("read {}, which the demo's first run in this directory wrote", file.display());
+    let text = std::fs::read(&file).with_context(what)?;
+    let mut kept: Stored = serde_json::from_slice(&text).with_context(what)?;
+    let installed = Installed::new(kept.context.clone());
+    if let Err(error) = &installed {
+        terminal::print(format_args!("the context for gwctl was not stored: {error:#}"));
+    }
+    let until = Instant::now() + STEP_TIMEOUT;
+    let status = loop {
+        let status: ClusterStatus =
+            request_until_success(first, Method::GET, "/v1/cluster", &nothing).await?;
+        if status.tolerates >= 1 {
+            break status;
+        }
+        if Instant::now() > until {
+            bail!("the nodes did not form a cluster in time. Their logs are in {}", dir.display());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    };
+    // Later starts leave the routes as the user changed them.
+    let key = match kept.key.clone() {
+        Some(key) => key,
+        None => {
+            let key = fill(first).await?;
+            kept.key = Some(key.clone());
+            kept.write(&file)?;
+            key
+        }
+    };
+    let leader = status.members.iter().position(|member| Some(member.id) == status.leader).unwrap_or(0);
+    explain(nodes, leader, &key)?;
+    let proxies: Vec<SocketAddr> = nodes.iter().map(|node| at(PROXY + node.number)).collect();
+    visitors::visit(&proxies, &key).await;
+    Ok(())
+}
+
+/// Creates the demo's routes and an API key, which is returned.
+async fn fill(node: &Node) -> anyhow::Result<String> {
+    let files = FilesRequest { files: [(greeter::FILE.to_owned(), greeter::PROTO.to_owned())].into() };
+    let _: WriteResult = request_until_success(node, Method::PUT, "/v1/schemas/demo-greeter", &files).await?;
+    let apply = ApplyRequest { document: DOCUMENT.to_owned(), prune: false, dry_run: false };
+    let _: WriteResult = request_until_success(
+        node,
+        Method::POST,
+        "/v1/apply?wait=all&message=the%20routes%20of%20the%20demo",
+        &apply,
+    )
+    .await?;
+    let consumer = Name::new("alice").context("a name")?;
+    let request = KeyRequest { consumer, label: "demo".to_owned(), ttl: None, import: None };
+    let issued: NewKey = request_until_success(node, Method::POST, "/v1/keys?wait=all", &request).await?;
+    Ok(issued.key)
+}
+
+fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
+    let gwctl = std::env::current_exe().context("find this program")?.with_file_name("gwctl");
+    let gwctl = match gwctl.exists() {
+        true => gwctl.display().to_string(),
+        false => "cargo run -q --bin gwctl --".to_owned(),
+    };
+    terminal::print("\nA cluster of three, which tolerates one failure:");
+    for (at_index, node) in nodes.iter().enumerate() {
+        terminal::print(format_args!(
+            "  node{n}   http://127.0.0.1:{proxy}   admin 127.0.0.1:{admin}   process {pid}{leads}",
+            n = node.number,
+            proxy = PROXY + node.number,
+            admin = ADMIN + node.number,
+            pid = node.child.id(),
+            leads = if at_index == leader { "   leader" } else { "" },
+        ));
+    }
+    terminal::print(format_args!(
+        "\nTry:\n  curl -i http://127.0.0.1:8081/orders/7\n  \
+         curl -i -H 'x-api-key: {key}' http://127.0.0.1:8082/private\n  \
+         curl -i http://127.0.0.1:8083/overview/7   # one response from two requests\n  \
+         curl -i http://127.0.0.1:8081/short        # a response that the gateway shortens\n  \
+         curl -i http://127.0.0.1:8081/greetings/ana   # a gRPC service as a JSON API\n  \
+         curl -i http://127.0.0.1:8081/news         # again, and it comes from the cache: cache-status\n  \
+         {gwctl} cache purge --route news --wait all   # now the next request reaches the target\n  \
+         curl -i \"http://127.0.0.1:8081/search?q=1'+or+1=1--\"   # an attack that the gateway refuses\n  \
+         TOKEN=$(curl -s -u 'alice:{key}' -d grant_type=client_credentials http://127.0.0.1:8081/.auth/demo-tokens/token | cut -d '\"' -f 4)\n  \
+         curl -i -H \"Authorization: Bearer $TOKEN\" http://127.0.0.1:8082/machines   # with this short-lived token\n  \
+         {gwctl} traffic   # who calls what, and what fails: the demo also sends requests of its own\n  \
+         {gwctl} console   # the same in a browser\n  \
+         {gwctl} cluster status\n  \
+         kill -9 {pid}   # the leader; then: curl -i http://127.0.0.1:{left}/hello\n\n\
+         Ctrl-C ends it.",
+        pid = nodes.get(leader).map_or(0, |node| node.child.id()),
+        left = if leader == 1 { PROXY + 3 } else { PROXY + 2 },
+    ));
+    Ok(())
+}
+
+async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
+    for node in &mut nodes {
+        if node.child.try_wait().context("look after a node")?.is_none() {
+            kill_process(Pid::from_child(&node.child), Signal::TERM).context("tell a node to stop")?;
+        }
+    }
+    let until = Instant::now() + Duration::from_secs(15);
+    for node in &mut nodes {
+        while node.child.try_wait().context("wait for a node")?.is_none() && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces a file atomically. Only its owner can read it.
+fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    let temporary = path.with_extension("new");
+    create_private(&temporary)?.write_all(bytes)?;
+    std::fs::rename(&temporary, path)
+}
+
+/// Creates a file that only its owner can read. An existing file is removed first, because it would
+/// keep its owner and permissions.
+fn create_private(path: &Path) -> std::io::Result<File> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// The nodes' admin APIs.
+fn admins() -> Vec<String> {
+    (1..=NODES).map(|number| at(ADMIN + number).to_string()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_temporary_folder_is_new_and_private() {
+        let (one, other) = (temporary_folder().unwrap(), temporary_folder().unwrap());
+        let (one, other) = (one.path(), other.path());
+        assert_ne!(one, other);
+        assert_eq!(std::fs::metadata(one).unwrap().permissions().mode() & 0o777, 0o700);
+        let log = one.join("node1.log");
+        std::fs::write(&log, "").unwrap();
+        std::fs::set_permissions(&log, PermissionsExt::from_mode(0o644)).unwrap();
+        create_private(&log).unwrap();
+        assert_eq!(std::fs::metadata(&log).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+}

@@ -1,0 +1,86 @@
+//! `gwnode describe`: the declarations of this build as JSON. `cargo xtask generate` writes the
+//! schema of the config and the tables of the docs from them.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, bail};
+use clap::Args;
+use gateway::Registry;
+use http::Method;
+use serde_json::{Value, json};
+
+use crate::{
+    admin,
+    cli::{local, terminal},
+    node,
+    settings::RawSettings,
+};
+
+/// The time limit for starting the node.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Prints the description. Creates the folder `data` for a temporary node.
+pub(crate) async fn run(data: PathBuf) -> anyhow::Result<()> {
+    let metrics = list_metrics(&data).await?;
+    let schema = model::schema::document(&gateway::standard_policies().schemas());
+    terminal::print(json!({"schema": schema, "settings": list_settings(), "metrics": metrics}));
+    Ok(())
+}
+
+fn list_settings() -> Vec<Value> {
+    let command = RawSettings::augment_args(clap::Command::new("run"));
+    let describe = |argument: &clap::Arg| {
+        json!({
+            "name": argument.get_id().as_str(),
+            "flag": argument.get_long(),
+            "variable": argument.get_env().and_then(|name| name.to_str()),
+            "group": argument.get_help_heading(),
+            "help": argument.get_help().map(ToString::to_string),
+        })
+    };
+    command.get_arguments().map(describe).collect()
+}
+
+/// Each part of a node registers its metrics when it starts, so this runs a cluster of one node.
+async fn list_metrics(data: &Path) -> anyhow::Result<Vec<Value>> {
+    // This fails for the folder of a real node.
+    std::fs::create_dir(data).with_context(|| format!("create {}", data.display()))?;
+    let mut settings = RawSettings::default().check()?;
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    (settings.proxy, settings.peer, settings.admin) = (any_port, any_port, any_port);
+    settings.data = data.to_owned();
+    settings.workers = 1;
+    let registry = Registry::new();
+    tokio::select! {
+        stopped = Box::pin(node::run(settings, registry.clone())) => {
+            stopped?;
+            bail!("the node was stopped");
+        }
+        formed = form_cluster(data) => formed?,
+    }
+    let registered = registry
+        .descs()
+        .into_iter()
+        .map(|desc| json!({"name": desc.fq_name, "labels": desc.variable_labels, "help": desc.help}));
+    let computed =
+        admin::computed_metrics().map(|(name, help)| json!({"name": name, "labels": [], "help": help}));
+    Ok(registered.chain(computed).collect())
+}
+
+/// Forms a cluster as soon as the node answers.
+async fn form_cluster(data: &Path) -> anyhow::Result<()> {
+    // No other node joins, so nothing connects to this address.
+    let request = json!({"advertise": "127.0.0.1:1"});
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match local::ask::<Value>(data, Method::POST, "/v1/cluster/init", &request).await {
+            Ok(_) => return Ok(()),
+            Err(error) if Instant::now() > deadline => return Err(error.context("form a cluster")),
+            Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    }
+}

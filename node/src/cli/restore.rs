@@ -1,0 +1,120 @@
+//! `gwnode restore`: founds a new cluster from a backup, or from the data folder of a member after
+//! the majority was lost.
+
+mod decryption;
+
+use std::{
+    fs::File,
+    io::{self, Write},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, bail};
+use raft::Remains;
+
+pub(crate) use self::decryption::Key;
+use crate::{
+    cluster::address,
+    identity::{self, Place},
+    node::lock,
+    settings::Settings,
+    tokens,
+};
+
+/// The most secrets of each kind that are listed by name.
+const NAMES_MAX: usize = 1_000;
+
+/// Checks a backup or the data folder of a member, and lists its contents. `key` decrypts an
+/// encrypted backup. With `settings`, founds the cluster again in their data folder. Errors of the
+/// standard output are ignored, because a reader such as `head` may have ended.
+pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> anyhow::Result<()> {
+    let _source = if from.is_dir() { Some(lock_member(&from)?) } else { None };
+    let remains = if from.is_dir() {
+        if !key.is_none() {
+            bail!("{} is a data folder, which is never encrypted: leave out the key", from.display());
+        }
+        Remains::of_member(&from)
+    } else {
+        Remains::of_backup(&from, key.open(&from)?)
+    };
+    // This removes the error type, because damage in the source must not look like damage in this
+    // node's data.
+    let remains = remains.map_err(|error| anyhow::anyhow!("nothing was restored: {error}"))?;
+    let (cluster, revision) = (remains.cluster(), remains.revision());
+    let founding = cluster.founding.as_ref().context("this node was never part of a cluster")?;
+    let _ = writeln!(
+        io::stdout(),
+        "{} is sound: cluster {}, epoch {}, revision {revision}, {} objects, {} members, {} admin tokens",
+        from.display(),
+        founding.cluster_id.escape_default(),
+        founding.epoch,
+        remains.objects(),
+        cluster.nodes.len(),
+        cluster.admin_tokens.len(),
+    );
+    let _ = writeln!(io::stdout(), "It contains these secrets:");
+    for secrets in remains.secrets(NAMES_MAX) {
+        let _ = writeln!(io::stdout(), "  {secrets}");
+    }
+    let Some(settings) = settings else { return Ok(()) };
+    let data = settings.data.clone();
+    let (_lock, _) = (lock(&settings)?, must_be_empty(&data)?);
+    let advertise = settings
+        .advertise
+        .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
+    // Stores this address, which is used until the address in the settings changes.
+    address::choose(&data, None, Some(&advertise), None);
+    let place = Place { name: settings.name, advertise, admin: settings.admin_advertise };
+    let (identity, node) = identity::found_again(&data, &place, cluster, remains.node_id())?;
+    // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
+    let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
+    let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
+    // This comes last, because it makes the folder the data folder of a member.
+    identity.store()?;
+    let socket = data.join(crate::node::SOCKET_FILE).display().to_string();
+    let _ = writeln!(
+        io::stdout(),
+        "{} is now the data folder of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
+         1. Stop all members of the old cluster that still run: they would keep serving the old config.\n\
+         2. Start this node: gwnode run --data {} ...\n\
+         3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
+         4. Replace the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
+         5. Let the other nodes join with empty data folders: gwctl --socket {socket} cluster token create --uses 16\n\n\
+         All changes since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
+         revoke them once more.",
+        data.display(),
+        identity.node_id,
+        identity.epoch,
+        data.display(),
+    );
+    Ok(())
+}
+
+/// Locks the data folder of a member, which must not be running.
+fn lock_member(folder: &Path) -> anyhow::Result<File> {
+    let path = folder.join("lock");
+    let what = || format!("{} is no data folder of a node", folder.display());
+    let file = File::options().write(true).open(path).with_context(what)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(std::fs::TryLockError::WouldBlock) => {
+            bail!("{} is in use by a running gwnode: stop it first", folder.display())
+        }
+        Err(std::fs::TryLockError::Error(error)) => Err(error).with_context(what),
+    }
+}
+
+fn must_be_empty(data: &Path) -> anyhow::Result<()> {
+    let what = || format!("read the data folder {}", data.display());
+    for entry in std::fs::read_dir(data).with_context(what)? {
+        let name = entry.with_context(what)?.file_name();
+        if name != "lock" {
+            bail!(
+                "{} is not empty (it contains {}): restore into an empty data folder",
+                data.display(),
+                name.to_string_lossy()
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,11 @@
+//! This node as a member of a cluster: joining, gossip, and calls between members. The crate `raft`
+//! does the consensus.
+
+pub(crate) mod address;
+pub(crate) mod counters;
+pub(crate) mod gossip;
+pub(crate) mod health_gossip;
+pub(crate) mod join;
+pub(crate) mod member;
+pub(crate) mod peer_service;
+pub(crate) mod questions;

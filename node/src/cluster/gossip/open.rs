@@ -1,0 +1,139 @@
+//! Decrypts the datagrams of members. Each datagram is accepted only once.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use aws_lc_rs::aead::LessSafeKey;
+use model::NodeId;
+
+use super::{
+    seal::{Boot, Drop, HEAD_BYTES, Head, Keyring, Kind, Session},
+    window::Window,
+};
+
+/// After a pause, a member may send the datagrams of this time at once.
+const BURST: Duration = Duration::from_secs(1);
+
+/// Opens the datagrams of members that have confirmed their present start. It knows one start of
+/// each member.
+///
+/// It forgets everything when the process ends: then datagrams that were sent to the former process
+/// open once more. That is harmless. The numbers in gossip and in counters only grow, and a node
+/// checks for itself whether a target has failed.
+#[derive(Default)]
+pub struct Opener {
+    senders: HashMap<NodeId, Sender>,
+}
+
+/// A decrypted datagram.
+#[derive(Debug)]
+pub struct Opened<'d> {
+    pub kind: Kind,
+    pub from: NodeId,
+    pub boot: Boot,
+    pub body: &'d [u8],
+}
+
+impl Opener {
+    /// Forgets former members, and every derived key, since the gossip keys may have changed.
+    pub fn rekey(&mut self, is_member: impl Fn(NodeId) -> bool) {
+        self.senders.retain(|node, _| is_member(*node));
+        let inboxes = self.senders.values_mut().flat_map(|sender| &mut sender.inboxes);
+        inboxes.for_each(|inbox| inbox.keys.clear());
+    }
+
+    /// Stores the session that a member confirmed.
+    pub fn confirm(&mut self, node: NodeId, session: Session) {
+        if self.senders.get(&node).is_none_or(|known| known.session != session) {
+            self.senders.insert(node, Sender { session, inboxes: Default::default() });
+        }
+    }
+
+    /// The sender and the body of a datagram.
+    ///
+    /// # Errors
+    /// [`Drop::Boot`] if the member that the head names must first confirm its start.
+    pub fn open<'d>(
+        &mut self,
+        keyring: &Keyring,
+        datagram: &'d mut [u8],
+        is_member: impl Fn(NodeId) -> bool,
+        now: Instant,
+    ) -> Result<Opened<'d>, Drop> {
+        let head = Head::read(datagram, keyring)?;
+        if !is_member(head.node) {
+            return Err(Drop::Stranger);
+        }
+        let known = self.senders.get_mut(&head.node).filter(|sender| sender.session.boot == head.boot);
+        let length = known.ok_or(Drop::Boot)?.open(keyring, &head, datagram, now)?;
+        let body = &datagram[HEAD_BYTES..HEAD_BYTES + length];
+        Ok(Opened { kind: head.kind, from: head.node, boot: head.boot, body })
+    }
+}
+
+struct Sender {
+    session: Session,
+    /// One inbox for each kind, in the order of [`Kind::ALL`].
+    inboxes: [Inbox; Kind::ALL.len()],
+}
+
+/// The datagrams of one kind from one sender.
+#[derive(Default)]
+struct Inbox {
+    keys: Vec<(u8, LessSafeKey)>,
+    window: Window,
+    /// Moves on by the interval of the kind with each datagram (generic cell rate algorithm, ITU-T
+    /// I.371).
+    paid_until: Option<Instant>,
+}
+
+impl Sender {
+    /// Opens the body in place, and returns its length.
+    fn open(
+        &mut self,
+        keyring: &Keyring,
+        head: &Head,
+        datagram: &mut [u8],
+        now: Instant,
+    ) -> Result<usize, Drop> {
+        let place = Kind::ALL.iter().position(|kind| *kind == head.kind).ok_or(Drop::Version)?;
+        let inbox = &mut self.inboxes[place];
+        inbox.window.check(head.counter)?;
+        if !inbox.keys.iter().any(|(id, _)| *id == head.key_id) {
+            let key = keyring.derive(head.kind, head.key_id, head.node, &self.session).ok_or(Drop::Key)?;
+            inbox.keys.push((head.key_id, key));
+        }
+        let (_, key) = inbox.keys.iter().find(|(id, _)| *id == head.key_id).ok_or(Drop::Key)?;
+        let length = head.open(key, datagram)?;
+        inbox.window.take(head.counter);
+        inbox.pay(interval(head.kind), now)?;
+        Ok(length)
+    }
+}
+
+impl Inbox {
+    /// Refuses the datagram if the sender has sent more than it may.
+    fn pay(&mut self, interval: Duration, now: Instant) -> Result<(), Drop> {
+        let paid_until = self.paid_until.map_or(now, |paid_until| paid_until.max(now));
+        if paid_until > now + BURST {
+            return Err(Drop::Busy);
+        }
+        self.paid_until = Some(paid_until + interval);
+        Ok(())
+    }
+}
+
+/// The mean time between the datagrams of one sender, at the highest rate that is taken. That is
+/// several times the rate at which nodes send.
+fn interval(kind: Kind) -> Duration {
+    match kind {
+        Kind::Gossip | Kind::Findings => Duration::from_millis(1),
+        Kind::Counters => Duration::from_micros(100),
+    }
+}
+
+#[cfg(test)]
+#[path = "open_tests.rs"]
+mod tests;

@@ -1,0 +1,200 @@
+use model::cluster::{GossipKey, Secret};
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    cluster::gossip::{
+        seal::{ADDED_BYTES, LocalBoot, Sealer},
+        window::WINDOW,
+    },
+    tokens,
+};
+
+const ME: NodeId = NodeId(1);
+const TWO: NodeId = NodeId(2);
+
+/// Node 2, which sends, and this node, which has its confirmation.
+struct Pair {
+    keyring: Keyring,
+    boot: LocalBoot,
+    sealer: Sealer,
+    opener: Opener,
+}
+
+impl Pair {
+    fn new(key: &GossipKey) -> Self {
+        let keyring = Keyring::new("c", std::slice::from_ref(key));
+        let boot = LocalBoot::new(1_000);
+        let mut opener = Opener::default();
+        opener.confirm(TWO, boot.session(ME));
+        Self { keyring, sealer: Sealer::new(Kind::Gossip, TWO, boot.clone()), boot, opener }
+    }
+
+    fn seal(&mut self, body: &[u8]) -> Vec<u8> {
+        self.sealer.seal(&self.keyring, ME, body).unwrap()
+    }
+
+    fn open(&mut self, datagram: &[u8]) -> Result<(Kind, Vec<u8>), Drop> {
+        open(&mut self.opener, &self.keyring, datagram)
+    }
+}
+
+fn open(opener: &mut Opener, keyring: &Keyring, datagram: &[u8]) -> Result<(Kind, Vec<u8>), Drop> {
+    let mut copy = datagram.to_vec();
+    let opened = opener.open(keyring, &mut copy, |node| node == TWO, Instant::now())?;
+    assert_eq!(opened.from, TWO);
+    Ok((opened.kind, opened.body.to_vec()))
+}
+
+#[test]
+fn a_datagram_opens_once() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    let datagram = pair.seal(b"hello");
+    assert_eq!(pair.open(&datagram), Ok((Kind::Gossip, b"hello".to_vec())));
+    assert_eq!(pair.open(&datagram), Err(Drop::Replay));
+    assert_eq!(datagram.len(), 5 + ADDED_BYTES);
+}
+
+#[test]
+fn any_change_to_a_datagram_is_refused() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    let datagram = pair.seal(b"hello");
+    for at in 0..datagram.len() {
+        let mut changed = datagram.clone();
+        changed[at] ^= 1;
+        assert!(pair.open(&changed).is_err(), "byte {at}");
+    }
+    for length in 0..datagram.len() {
+        assert!(pair.open(&datagram[..length]).is_err(), "{length} bytes");
+    }
+    assert!(pair.open(&datagram).is_ok());
+}
+
+#[test]
+fn datagrams_may_overtake_each_other_within_the_window() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    let mut sent: Vec<_> = (0..=WINDOW).map(|_| pair.seal(b"x")).collect();
+    let newest = sent.pop().unwrap();
+    assert!(pair.open(&newest).is_ok());
+    assert_eq!(pair.open(&sent[0]), Err(Drop::Old));
+    for late in sent[1..].iter().rev().take(900) {
+        assert!(pair.open(late).is_ok());
+        assert_eq!(pair.open(late), Err(Drop::Replay));
+    }
+}
+
+#[test]
+fn keys_clusters_and_kinds_are_told_apart() {
+    let key = tokens::gossip_key(1);
+    let mut pair = Pair::new(&key);
+    let datagram = pair.seal(b"x");
+    let mut open_with =
+        |cluster: &str, key| open(&mut pair.opener, &Keyring::new(cluster, &[key]), &datagram);
+    assert_eq!(open_with("c", tokens::gossip_key(2)), Err(Drop::Key));
+    assert_eq!(open_with("d", key.clone()), Err(Drop::Cluster));
+    let mut copy = datagram.clone();
+    let refused = pair.opener.open(&pair.keyring, &mut copy, |_| false, Instant::now());
+    assert_eq!(refused.err(), Some(Drop::Stranger));
+    let plain = b"PGsome plain text that is long enough to have a head and a tag";
+    assert_eq!(pair.open(plain), Err(Drop::Version));
+    assert_eq!(pair.open(&plain[1..]), Err(Drop::Unsealed));
+
+    let mut counters = Sealer::new(Kind::Counters, TWO, pair.boot.clone());
+    let mut counted = counters.seal(&pair.keyring, ME, b"x").unwrap();
+    assert_eq!(pair.open(&counted), Ok((Kind::Counters, b"x".to_vec())));
+    // Each kind has its own keys.
+    counted[2] = datagram[2];
+    assert_eq!(pair.open(&counted), Err(Drop::Forged));
+    counted[2] = 0x14;
+    assert_eq!(pair.open(&counted), Err(Drop::Version));
+}
+
+#[test]
+fn a_former_gossip_key_opens_datagrams_only_while_it_is_in_use() {
+    let (old, new) = (tokens::gossip_key(1), tokens::gossip_key(2));
+    let mut pair = Pair::new(&old);
+    let sent = [pair.seal(b"x"), pair.seal(b"x")];
+    pair.keyring = Keyring::new("c", &[new.clone(), old]);
+    pair.opener.rekey(|_| true);
+    assert!(pair.open(&sent[0]).is_ok());
+    pair.sealer.rekey();
+    let later = pair.seal(b"y");
+    assert!(pair.open(&later).is_ok());
+    pair.keyring = Keyring::new("c", &[new]);
+    pair.opener.rekey(|_| true);
+    assert_eq!(pair.open(&sent[1]), Err(Drop::Key));
+}
+
+#[test]
+fn a_member_can_not_seal_in_the_name_of_another() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    // Node 3 knows the gossip key, every head that node 2 has sent, and its own secrets.
+    let three = LocalBoot::new(2_000);
+    let mut forger = Sealer::new(Kind::Gossip, TWO, three);
+    let copied = pair.seal(b"x");
+    let mut forged = forger.seal(&pair.keyring, ME, b"forged").unwrap();
+    assert_eq!(pair.open(&forged), Err(Drop::Boot), "a later start");
+    forged[16..32].copy_from_slice(&copied[16..32]);
+    forged[32..40].copy_from_slice(&u64::MAX.to_be_bytes());
+    assert_eq!(pair.open(&forged), Err(Drop::Forged), "the present start");
+    assert!(pair.open(&copied).is_ok());
+}
+
+#[test]
+fn a_start_is_believed_once_it_is_confirmed() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    // Earlier by the clock, which may have been set back.
+    let restarted = LocalBoot::new(500);
+    let mut sealer = Sealer::new(Kind::Gossip, TWO, restarted.clone());
+    let first = sealer.seal(&pair.keyring, ME, b"x").unwrap();
+    assert_eq!(pair.open(&first), Err(Drop::Boot));
+    let before = pair.seal(b"x");
+    assert!(pair.open(&before).is_ok(), "the start before is still valid");
+    pair.opener.confirm(TWO, restarted.session(ME));
+    assert!(pair.open(&first).is_ok());
+    // Confirmed again, it does not open again.
+    pair.opener.confirm(TWO, restarted.session(ME));
+    assert_eq!(pair.open(&first), Err(Drop::Replay));
+    let late = pair.seal(b"x");
+    assert_eq!(pair.open(&late), Err(Drop::Boot));
+}
+
+#[test]
+fn a_datagram_of_another_implementation_opens() {
+    // Written after the description of the format, for a session with an empty secret.
+    let datagram = "504701052e7d2c03000000000000000200000000000003e80000000000000007\
+                    0000000000000001094d21eb13e1df797a67a39ebf01ba7878ce3bdf2a";
+    let secret = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
+    let mut pair = Pair::new(&GossipKey { id: 5, secret: Secret(secret.to_owned()) });
+    pair.opener.confirm(TWO, Session { boot: Boot { started_ms: 1_000, nonce: 7 }, secret: Vec::new() });
+    assert_eq!(pair.open(&tokens::unhex(datagram).unwrap()), Ok((Kind::Gossip, b"hello".to_vec())));
+}
+
+#[test]
+fn a_member_that_floods_is_slowed_down() {
+    let mut pair = Pair::new(&tokens::gossip_key(1));
+    let now = Instant::now();
+    let take = |pair: &mut Pair, at| {
+        let mut datagram = pair.seal(b"x");
+        pair.opener.open(&pair.keyring, &mut datagram, |_| true, at).map(drop)
+    };
+    let taken = std::iter::from_fn(|| take(&mut pair, now).ok()).take(10_000).count();
+    assert!((100..10_000).contains(&taken), "{taken} were taken");
+    assert_eq!(take(&mut pair, now), Err(Drop::Busy));
+    assert_eq!(take(&mut pair, now + BURST), Ok(()));
+}
+
+proptest! {
+    #[test]
+    fn arbitrary_bytes_never_open(bytes in proptest::collection::vec(any::<u8>(), 0..200), has_head in any::<bool>()) {
+        let mut pair = Pair::new(&tokens::gossip_key(1));
+        let mut datagram = pair.seal(b"");
+        if has_head {
+            datagram.truncate(HEAD_BYTES - 8);
+            datagram.extend(bytes);
+        } else {
+            datagram = bytes;
+        }
+        prop_assert!(pair.open(&datagram).is_err());
+    }
+}

@@ -1,0 +1,325 @@
+//! Sealed datagrams: only members can read and write them, and no member can write one in another
+//! member's name.
+//!
+//! A datagram is a head in clear text, which is authenticated, and a body sealed with AES-256-GCM.
+//! Numbers are big-endian.
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 2 | `PG` |
+//! | 1 | [`Kind`] of the body |
+//! | 1 | id of the gossip key |
+//! | 4 | first bytes of the SHA-256 of the cluster id |
+//! | 8 | node id of the sender |
+//! | 8 | start of the sender: milliseconds since the Unix epoch, later for each start of that node |
+//! | 8 | 64 random bits, new for each start |
+//! | 8 | counter of the sender's datagrams of this kind to this receiver |
+//!
+//! The key of a datagram is HKDF-SHA256(gossip key and [`Session`] secret, kind and sender and
+//! start). So each counter is used once with each key, and can be the nonce.
+
+use std::{collections::HashMap, fmt};
+
+use aws_lc_rs::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
+    digest, hkdf, hmac,
+};
+use model::{NodeId, cluster::GossipKey};
+
+use crate::tokens;
+
+/// Bytes before the body.
+pub const HEAD_BYTES: usize = 40;
+/// Bytes that sealing adds to a body: the head and the authentication tag.
+pub const ADDED_BYTES: usize = HEAD_BYTES + 16;
+const MAGIC: [u8; 2] = *b"PG";
+
+/// The content of a datagram's body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Kind {
+    /// A message of chitchat.
+    Gossip,
+    /// Counters of rate limits.
+    Counters,
+    /// Results of health checks.
+    Findings,
+}
+
+impl Kind {
+    /// Every kind.
+    pub const ALL: [Self; 3] = [Self::Gossip, Self::Counters, Self::Findings];
+
+    fn number(self) -> u8 {
+        match self {
+            Self::Gossip => 1,
+            Self::Counters => 2,
+            Self::Findings => 3,
+        }
+    }
+
+    /// Names the purpose of a derived key.
+    fn label(self) -> &'static [u8] {
+        match self {
+            Self::Gossip => b"phalanx gossip 1",
+            Self::Counters => b"phalanx counters 1",
+            Self::Findings => b"phalanx findings 1",
+        }
+    }
+}
+
+/// Why a datagram was dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Drop {
+    /// It is not a datagram of a node, or it is incomplete.
+    Unsealed,
+    /// Its kind is unknown: a newer version sent it.
+    Version,
+    /// It belongs to another cluster.
+    Cluster,
+    /// The sender is not a member.
+    Stranger,
+    /// It is sealed with a key that is not in use here.
+    Key,
+    /// It can't be decrypted, so it is forged or damaged.
+    Forged,
+    /// The sender has not confirmed the start that it names.
+    Boot,
+    /// It was already accepted before.
+    Replay,
+    /// It is so old that a repetition could not be detected.
+    Old,
+    /// Its content is invalid or exceeds a limit.
+    Message,
+    /// It is too large to be sent.
+    Size,
+    /// The sender, or all members together, exceed the rate that this node accepts.
+    Busy,
+}
+
+impl Drop {
+    /// Every reason.
+    pub(crate) const ALL: [Self; 12] = [
+        Self::Unsealed,
+        Self::Version,
+        Self::Cluster,
+        Self::Stranger,
+        Self::Key,
+        Self::Forged,
+        Self::Boot,
+        Self::Replay,
+        Self::Old,
+        Self::Message,
+        Self::Size,
+        Self::Busy,
+    ];
+
+    /// The reason in metrics.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Unsealed => "unsealed",
+            Self::Version => "version",
+            Self::Cluster => "cluster",
+            Self::Stranger => "stranger",
+            Self::Key => "key",
+            Self::Forged => "forged",
+            Self::Boot => "boot",
+            Self::Replay => "replay",
+            Self::Old => "old",
+            Self::Message => "message",
+            Self::Size => "size",
+            Self::Busy => "busy",
+        }
+    }
+}
+
+/// A start of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Boot {
+    /// Milliseconds since the Unix epoch.
+    pub started_ms: u64,
+    /// Random, so that no two starts have the same keys.
+    pub nonce: u64,
+}
+
+/// Identifies a start of a sender, and contains the secret with which one receiver decrypts the
+/// sender's datagrams.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Session {
+    /// The sender's start.
+    pub boot: Boot,
+    /// Known to the sender and the receiver alone.
+    pub secret: Vec<u8>,
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").field("boot", &self.boot).finish_non_exhaustive()
+    }
+}
+
+/// The current start of this node. It creates a [`Session`] for every other member.
+#[derive(Clone)]
+pub struct LocalBoot {
+    pub(super) boot: Boot,
+    /// The secret from which the secrets of all sessions are derived.
+    root: [u8; 32],
+}
+
+impl LocalBoot {
+    /// A start at this time, in milliseconds since the Unix epoch.
+    pub fn new(started_ms: u64) -> Self {
+        let nonce = u64::from_be_bytes(tokens::random());
+        Self { boot: Boot { started_ms, nonce }, root: tokens::random() }
+    }
+
+    /// The time and the random number of this start.
+    pub fn boot(&self) -> Boot {
+        self.boot
+    }
+
+    /// The session for datagrams from this node to `receiver`. Only `receiver` may learn it.
+    pub fn session(&self, receiver: NodeId) -> Session {
+        let root = hmac::Key::new(hmac::HMAC_SHA256, &self.root);
+        let secret = hmac::sign(&root, &receiver.0.to_be_bytes());
+        Session { boot: self.boot, secret: secret.as_ref().to_vec() }
+    }
+}
+
+/// The gossip keys in use, the newest first.
+pub struct Keyring {
+    cluster: [u8; 4],
+    cluster_id: String,
+    keys: Vec<(u8, Vec<u8>)>,
+}
+
+impl Keyring {
+    /// The keys of this cluster. Invalid ones are left out: nothing can have been sealed with them.
+    pub fn new(cluster_id: &str, keys: &[GossipKey]) -> Self {
+        let hash = digest::digest(&digest::SHA256, cluster_id.as_bytes());
+        let mut cluster = [0; 4];
+        cluster.copy_from_slice(&hash.as_ref()[..4]);
+        let bytes =
+            |key: &GossipKey| Some((key.id, tokens::unhex(&key.secret.0).filter(|key| key.len() == 32)?));
+        Self { cluster, cluster_id: cluster_id.to_owned(), keys: keys.iter().filter_map(bytes).collect() }
+    }
+
+    fn newest(&self) -> Option<u8> {
+        self.keys.first().map(|(id, _)| *id)
+    }
+
+    /// The key for datagrams of this kind that `sender` seals in this session.
+    pub(super) fn derive(
+        &self,
+        kind: Kind,
+        key_id: u8,
+        sender: NodeId,
+        session: &Session,
+    ) -> Option<LessSafeKey> {
+        let (_, gossip_key) = self.keys.iter().find(|(id, _)| *id == key_id)?;
+        let secrets = [gossip_key, &session.secret[..]].concat();
+        let prk = hkdf::Salt::new(hkdf::HKDF_SHA256, self.cluster_id.as_bytes()).extract(&secrets);
+        let Boot { started_ms, nonce } = session.boot;
+        let numbers = [sender.0, started_ms, nonce].map(u64::to_be_bytes);
+        let info: [&[u8]; 4] = [kind.label(), &numbers[0], &numbers[1], &numbers[2]];
+        let mut key = [0; 32];
+        prk.expand(&info, hkdf::HKDF_SHA256).ok()?.fill(&mut key).ok()?;
+        Some(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).ok()?))
+    }
+}
+
+/// Seals the datagrams of one kind that this node sends.
+pub struct Sealer {
+    kind: Kind,
+    node: NodeId,
+    boot: LocalBoot,
+    /// The counters and keys for each receiver. Entries are never removed, because a counter that
+    /// starts again would use a nonce twice.
+    receivers: HashMap<NodeId, Receiver>,
+}
+
+#[derive(Default)]
+struct Receiver {
+    counter: u64,
+    key: Option<(u8, LessSafeKey)>,
+}
+
+impl Sealer {
+    pub fn new(kind: Kind, node: NodeId, boot: LocalBoot) -> Self {
+        Self { kind, node, boot, receivers: HashMap::new() }
+    }
+
+    /// Forgets every derived key, since the gossip keys may have changed.
+    pub fn rekey(&mut self) {
+        self.receivers.values_mut().for_each(|receiver| receiver.key = None);
+    }
+
+    /// The datagram with this body for one member, or `None` while there is no gossip key.
+    pub fn seal(&mut self, keyring: &Keyring, to: NodeId, body: &[u8]) -> Option<Vec<u8>> {
+        let boot = self.boot.boot;
+        let receiver = self.receivers.entry(to).or_default();
+        if receiver.key.is_none() {
+            let (id, session) = (keyring.newest()?, self.boot.session(to));
+            receiver.key = Some((id, keyring.derive(self.kind, id, self.node, &session)?));
+        }
+        let (key_id, key) = receiver.key.as_ref()?;
+        receiver.counter += 1;
+        let mut datagram = Vec::with_capacity(body.len() + ADDED_BYTES);
+        datagram.extend(MAGIC);
+        datagram.extend([self.kind.number(), *key_id]);
+        datagram.extend(keyring.cluster);
+        for number in [self.node.0, boot.started_ms, boot.nonce, receiver.counter] {
+            datagram.extend(number.to_be_bytes());
+        }
+        datagram.extend(body);
+        let (head, body) = datagram.split_at_mut(HEAD_BYTES);
+        let tag = key.seal_in_place_separate_tag(nonce(receiver.counter), Aad::from(&*head), body).ok()?;
+        datagram.extend(tag.as_ref());
+        Some(datagram)
+    }
+}
+
+/// The head of a datagram. Anyone can write one: only the body proves who sent it.
+pub(super) struct Head {
+    pub(super) kind: Kind,
+    pub(super) key_id: u8,
+    pub(super) node: NodeId,
+    pub(super) boot: Boot,
+    pub(super) counter: u64,
+}
+
+impl Head {
+    pub(super) fn read(datagram: &[u8], keyring: &Keyring) -> Result<Self, Drop> {
+        if datagram.len() < ADDED_BYTES || datagram[..2] != MAGIC {
+            return Err(Drop::Unsealed);
+        }
+        let kind = Kind::ALL.into_iter().find(|kind| kind.number() == datagram[2]).ok_or(Drop::Version)?;
+        if datagram[4..8] != keyring.cluster {
+            return Err(Drop::Cluster);
+        }
+        let number = |at: usize| {
+            let mut bytes = [0; 8];
+            bytes.copy_from_slice(&datagram[at..at + 8]);
+            u64::from_be_bytes(bytes)
+        };
+        Ok(Self {
+            kind,
+            key_id: datagram[3],
+            node: NodeId(number(8)),
+            boot: Boot { started_ms: number(16), nonce: number(24) },
+            counter: number(32),
+        })
+    }
+
+    /// Opens the body of this head's datagram in place, and returns its length.
+    pub(super) fn open(&self, key: &LessSafeKey, datagram: &mut [u8]) -> Result<usize, Drop> {
+        let (head, sealed) = datagram.split_at_mut(HEAD_BYTES);
+        let opened = key.open_in_place(nonce(self.counter), Aad::from(&*head), sealed);
+        opened.map(|body| body.len()).map_err(|_| Drop::Forged)
+    }
+}
+
+fn nonce(counter: u64) -> Nonce {
+    let mut bytes = [0; 12];
+    bytes[4..].copy_from_slice(&counter.to_be_bytes());
+    Nonce::assume_unique_for_key(bytes)
+}

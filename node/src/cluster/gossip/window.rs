@@ -1,0 +1,55 @@
+//! Detects replays: remembers which datagrams of a sender were accepted.
+
+use std::ops::RangeInclusive;
+
+use super::seal::Drop;
+
+/// How far the counter of a datagram may be behind the sender's newest counter.
+pub const WINDOW: u64 = 1024;
+
+/// The newest accepted counter, and a bitmap of the accepted ones among the last [`WINDOW`]
+/// counters.
+pub(super) struct Window {
+    newest: u64,
+    taken: [u64; (WINDOW / 64) as usize],
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { newest: 0, taken: [0; (WINDOW / 64) as usize] }
+    }
+}
+
+impl Window {
+    /// Refuses a counter that was taken, or that is too old to tell.
+    pub(super) fn check(&self, counter: u64) -> Result<(), Drop> {
+        if counter > self.newest {
+            return Ok(());
+        }
+        if self.newest - counter >= WINDOW {
+            return Err(Drop::Old);
+        }
+        let (word, bit) = Self::place(counter);
+        if self.taken[word] & bit == 0 { Ok(()) } else { Err(Drop::Replay) }
+    }
+
+    /// Marks a counter as taken.
+    pub(super) fn take(&mut self, counter: u64) {
+        if counter > self.newest {
+            let skipped: RangeInclusive<u64> =
+                counter.saturating_sub(WINDOW - 1).max(self.newest + 1)..=counter;
+            for fresh in skipped {
+                let (word, bit) = Self::place(fresh);
+                self.taken[word] &= !bit;
+            }
+            self.newest = counter;
+        }
+        let (word, bit) = Self::place(counter);
+        self.taken[word] |= bit;
+    }
+
+    fn place(counter: u64) -> (usize, u64) {
+        let at = counter % WINDOW;
+        (usize::try_from(at / 64).expect("less than 16"), 1 << (at % 64))
+    }
+}

@@ -1,0 +1,140 @@
+//! Shares the results of health checks with the other members by gossip, so that each target is
+//! checked by few nodes.
+//!
+//! A result is sent once. A node that misses it uses the result of another node, or checks the
+//! target itself. A node that runs checks also sends an empty datagram at intervals. When a node
+//! has been silent for too long, the others take over its targets.
+
+mod metrics;
+#[doc(hidden)]
+pub mod wire;
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use gateway::CheckResult;
+use model::NodeId;
+
+use self::metrics::Metrics;
+
+/// After this long without a datagram from a node, the others no longer rely on its checks.
+const HEARD_FOR: Duration = Duration::from_secs(3);
+/// How often a node that runs checks sends an empty datagram, to show that it runs.
+const HELLO_INTERVAL: Duration = Duration::from_millis(500);
+/// How often results that are not urgent are sent.
+const SEND_INTERVAL: Duration = Duration::from_millis(100);
+/// The most datagrams per [`SEND_INTERVAL`]. Further results wait.
+const DATAGRAMS_MAX: usize = 32;
+
+/// Exchanges results of health checks with other nodes. Owned by the task that reads the gossip
+/// socket.
+pub(crate) struct Findings {
+    checks: Arc<gateway::Checks>,
+    heard: BTreeMap<NodeId, Instant>,
+    /// The nodes that share checks, as last set in the data plane: this node first.
+    shared: Vec<u64>,
+    metrics: Metrics,
+    send_at: Instant,
+    hello_at: Instant,
+}
+
+/// The body of a datagram can't be decoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Malformed;
+
+impl Findings {
+    /// Exchanges the results of `checks`.
+    ///
+    /// # Errors
+    /// Fails if `registry` already has metrics with these names.
+    pub(crate) fn new(
+        checks: Arc<gateway::Checks>,
+        registry: &gateway::Registry,
+    ) -> Result<Self, prometheus::Error> {
+        let now = Instant::now();
+        Ok(Self {
+            checks,
+            heard: BTreeMap::new(),
+            shared: Vec::new(),
+            metrics: Metrics::new(registry)?,
+            send_at: now,
+            hello_at: now,
+        })
+    }
+
+    /// The health checks of this node.
+    pub(crate) fn checks(&self) -> &Arc<gateway::Checks> {
+        &self.checks
+    }
+
+    /// Makes the next [`Self::send_due`] send results, because one of them is urgent.
+    pub(crate) fn make_due(&mut self) {
+        self.send_at = Instant::now();
+    }
+
+    /// Takes over the results in a datagram from the member `from`.
+    ///
+    /// # Errors
+    /// [`Malformed`] if the body can't be decoded. No result is taken over then.
+    pub(crate) fn receive(&mut self, from: NodeId, body: &[u8], now: Instant) -> Result<(), Malformed> {
+        let results = wire::decode(body).ok_or(Malformed)?;
+        self.heard.insert(from, now);
+        self.metrics.received.inc_by(results.len() as u64);
+        results.into_iter().for_each(|result| self.checks.receive(from.0, result));
+        Ok(())
+    }
+
+    /// Calls `send` with each body that is due and its receivers. Returns when to call this again,
+    /// unless [`Self::make_due`] is called earlier.
+    pub(crate) fn send_due(
+        &mut self,
+        me: NodeId,
+        members: &BTreeMap<NodeId, Option<SocketAddr>>,
+        now: Instant,
+        mut send: impl FnMut(&[u8], &[NodeId]),
+    ) -> Instant {
+        let is_heard = |at: &Instant| now.saturating_duration_since(*at) < HEARD_FOR;
+        self.heard.retain(|node, at| members.contains_key(node) && is_heard(at));
+        let others: Vec<NodeId> = self.heard.keys().copied().filter(|node| *node != me).collect();
+        if self.shared.len() != others.len() + 1
+            || !others.iter().zip(&self.shared[1..]).all(|(node, known)| node.0 == *known)
+        {
+            self.shared = [me].iter().chain(&others).map(|node| node.0).collect();
+            self.checks.share(me.0, &self.shared[1..]);
+            self.metrics.nodes.set(i64::try_from(self.shared.len()).unwrap_or(i64::MAX));
+        }
+        if now >= self.send_at {
+            self.send_at = now + SEND_INTERVAL;
+            self.send_results(&others, &mut send);
+        }
+        if now >= self.hello_at {
+            self.hello_at = now + HELLO_INTERVAL;
+            let all: Vec<NodeId> = members.keys().copied().filter(|node| *node != me).collect();
+            if self.checks.is_running() && !all.is_empty() {
+                send(&wire::encode(&[]), &all);
+            }
+        }
+        self.send_at.min(self.hello_at)
+    }
+
+    fn send_results(&mut self, others: &[NodeId], send: &mut impl FnMut(&[u8], &[NodeId])) {
+        for _ in 0..DATAGRAMS_MAX {
+            let next = std::iter::from_fn(|| self.checks.next_outgoing());
+            let results: Vec<CheckResult> = next.take(wire::RESULTS_MAX).collect();
+            if results.is_empty() {
+                break;
+            }
+            if !others.is_empty() {
+                self.metrics.sent.inc_by((others.len() * results.len()) as u64);
+                send(&wire::encode(&results), others);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,378 @@
+//! Joins a cluster: the side of the members.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use cluster_proto::{
+    PROTOCOL, PROTOCOL_MIN,
+    peer::{
+        JoinReply, JoinRequest,
+        join_client::JoinClient,
+        join_server::{Join, JoinServer},
+    },
+};
+use model::{
+    Code, NodeId,
+    cluster::{Cluster, ClusterChange, ClusterOutcome, JoinToken, Node},
+};
+use rustls::CertificateError;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::{
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    time::timeout,
+};
+use tokio_rustls::TlsConnector;
+use tonic::{Request, Response, Status};
+
+use super::{ANY_NAME, Group, JOIN_TIMEOUT, rate::AddressRates, status};
+use crate::{
+    auth_failures::{PEER_PORT, RefusedLogins},
+    identity::{self, NodeIdentity},
+    tokens::{self, JoinSecret},
+};
+
+/// The largest request, in bytes. With all fields at their limits, a request has less than 3 KiB.
+const REQUEST_BYTES_MAX: usize = 4 << 10;
+/// The longest name, address or version, in bytes.
+const TEXT_BYTES_MAX: usize = 300;
+/// The most requests of one [`Queue`] that are handled at a time. Others wait.
+const JOINS_MAX: usize = 8;
+/// The time limit for connecting back to the new node.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The header of a request that a member has forwarded to the leader. It is ignored unless a member
+/// sent the request, because others could use it to hide rejected joins.
+const FORWARDED: &str = "phalanx-forwarded";
+
+/// The join service of a member. Its callers have no certificate yet, only a join token.
+pub(crate) struct JoinService<G> {
+    group: G,
+    identity: NodeIdentity,
+    cluster: watch::Receiver<Arc<Cluster>>,
+    /// The queue for callers with a valid join token.
+    invited: Queue,
+    /// The queue for callers whose token is expired or used up. A node whose response was lost
+    /// repeats its request with a used-up token.
+    spent_tokens: Queue,
+    /// The queue for callers whose token is unknown. A new token may not have reached this node.
+    strangers: Queue,
+    logins: Arc<RefusedLogins>,
+    /// The secret of the installation, for nodes that want to know whether to trust this one.
+    secret: Option<JoinSecret>,
+}
+
+/// The limits for one group of callers, so that strangers can't use up the limits of valid callers.
+struct Queue {
+    slots: Arc<Semaphore>,
+    rates: AddressRates,
+}
+
+impl Queue {
+    fn new() -> Self {
+        Self { slots: Arc::new(Semaphore::new(JOINS_MAX)), rates: AddressRates::new() }
+    }
+
+    async fn enter(&self, address: IpAddr) -> Result<OwnedSemaphorePermit, Status> {
+        if !self.rates.admit(address, Instant::now()) {
+            let reason = "too many join requests: try again in 10 s";
+            return Err(status(Code::Exhausted, reason));
+        }
+        self.slots
+            .clone()
+            .acquire_owned()
+            .await
+            .map_err(|_| status(Code::Unavailable, "this node is shutting down"))
+    }
+}
+
+impl<G: Group> JoinService<G> {
+    /// Creates the service of this member.
+    pub(crate) fn new(
+        group: G,
+        identity: NodeIdentity,
+        cluster: watch::Receiver<Arc<Cluster>>,
+        logins: Arc<RefusedLogins>,
+        secret: Option<JoinSecret>,
+    ) -> Self {
+        Self {
+            group,
+            identity,
+            cluster,
+            invited: Queue::new(),
+            spent_tokens: Queue::new(),
+            strangers: Queue::new(),
+            logins,
+            secret,
+        }
+    }
+
+    /// The gRPC server for the peer port.
+    pub(crate) fn server(self) -> JoinServer<Self> {
+        JoinServer::new(self).max_decoding_message_size(REQUEST_BYTES_MAX)
+    }
+
+    async fn forward(
+        &self,
+        request: JoinRequest,
+        forwarded: bool,
+        slot: OwnedSemaphorePermit,
+    ) -> Result<JoinReply, Status> {
+        let nobody = || status(Code::Unavailable, "the cluster has no leader now: try again");
+        let leader = self.group.leader().filter(|_| !forwarded).ok_or_else(nobody)?;
+        let channel = self.group.channel(leader).map_err(|error| refusal(&error))?;
+        let mut request = Request::new(request);
+        request.metadata_mut().insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
+        // The caller must not be able to cancel the call. After many cancelled calls, the leader
+        // would close the connection, which Raft uses too.
+        let call = tokio::spawn(panics::catch_future(async move {
+            let _slot = slot;
+            timeout(JOIN_TIMEOUT, JoinClient::new(channel).join(request)).await.ok()
+        }));
+        let silent = || status(Code::Unavailable, "the leader did not answer: try again");
+        Ok(call.await.ok().and_then(Result::ok).flatten().ok_or_else(silent)??.into_inner())
+    }
+
+    async fn admit(&self, request: JoinRequest) -> Result<JoinReply, Status> {
+        check_addresses(&request)?;
+        let public_key = identity::csr_public_key(&request.csr_der)
+            .map_err(|error| status(Code::Invalid, format!("the signing request is invalid: {error}")))?;
+        let cluster = self.cluster.borrow().clone();
+        let digest = tokens::sha256_hex(request.token_secret.as_bytes());
+        check_token(&cluster, &request.token_id, &digest, &public_key)?;
+        let replaced = holder(&cluster, &request.advertise, &public_key);
+        if let Some(id) = replaced.filter(|_| !self.is_of_secret(&request.token_id)) {
+            let address = &request.advertise;
+            let reason = format!("node {id} already has the address {address}: remove that node first");
+            return Err(status(Code::Conflict, reason));
+        }
+        let checked = cluster.check_feature_level(request.feature_level);
+        checked.map_err(|reason| status(Code::Conflict, reason))?;
+        let authority =
+            identity::authority(&cluster).map_err(|error| status(error.code(), error.to_string()))?;
+        dial_back(&request.advertise, &public_key).await.map_err(|reason| {
+            let reason = format!(
+                "address {} can't be dialled back: {reason}; check --advertise, and the ways between the nodes",
+                request.advertise
+            );
+            status(Code::Invalid, reason)
+        })?;
+        if let Some(node_id) = replaced {
+            // The new node answers at the member's address, so the member has lost its data. The
+            // removal deletes the token, which the leader creates again (docs/adr/0066).
+            let removed = self.group.propose(ClusterChange::Remove { node_id }, "join").await;
+            removed.map_err(|error| refusal(&error))?;
+            tracing::warn!(node = %node_id, "removed a member, because a new node has its address");
+            return Err(status(Code::Unavailable, format!("node {node_id} had this address: try again")));
+        }
+        let node = Node {
+            name: request.name,
+            address: request.advertise,
+            admin: request.admin,
+            public_key,
+            version: request.version,
+            joined_at_ms: 0, // set as it is applied
+        };
+        // Signs a test certificate first. If no certificate can contain the node's name, this must
+        // fail before the node is admitted.
+        let sign = |id| {
+            let signed = authority.sign(&request.csr_der, id, &node);
+            signed.map_err(|error| status(Code::Invalid, format!("no certificate can be made: {error}")))
+        };
+        sign(self.identity.node_id)?;
+        let change = ClusterChange::Admit {
+            token_id: request.token_id,
+            token_digest: digest,
+            node: node.clone(),
+            feature_level: request.feature_level,
+        };
+        let outcome = self.group.propose(change, "join").await.map_err(|error| refusal(&error))?;
+        let id = match outcome {
+            ClusterOutcome::Admitted(id) => id,
+            ClusterOutcome::Refused { code, reason } => return Err(status(code, reason)),
+            ClusterOutcome::Done | ClusterOutcome::Purged(_) => {
+                return Err(status(Code::Unavailable, "the node was not admitted: try again"));
+            }
+        };
+        tracing::info!(node = %id, name = node.name, address = node.address, "a node was admitted");
+        Ok(JoinReply {
+            node_id: id.0,
+            cluster_id: self.identity.cluster_id.clone(),
+            epoch: self.identity.epoch,
+            certificate_pem: sign(id)?,
+            ca_pem: authority.certificate_pem.clone(),
+            addresses: cluster.nodes.values().map(|node| node.address.clone()).collect(),
+            members: self.group.members(),
+            secret_proof: String::new(),
+        })
+    }
+}
+
+#[tonic::async_trait]
+impl<G: Group> Join for JoinService<G> {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        let connection = request.extensions().get::<raft::PeerConnection>();
+        let address = connection.map_or(Ipv4Addr::UNSPECIFIED.into(), |connection| connection.address.ip());
+        let forwarded = request.metadata().contains_key(FORWARDED)
+            && connection.is_some_and(|connection| self.is_member(connection));
+        let reply = self.answer(request.into_inner(), address, forwarded).await;
+        // If a member has forwarded the request, that member logs the rejection, because it knows
+        // the caller's address.
+        if let Err(refused) = &reply
+            && refused.code() == tonic::Code::Unauthenticated
+            && !forwarded
+        {
+            self.logins.refuse(PEER_PORT, address, None, refused.message());
+        }
+        reply.map(|reply| {
+            let proof = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
+            let secret_proof = proof.map(|(secret, ca_sha256)| secret.proof(&ca_sha256)).unwrap_or_default();
+            Response::new(JoinReply { secret_proof, ..reply })
+        })
+    }
+}
+
+impl<G: Group> JoinService<G> {
+    /// True for the join token that belongs to the join secret.
+    fn is_of_secret(&self, token_id: &str) -> bool {
+        let secret = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
+        secret.is_some_and(|(secret, ca_sha256)| secret.token(ca_sha256).id == token_id)
+    }
+
+    fn is_member(&self, connection: &raft::PeerConnection) -> bool {
+        let cluster = self.cluster.borrow();
+        connection.certificate.as_ref().is_some_and(|certificate| {
+            let node = cluster.nodes.get(&certificate.node_id);
+            node.is_some_and(|node| node.public_key == certificate.public_key)
+        })
+    }
+
+    async fn answer(
+        &self,
+        request: JoinRequest,
+        address: IpAddr,
+        forwarded: bool,
+    ) -> Result<JoinReply, Status> {
+        check_form(&request)?;
+        let leads = self.group.leader() == Some(self.identity.node_id);
+        let digest = tokens::sha256_hex(request.token_secret.as_bytes());
+        let is_usable = |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > identity::now_ms();
+        let invited = find_token(&self.cluster.borrow(), &request.token_id, &digest).map(is_usable);
+        let slot = match invited {
+            Err(unknown) if leads => return Err(unknown),
+            Ok(true) => self.invited.enter(address).await?,
+            // All addresses share one rate limit, so that they can't keep the leader busy.
+            Ok(false) => self.spent_tokens.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+            Err(_) => self.strangers.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+        };
+        if leads { self.admit(request).await } else { self.forward(request, forwarded, slot).await }
+    }
+}
+
+/// Checks the protocol version and the size of every field. This comes first, because anyone can
+/// send a request.
+fn check_form(request: &JoinRequest) -> Result<(), Status> {
+    if request.protocol_min > PROTOCOL || request.protocol_max < PROTOCOL_MIN {
+        let reason = format!(
+            "version {} speaks protocols {} to {}, and this cluster {PROTOCOL_MIN} to {PROTOCOL}: \
+             install a version that is nearer to {}",
+            request.version.chars().take(40).collect::<String>(),
+            request.protocol_min,
+            request.protocol_max,
+            env!("CARGO_PKG_VERSION"),
+        );
+        return Err(status(Code::Invalid, reason));
+    }
+    if request.csr_der.len() > identity::CSR_BYTES_MAX {
+        return Err(status(Code::Invalid, "the signing request is larger than 1 KiB"));
+    }
+    let texts = [
+        &request.name,
+        &request.advertise,
+        &request.admin,
+        &request.version,
+        &request.token_id,
+        &request.token_secret,
+    ];
+    if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control)) {
+        return Err(status(
+            Code::Invalid,
+            "a name, address, version or token is longer than 300 bytes or contains control characters",
+        ));
+    }
+    Ok(())
+}
+
+fn check_addresses(request: &JoinRequest) -> Result<(), Status> {
+    for (what, address) in
+        [("the advertised address", &request.advertise), ("the admin address", &request.admin)]
+    {
+        identity::check_address(what, address).map_err(|error| status(error.code(), error.to_string()))?;
+    }
+    Ok(())
+}
+
+/// Finds the token with this id and the SHA-256 of its secret, whether or not it still admits
+/// nodes.
+fn find_token<'c>(cluster: &'c Cluster, id: &str, digest: &str) -> Result<&'c JoinToken, Status> {
+    let token = cluster.join_tokens.get(id).filter(|token| tokens::same(&token.digest, digest));
+    token.ok_or_else(|| {
+        let reason = "the join token is unknown, or was deleted or used up long ago: create another one";
+        status(Code::Unauthenticated, reason)
+    })
+}
+
+/// Checks that the token admits this key now. The log entry that admits the node checks it again.
+fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> Result<(), Status> {
+    let refused = |reason: &str| Err(status(Code::Unauthenticated, reason));
+    let token = find_token(cluster, id, digest)?;
+    if cluster.nodes.values().any(|node| node.public_key == public_key) {
+        return Ok(());
+    }
+    if token.expires_at_ms <= identity::now_ms() {
+        return refused("the join token has expired: create another one");
+    }
+    if token.uses_left == 0 {
+        return refused("the join token is used up: create another one");
+    }
+    Ok(())
+}
+
+/// Returns the member with this address, unless it has this key.
+fn holder(cluster: &Cluster, address: &str, public_key: &str) -> Option<NodeId> {
+    let mut members = cluster.nodes.iter();
+    members.find(|(_, node)| node.address == address && node.public_key != public_key).map(|(id, _)| *id)
+}
+
+/// Connects to this address, and checks that the server has the private key for `public_key`.
+async fn dial_back(address: &str, public_key: &str) -> Result<(), String> {
+    let expected = public_key.to_owned();
+    let check = move |leaf: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime| {
+        match identity::leaf_public_key(leaf) {
+            Ok(found) if found == expected => Ok(()),
+            _ => Err(CertificateError::ApplicationVerificationFailure.into()),
+        }
+    };
+    let config = identity::client_checked_by(check).map_err(|error| error.to_string())?;
+    let dialling = async {
+        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
+        let name = ServerName::try_from(ANY_NAME).expect("it is a DNS name");
+        TlsConnector::from(config).connect(name, stream).await.map_err(|error| {
+            let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+            match tls {
+                Some(rustls::Error::InvalidCertificate(_)) => {
+                    "another node or program answers there".to_owned()
+                }
+                _ => error.to_string(),
+            }
+        })
+    };
+    let dialled = timeout(DIAL_BACK_TIMEOUT, dialling).await;
+    dialled.unwrap_or_else(|_| Err("no answer within 3 s".to_owned())).map(drop)
+}
+
+fn refusal(error: &raft::Error) -> Status {
+    status(error.code(), error.to_string())
+}

@@ -1,0 +1,206 @@
+//! Calls between members besides Raft: waiting until a revision is installed, confirming which start
+//! of a node sent a datagram, and questions about what a node has seen.
+
+use std::{sync::Arc, time::Duration};
+
+use cluster_proto::{
+    common::Header,
+    peer::{
+        AskReply, AskRequest, AwaitReply, AwaitRequest, ConfirmStartReply, ConfirmStartRequest,
+        peer_client::PeerClient,
+        peer_server::{Peer, PeerServer},
+    },
+};
+use model::{Code, NodeId, Revision, cluster::Cluster};
+use tokio::{sync::watch, time::timeout};
+use tonic::{Extensions, Request, Response, Status};
+
+use crate::{
+    auth_failures::RefusedLogins,
+    cluster::{
+        gossip::{Boot, LocalBoot, Session},
+        join::{Group, JoinService, code_of, status},
+        questions::{Answering, Question},
+    },
+    identity::{Error, NodeIdentity},
+    tokens::JoinSecret,
+};
+
+/// The largest request, in bytes.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The largest answer to a question, in bytes.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The longest that [`Peer::await_installed`] waits.
+const AWAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Reads the calling member from what the peer port found out about the connection.
+pub(crate) type Caller = fn(&Extensions) -> Option<NodeId>;
+
+/// The services of the peer port besides Raft: joining, and calls between members.
+pub(crate) fn routes(
+    consensus: &raft::Consensus,
+    identity: &NodeIdentity,
+    boot: LocalBoot,
+    installed: watch::Receiver<Revision>,
+    answering: Answering,
+    (logins, secret): (Arc<RefusedLogins>, Option<JoinSecret>),
+) -> tonic::service::Routes {
+    let cluster = consensus.cluster();
+    let by_key: Caller = |extensions| extensions.get::<raft::PeerId>().map(|peer| peer.0);
+    let joins = JoinService::new(consensus.clone(), identity.clone(), cluster.clone(), logins, secret);
+    let identity = identity.clone();
+    let peers = PeerService { identity, cluster, boot, installed, answering, caller: by_key };
+    tonic::service::Routes::new(joins.server()).add_service(peers.server())
+}
+
+/// The peer service of a member.
+pub(crate) struct PeerService {
+    pub(crate) identity: NodeIdentity,
+    pub(crate) cluster: watch::Receiver<Arc<Cluster>>,
+    pub(crate) boot: LocalBoot,
+    /// The revision that the data plane of this node has installed.
+    pub(crate) installed: watch::Receiver<Revision>,
+    pub(crate) answering: Answering,
+    pub(crate) caller: Caller,
+}
+
+impl PeerService {
+    /// The gRPC server for the peer port.
+    pub(crate) fn server(self) -> PeerServer<Self> {
+        PeerServer::new(self).max_decoding_message_size(REQUEST_BYTES_MAX)
+    }
+
+    /// The member that makes this call. Fails unless its certificate, its header and the list of
+    /// members agree.
+    fn caller<T>(&self, request: &Request<T>, header: Option<&Header>) -> Result<NodeId, Status> {
+        let denied = |reason: &str| Err(status(Code::Denied, reason));
+        let Some(node) = (self.caller)(request.extensions()) else {
+            return Err(status(Code::Unauthenticated, "a member's certificate is needed"));
+        };
+        let Some(header) = header else { return Err(status(Code::Invalid, "the header is missing")) };
+        if header.from != node.0 || header.to != self.identity.node_id.0 {
+            return denied("the header names another sender than the certificate, or another receiver");
+        }
+        if header.cluster_id != self.identity.cluster_id || header.epoch != self.identity.epoch {
+            return denied("the request is for another cluster or epoch");
+        }
+        if !self.cluster.borrow().nodes.contains_key(&node) {
+            return denied("the node is not a member of the cluster");
+        }
+        Ok(node)
+    }
+}
+
+#[tonic::async_trait]
+impl Peer for PeerService {
+    async fn await_installed(&self, request: Request<AwaitRequest>) -> Result<Response<AwaitReply>, Status> {
+        self.caller(&request, request.get_ref().header.as_ref())?;
+        let AwaitRequest { revision, timeout_ms, .. } = request.into_inner();
+        let mut installed = self.installed.clone();
+        let limit = Duration::from_millis(timeout_ms).min(AWAIT_MAX);
+        // After a timeout too, the answer is the revision that is installed then.
+        let _ = timeout(limit, installed.wait_for(|installed| installed.0 >= revision)).await;
+        let installed = installed.borrow().0;
+        Ok(Response::new(AwaitReply { installed }))
+    }
+
+    async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
+        self.caller(&request, request.get_ref().header.as_ref())?;
+        let question: Question = serde_json::from_slice(&request.get_ref().question).map_err(|error| {
+            Status::unimplemented(format!("this node does not know the question: {error}"))
+        })?;
+        let answer = (self.answering)(question).await.map_err(|reason| status(Code::Unavailable, reason))?;
+        Ok(Response::new(AskReply { answer: answer.into() }))
+    }
+
+    async fn confirm_start(
+        &self,
+        request: Request<ConfirmStartRequest>,
+    ) -> Result<Response<ConfirmStartReply>, Status> {
+        let caller = self.caller(&request, request.get_ref().header.as_ref())?;
+        let is_duplicate = request.get_ref().caller_nonce != self.boot.boot().nonce;
+        if caller == self.identity.node_id && is_duplicate {
+            tracing::error!(
+                "another process was started with the identity of this node, probably from a copy of its data \
+                 folder. It should stop by itself"
+            );
+        }
+        let Session { boot: Boot { started_ms, nonce }, secret } = self.boot.session(caller);
+        Ok(Response::new(ConfirmStartReply { started_ms, nonce, secret: secret.into() }))
+    }
+}
+
+/// The header of a request from this node to another one.
+pub(crate) fn header(identity: &NodeIdentity, to: NodeId) -> Header {
+    Header {
+        cluster_id: identity.cluster_id.clone(),
+        epoch: identity.epoch,
+        from: identity.node_id.0,
+        to: to.0,
+        protocol: cluster_proto::PROTOCOL,
+    }
+}
+
+/// Waits for up to `limit` until another member has installed this revision. Returns the revision
+/// that it has then.
+pub(crate) async fn await_installed<G: Group>(
+    group: &G,
+    identity: &NodeIdentity,
+    node: NodeId,
+    revision: Revision,
+    limit: Duration,
+) -> Result<Revision, Error> {
+    let channel = group.channel(node).map_err(|error| of_raft(&error))?;
+    let request = AwaitRequest {
+        header: Some(header(identity, node)),
+        revision: revision.0,
+        timeout_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
+    };
+    let mut client = PeerClient::new(channel);
+    let reply = timeout(limit, client.await_installed(request)).await.map_err(|_| late(node, limit))?;
+    reply.map(|reply| Revision(reply.into_inner().installed)).map_err(|status| of_status(&status))
+}
+
+/// Asks another member a question. Returns the answer in JSON.
+pub(crate) async fn ask<G: Group>(
+    group: &G,
+    identity: &NodeIdentity,
+    node: NodeId,
+    question: &Question,
+    limit: Duration,
+) -> Result<Vec<u8>, Error> {
+    let channel = group.channel(node).map_err(|error| of_raft(&error))?;
+    let question = serde_json::to_vec(question)
+        .map_err(|error| Error::Refused { code: Code::Invalid, reason: error.to_string() })?;
+    let request = AskRequest { header: Some(header(identity, node)), question: question.into() };
+    let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let reply = timeout(limit, client.ask(request)).await.map_err(|_| late(node, limit))?;
+    reply.map(|reply| reply.into_inner().answer.into()).map_err(|status| of_status(&status))
+}
+
+/// Asks another member for its present start, and for the secret that opens its datagrams.
+pub(crate) async fn confirm_start<G: Group>(
+    group: &G,
+    identity: &NodeIdentity,
+    node: NodeId,
+    boot: &LocalBoot,
+) -> Result<Session, Error> {
+    let channel = group.channel(node).map_err(|error| of_raft(&error))?;
+    let request =
+        ConfirmStartRequest { header: Some(header(identity, node)), caller_nonce: boot.boot().nonce };
+    let reply = PeerClient::new(channel).confirm_start(request).await.map_err(|status| of_status(&status))?;
+    let ConfirmStartReply { started_ms, nonce, secret } = reply.into_inner();
+    Ok(Session { boot: Boot { started_ms, nonce }, secret: secret.to_vec() })
+}
+
+fn late(node: NodeId, limit: Duration) -> Error {
+    Error::Unreachable { address: format!("node {node}"), reason: format!("no answer within {limit:?}") }
+}
+
+fn of_raft(error: &raft::Error) -> Error {
+    Error::Refused { code: error.code(), reason: error.to_string() }
+}
+
+fn of_status(status: &Status) -> Error {
+    Error::Refused { code: code_of(status), reason: status.message().to_owned() }
+}

@@ -1,0 +1,37 @@
+//! A node of a Phalanx cluster. [`main`] is the program `gwnode`.
+//!
+//! A module uses only the modules below it in this table.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `cli` | the commands of `gwnode` |
+//! | `run` | starts, connects and stops all parts; forms or joins a cluster |
+//! | `admin` | the admin API |
+//! | `doctor` | the checks of `gwctl doctor` |
+//! | `node` | the state of a running node, as the admin API and the doctor see it |
+//! | `tasks`, `traffic` | background tasks; traffic statistics |
+//! | `cluster` | membership, joining, gossip, and calls between members |
+//! | `settings` | the settings of this process |
+//! | `identity` | the node's key and certificate, and the cluster's CA |
+//! | `tokens`, `auth_failures`, `os` | tokens and keys; failed logins; files and signals |
+
+// These macros panic if the output can't be written.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
+
+mod admin;
+mod auth_failures;
+mod cli;
+mod cluster;
+mod doctor;
+#[doc(hidden)]
+pub mod fuzzing;
+mod identity;
+mod node;
+mod os;
+mod settings;
+mod tasks;
+#[doc(hidden)]
+pub mod tokens;
+mod traffic;
+
+pub use cli::main;

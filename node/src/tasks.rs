@@ -1,0 +1,14 @@
+//! Background tasks. Each takes the handles that it needs, and `run` starts it.
+
+pub(crate) mod acme;
+pub(crate) mod audit_log;
+pub(crate) mod certificates;
+pub(crate) mod clocks;
+pub(crate) mod expiry;
+pub(crate) mod lease;
+pub(crate) mod listing;
+pub(crate) mod logouts;
+pub(crate) mod purges;
+pub(crate) mod quotas;
+pub(crate) mod refreshes;
+pub(crate) mod rotation;

@@ -1,0 +1,136 @@
+//! One order of a certificate (RFC 8555, section 7.4). Before the authority checks a host, all nodes
+//! learn the answer to its challenge, because the check can arrive at any of them.
+
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use gateway::ChallengeAnswer;
+use instant_acme::{
+    AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
+};
+use model::{Acme, cluster::Secret};
+use rcgen::{CertificateParams, CustomExtension, KeyPair};
+
+use super::account::{Accounts, Credentials, is_account_gone};
+use crate::{
+    cluster::{
+        member::Member,
+        questions::{self, Question},
+    },
+    node::Node,
+};
+
+/// How long an order may take.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(300);
+/// How the state of an order is polled. A check of a blocked port takes more than ten seconds.
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.3).timeout(Duration::from_secs(120));
+
+/// A certificate that an authority has issued.
+#[derive(Clone)]
+pub(super) struct Issued {
+    pub(super) chain: String,
+    pub(super) key: Secret<String>,
+    pub(super) account: Credentials,
+}
+
+/// Orders a certificate for these hosts, which the authority checks with this kind of challenge.
+pub(super) async fn order(
+    node: &Node,
+    member: &Member,
+    accounts: &mut Accounts,
+    hosts: &[String],
+    acme: &Acme,
+    kind: ChallengeType,
+) -> anyhow::Result<Issued> {
+    let ordering = async {
+        let (mut order, account) = place(member, accounts, hosts, acme).await?;
+        answer_challenges(node, member, &mut order, kind).await?;
+        let status = order.poll_ready(&POLLING).await;
+        if !matches!(status, Ok(OrderStatus::Ready)) {
+            // Only the challenges say which host has failed, and why.
+            if let Some(reason) = failed_challenge(&mut order).await {
+                bail!("{reason}");
+            }
+            bail!("the order is {:?}", status.context("wait for the checks")?);
+        }
+        let key = order.finalize().await.context("request the certificate")?;
+        let chain = order.poll_certificate(&POLLING).await.context("get the certificate")?;
+        Ok::<_, anyhow::Error>(Issued { chain, key: Secret(key), account })
+    };
+    tokio::time::timeout(ORDER_TIMEOUT, ordering).await.context("wait for the authority")?
+}
+
+/// Creates the order. Replaces the account if the authority does not accept it any more.
+async fn place(
+    member: &Member,
+    accounts: &mut Accounts,
+    hosts: &[String],
+    acme: &Acme,
+) -> anyhow::Result<(Order, Credentials)> {
+    let mut hosts = hosts.to_vec();
+    hosts.sort();
+    hosts.dedup();
+    let hosts: Vec<Identifier> = hosts.into_iter().map(Identifier::Dns).collect();
+    let config = member.consensus.config().borrow().clone();
+    let (account, credentials) = accounts.open(&config, acme).await.context("open an account")?;
+    let placed = account.new_order(&NewOrder::new(&hosts)).await;
+    if !placed.as_ref().is_err_and(is_account_gone) {
+        return Ok((placed.context("place the order")?, credentials));
+    }
+    let (account, credentials) = accounts.create(&config, acme).await.context("open a new account")?;
+    let placed = account.new_order(&NewOrder::new(&hosts)).await;
+    Ok((placed.context("place the order")?, credentials))
+}
+
+/// Lets all nodes answer the challenges, and asks the authority to check them.
+async fn answer_challenges(
+    node: &Node,
+    member: &Member,
+    order: &mut Order,
+    kind: ChallengeType,
+) -> anyhow::Result<()> {
+    let mut authorizations = order.authorizations();
+    while let Some(authorization) = authorizations.next().await {
+        let mut authorization = authorization.context("get a challenge")?;
+        if authorization.status == AuthorizationStatus::Valid {
+            continue;
+        }
+        let host = authorization.identifier().to_string();
+        let mut challenge = authorization
+            .challenge(kind.clone())
+            .with_context(|| format!("the authority does not check {host} by {kind:?}"))?;
+        let proof = challenge.key_authorization();
+        let answer = match kind {
+            ChallengeType::TlsAlpn01 => tls_answer(host, proof.digest().as_ref())?,
+            _ => ChallengeAnswer::Http { token: challenge.token.clone(), content: proof.as_str().to_owned() },
+        };
+        let told = questions::ask::<()>(node, member, &Question::Challenge(Box::new(answer))).await;
+        if !told.silent.is_empty() {
+            tracing::debug!(nodes = ?told.silent, "some nodes can't answer the authority");
+        }
+        challenge.set_ready().await.context("start a check")?;
+    }
+    Ok(())
+}
+
+/// Returns the first host whose check has failed, with the reason that the authority gives.
+async fn failed_challenge(order: &mut Order) -> Option<String> {
+    let mut authorizations = order.authorizations();
+    while let Some(Ok(mut authorization)) = authorizations.next().await {
+        let state = authorization.refresh().await.ok()?;
+        if let Some(problem) = state.challenges.iter().find_map(|challenge| challenge.error.as_ref()) {
+            let reason = problem.detail.clone().unwrap_or_else(|| problem.to_string());
+            return Some(format!("the authority's check of {} has failed: {reason}", state.identifier()));
+        }
+    }
+    None
+}
+
+/// Makes the certificate with which a node answers in a TLS handshake (RFC 8737).
+fn tls_answer(host: String, digest: &[u8]) -> anyhow::Result<ChallengeAnswer> {
+    let mut params = CertificateParams::new([host.clone()])?;
+    params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
+    let key = KeyPair::generate()?;
+    let certificate = params.self_signed(&key)?.der().to_vec();
+    Ok(ChallengeAnswer::Tls { host, certificate, key: key.serialize_der() })
+}

@@ -1,0 +1,131 @@
+//! Keeps this node's entry in the cluster's list of members up to date. A node may restart with
+//! another address, name, admin address or version.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Context, bail};
+use model::{
+    Code, NodeId,
+    cluster::{Cluster, ClusterChange, ClusterOutcome, Node},
+};
+use raft::Consensus;
+use tokio::{sync::watch, time::timeout};
+
+use crate::{
+    cluster::{gossip::LocalBoot, peer_service},
+    identity::{NodeIdentity, Place},
+};
+
+/// Time limit for committing the change.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause after a failed attempt.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long to wait for another process with this node's identity.
+const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Another process runs with the identity of this node.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another process already runs as node {node} at {address}. Two processes with the same identity damage the \
+     cluster, so this one stops. If its data folder is a copy, empty the folder and join the cluster as a new node"
+)]
+pub(crate) struct Duplicate {
+    node: NodeId,
+    address: String,
+}
+
+/// Another member is listed at the address.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Taken(String);
+
+/// Keeps this node's entry in the list of members up to date.
+pub(crate) struct Listing {
+    pub(crate) consensus: Consensus,
+    pub(crate) identity: NodeIdentity,
+    pub(crate) boot: LocalBoot,
+    pub(crate) place: Place,
+}
+
+impl Listing {
+    /// Updates the entry whenever it differs from the node's present name, addresses and version.
+    /// Returns only if another process runs with this node's identity.
+    pub(crate) async fn keep(self, mut cluster: watch::Receiver<Arc<Cluster>>) -> Duplicate {
+        let mut is_first = true;
+        loop {
+            let listed = cluster.borrow_and_update().nodes.get(&self.identity.node_id).cloned();
+            let mut wait = Duration::MAX;
+            // This is checked once at every start, before the node changes its address, because a
+            // copy of the node may have the same settings.
+            if let Some(listed) = &listed
+                && (is_first || listed.address != self.place.advertise)
+            {
+                if let Some(duplicate) = self.duplicate(&listed.address).await {
+                    return duplicate;
+                }
+                is_first = false;
+            }
+            if let Some(listed) = listed
+                && let entry = entry(&self.place, &listed)
+                && entry != listed
+            {
+                match self.update_or_release_address(entry, &listed.address).await {
+                    Ok(()) => tracing::info!("updated this node's entry in the list of members"),
+                    Err(error) => {
+                        let error = format!("{error:#}");
+                        tracing::warn!(%error, "could not update this node's entry in the list of members yet");
+                        wait = RETRY_INTERVAL;
+                    }
+                }
+            }
+            if let Ok(Err(_)) = timeout(wait, cluster.changed()).await {
+                // The node is stopping, and drops this future.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// Updates the entry in the list of members. If another member is still listed at the new
+    /// address, lists this node with a placeholder address for now. This releases its old address,
+    /// for which the other member may be waiting. Until the next attempt, the other members use the
+    /// address that this node announces to them.
+    async fn update_or_release_address(&self, entry: Node, listed: &str) -> anyhow::Result<()> {
+        let updated = self.update(entry.clone()).await;
+        let address = format!("node-{}.moving.invalid:1", self.identity.node_id);
+        if updated.as_ref().is_err_and(|error| error.is::<Taken>()) && listed != address {
+            self.update(Node { address, ..entry }).await?;
+        }
+        updated
+    }
+
+    async fn update(&self, node: Node) -> anyhow::Result<()> {
+        let change = ClusterChange::Update { node_id: self.identity.node_id, node };
+        let updated = self.consensus.cluster_change(change, "node", None, UPDATE_TIMEOUT).await;
+        match updated.context("ask the leader")? {
+            ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
+            ClusterOutcome::Refused { code: Code::Conflict, reason } => Err(Taken(reason).into()),
+            ClusterOutcome::Refused { reason, .. } => bail!("{reason}"),
+        }
+    }
+
+    /// Finds another process that runs with this node's identity at the address where the cluster
+    /// expects it.
+    async fn duplicate(&self, address: &str) -> Option<Duplicate> {
+        let node = self.identity.node_id;
+        let asking = peer_service::confirm_start(&self.consensus, &self.identity, node, &self.boot);
+        let session = timeout(DUPLICATE_TIMEOUT, asking).await.ok()?.ok()?;
+        // The old address may still lead to this process.
+        (session.boot != self.boot.boot()).then(|| Duplicate { node, address: address.to_owned() })
+    }
+}
+
+/// The entry that this node should have in place of `listed`.
+fn entry(place: &Place, listed: &Node) -> Node {
+    Node {
+        name: place.name.clone(),
+        address: place.advertise.clone(),
+        admin: place.admin.clone(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..listed.clone()
+    }
+}

@@ -1,0 +1,162 @@
+//! Creates and replaces the keys of token issuers and logins, if this node is the leader.
+
+use std::time::Duration;
+
+use aws_lc_rs::{
+    encoding::{AsDer, Pkcs8V1Der},
+    rsa::{self, KeySize},
+    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
+};
+use model::{
+    Config, Kind, Name, NodeId, Op, RotatingKey,
+    cluster::Secret,
+    document,
+    event::Action,
+    rotating_key::{self, Due, KeyAlgorithm},
+};
+use raft::{Consensus, Edit};
+use tokio_util::sync::CancellationToken;
+
+use crate::{identity, tasks::expiry, tokens};
+
+/// How often the leader looks for keys to replace. It also does after each change of a policy.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The author of the changes in the audit log.
+const AUTHOR: &str = "rotation";
+/// Time limit for committing a change.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Keeps the keys current until `stop` is cancelled.
+pub(crate) async fn keep(consensus: Consensus, me: NodeId, stop: CancellationToken) {
+    let mut configs = consensus.config();
+    loop {
+        let config = configs.borrow_and_update().clone();
+        if consensus.status().leader == Some(me) {
+            replace_due(&consensus, &config).await;
+        }
+        let policies_changed = async {
+            let is_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
+            // Pending for ever if the sender is gone: the node stops then.
+            if is_changed.await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            () = policies_changed => {}
+            () = tokio::time::sleep(INTERVAL) => {}
+            () = stop.cancelled() => return,
+        }
+    }
+}
+
+async fn replace_due(consensus: &Consensus, config: &Config) {
+    let now_s = identity::now_ms() / 1_000;
+    let mut due = rotating_key::due(config, now_s);
+    let is_alone = consensus.cluster().borrow().nodes.len() == 1;
+    if !is_alone && !expiry::is_clock_confirmed(consensus) {
+        // With a wrong clock, a key could end too early. But a policy without keys needs one now.
+        let has_key = |policy: &Name| config.rotating_keys.values().any(|key| key.spec.policy == *policy);
+        due.create.retain(|(policy, ..)| !has_key(policy));
+        due.delete.clear();
+    }
+    if due == Due::default() {
+        return;
+    }
+    let count = due.create.len();
+    let ops = panics::spawn_blocking(move || operations(due)).await.unwrap_or_default();
+    let edit = Edit { author: AUTHOR.to_owned(), ops, ..Edit::default() };
+    match consensus.change(edit, TIMEOUT).await {
+        Ok(_) => tracing::info!(target: "audit", author = AUTHOR, count, "created keys of policies"),
+        Err(error) => tracing::debug!(%error, "keys of policies are replaced later"),
+    }
+}
+
+/// Replaces all keys in the applied config immediately, because they may have been stolen. Tokens
+/// that the cluster has issued and login sessions end.
+///
+/// # Errors
+/// If the change can't be committed.
+pub(crate) async fn replace_all(
+    consensus: &Consensus,
+    author: &str,
+    action: &Action,
+) -> Result<(), raft::Error> {
+    let config = consensus.config().borrow().clone();
+    let ops = panics::spawn_blocking(move || replace(&config, |_| true, true)).await.unwrap_or_default();
+    if !ops.is_empty() {
+        let edit = Edit { author: author.to_owned(), action: Some(action.clone()), ops, ..Edit::default() };
+        consensus.change(edit, TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// Returns the operations that replace the keys of these policies. With `now`, the new keys are used
+/// at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
+pub(crate) fn replace(config: &Config, is_selected: impl Fn(&Name) -> bool, now: bool) -> Vec<Op> {
+    let now_s = identity::now_ms() / 1_000;
+    let mut due = Due::default();
+    for (name, entry) in config.policies.iter().filter(|(name, _)| is_selected(name)) {
+        let Some(algorithm) = KeyAlgorithm::of_policy(&entry.spec) else { continue };
+        let first_use_s = if now { now_s } else { now_s + algorithm.notice_s() };
+        due.create.push((name.clone(), algorithm, first_use_s));
+    }
+    if now {
+        let old = config.rotating_keys.iter().filter(|(_, key)| is_selected(&key.spec.policy));
+        due.delete = old.map(|(id, _)| id.clone()).collect();
+    }
+    operations(due)
+}
+
+/// Creates the keys, and returns the operations that store them.
+fn operations(due: Due) -> Vec<Op> {
+    let deleted = due.delete.into_iter().map(|name| Op::Delete { kind: Kind::RotatingKey, name });
+    let created = due.create.into_iter().filter_map(|(policy, algorithm, used_from_s)| {
+        let value = Secret(tokens::hex(&generate(algorithm)?));
+        let name = tokens::object_id('r');
+        let key = serde_json::to_value(RotatingKey { policy, algorithm, value, used_from_s }).ok()?;
+        Some(Op::Put { kind: Kind::RotatingKey, name, doc: document::canonical(&key) })
+    });
+    deleted.chain(created).collect()
+}
+
+/// Returns a new key, or `None` if the cryptographic library fails.
+fn generate(algorithm: KeyAlgorithm) -> Option<Vec<u8>> {
+    match algorithm {
+        KeyAlgorithm::ES256 => {
+            let key = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).ok()?;
+            Some(key.to_pkcs8v1().ok()?.as_ref().to_vec())
+        }
+        KeyAlgorithm::RS256 => {
+            let key: Pkcs8V1Der<'_> = rsa::KeyPair::generate(KeySize::Rsa2048).ok()?.as_der().ok()?;
+            Some(key.as_ref().to_vec())
+        }
+        KeyAlgorithm::Session => Some(tokens::random::<32>().to_vec()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::Change;
+
+    use super::*;
+
+    #[test]
+    fn a_stolen_key_is_replaced_at_once() {
+        let mut config = Config::default();
+        let policy = r#"{"type":"token-issuer","host":"a.example","audience":["a"]}"#;
+        let name = Name::new("tokens").unwrap();
+        let op = Op::Put { kind: Kind::Policy, name, doc: policy.as_bytes().into() };
+        config.apply(&Change { base: config.revision, ops: vec![op] });
+        let replace_all = |config: &mut Config, now| {
+            let ops = replace(config, |_| true, now);
+            config.apply(&Change { base: config.revision, ops });
+            assert!(config.unreadable.is_empty());
+            config.rotating_keys.values().map(|key| key.spec.clone()).collect::<Vec<_>>()
+        };
+        let first = replace_all(&mut config, true);
+        assert!(first[0].bytes().unwrap().len() > 100);
+        assert_eq!(replace_all(&mut config, false).len(), 2);
+        let last = replace_all(&mut config, true);
+        assert!(last.len() == 1 && last[0].value != first[0].value);
+    }
+}
