@@ -62,7 +62,6 @@ pub(crate) use self::{
     metrics::{computed_metrics, register_build_info},
     outage::Outage,
     public_certificate::with_public_certificate,
-    traffic::Spans,
 };
 use crate::{
     admin::{access::check_access, openapi::OPERATIONS, places::Place, reply::Refusal},

@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const ADDRESSES_MAX: usize = 20;
 
 /// Counts and logs refused logins.
-pub(crate) struct RefusedLogins {
+pub(crate) struct AuthFailures {
     total: IntCounterVec,
     logged: Mutex<Logged>,
 }
@@ -35,7 +35,7 @@ struct Logged {
     omitted: u64,
 }
 
-impl RefusedLogins {
+impl AuthFailures {
     /// Creates a counter of rejected logins, with its metric in `registry`.
     ///
     /// # Errors

@@ -12,7 +12,7 @@ use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
 use clap::{CommandFactory, FromArgMatches, Parser};
 use rustix::fs::Mode;
 
-use crate::{identity, node, settings};
+use crate::{identity, os, run, settings};
 
 /// A node of a Phalanx cluster.
 #[derive(Parser)]
@@ -104,7 +104,7 @@ pub fn main() -> ExitCode {
             match given.over_file(config).and_then(settings::RawSettings::check) {
                 Ok(settings) => {
                     start_log(&settings);
-                    finish(node::run(settings, gateway::Registry::new()))
+                    finish(run::run(settings, gateway::Registry::new()))
                 }
                 Err(error) => {
                     terminal::print_error(format_args!("{error:#}"));
@@ -134,7 +134,7 @@ pub fn main() -> ExitCode {
             let listener = origin::bind(listen).await?;
             tokio::select! {
                 () = origin::serve(name, listener) => {}
-                () = node::signal() => {}
+                () = os::shutdown_signal() => {}
             }
             Ok(())
         }),

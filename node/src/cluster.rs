@@ -2,6 +2,7 @@
 //! does the consensus.
 
 pub(crate) mod address;
+pub(crate) mod admission;
 pub(crate) mod counters;
 pub(crate) mod gossip;
 pub(crate) mod health_gossip;

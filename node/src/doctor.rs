@@ -32,7 +32,15 @@ use traffic::Trace;
 
 pub(crate) use self::settings::compare;
 use self::{config::Lag, disk::SyncWindow};
-use crate::{admin::Spans, cluster::member::Member, identity, node::Node, traffic::now_s};
+use crate::{
+    cluster::{
+        member::Member,
+        questions::{Question, Responders},
+    },
+    identity,
+    node::Node,
+    traffic::{Spans, now_s},
+};
 
 /// How often the node looks whether it uses the newest config.
 const TICK: Duration = Duration::from_secs(5);
@@ -43,6 +51,7 @@ const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Everything that the checks read.
 struct Visit<'a> {
+    doctor: &'a Doctor,
     node: &'a Node,
     member: &'a Member,
     /// How long ago the members answered the leader. `None` if that is not known.
@@ -97,6 +106,25 @@ pub(crate) struct Examined {
     pub(crate) settings: BTreeMap<String, String>,
 }
 
+/// Asks a node to run all checks.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Examine;
+
+impl Question for Examine {
+    const NAME: &'static str = "problems";
+    type Answer = Examined;
+}
+
+/// Adds the responder for [`Examine`].
+pub(crate) fn add_responders(responders: &mut Responders, doctor: &Arc<Doctor>, node: &Arc<Node>) {
+    responders.add(&(doctor.clone(), node.clone()), respond);
+}
+
+async fn respond((doctor, node): (Arc<Doctor>, Arc<Node>), _: Examine) -> Result<Examined, String> {
+    let member = node.member.read().await;
+    Ok(doctor.examine(&node, member.as_ref().ok_or("the node is in no cluster")?).await)
+}
+
 /// Remembers which problems the node has.
 pub(crate) struct Doctor {
     gauge: IntGaugeVec,
@@ -122,11 +150,11 @@ impl Doctor {
     }
 
     /// Runs all checks.
-    pub(crate) async fn examine(&self, node: &Node, member: &Member) -> Examined {
+    async fn examine(&self, node: &Node, member: &Member) -> Examined {
         let looking = node.traffic.work(|traffic| traffic.worse_routes(&Spans::until(now_s())));
         let (followers, worse) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), looking);
         let (worse, now_ms) = (worse.unwrap_or_default(), identity::now_ms());
-        let visit = Visit { node, member, followers, worse, now_ms };
+        let visit = Visit { doctor: self, node, member, followers, worse, now_ms };
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
         let problems = self.remember(found, member.identity.node_id, visit.now_ms);
         Examined { problems, settings: settings::shared(&node.settings) }
@@ -152,22 +180,18 @@ impl Doctor {
     }
 }
 
-/// Examines the node at intervals, until it stops.
-pub(crate) async fn watch(node: Arc<Node>) {
-    let stop = node.stopping().clone();
+/// Examines the node at intervals.
+pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>) {
     let mut ticks = 0;
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(TICK) => {}
-        }
+        tokio::time::sleep(TICK).await;
         let member = node.member.read().await;
         let Some(member) = &*member else { continue };
-        config::look(&node, member);
+        config::look(&doctor, &node, member);
         ticks += 1;
         if ticks % TICKS == 0 {
-            disk::look(&node, member);
-            let problems = node.doctor.examine(&node, member).await.problems;
+            disk::look(&doctor, member);
+            let problems = doctor.examine(&node, member).await.problems;
             for FoundProblem { problem, what, next, .. } in problems {
                 tracing::debug!(problem = problem.as_str(), what, next, "the node has a problem");
             }

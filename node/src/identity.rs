@@ -113,7 +113,7 @@ pub(crate) struct NodeIdentity {
 
 /// The name and addresses of a node.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct NodeInfo {
     /// The name.
     pub(crate) name: String,
     /// `host:port` of its peer port.
@@ -134,7 +134,7 @@ pub(crate) struct Founded {
 
 /// Creates a cluster: its id, CA, gossip key, pepper and first admin token, and the identity of
 /// node 1. Nothing is stored before [`NodeIdentity::store`].
-pub(crate) fn found(data: &Path, place: &Place) -> Result<Founded, Error> {
+pub(crate) fn found(data: &Path, place: &NodeInfo) -> Result<Founded, Error> {
     check_address("the advertised address", &place.advertise)?;
     let now_ms = now_ms();
     let cluster_id = tokens::hex(&tokens::random::<16>());
@@ -183,7 +183,7 @@ pub(crate) fn found(data: &Path, place: &Place) -> Result<Founded, Error> {
 /// identity, which is not stored yet, and its entry in the list of members.
 pub(crate) fn found_again(
     data: &Path,
-    place: &Place,
+    place: &NodeInfo,
     cluster: &Cluster,
     node_id: NodeId,
 ) -> Result<(NodeIdentity, Node), Error> {

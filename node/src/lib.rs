@@ -28,6 +28,7 @@ pub mod fuzzing;
 mod identity;
 mod node;
 mod os;
+mod run;
 mod settings;
 mod tasks;
 #[doc(hidden)]

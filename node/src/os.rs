@@ -3,3 +3,18 @@
 pub(crate) mod data_dir;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
+
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Returns when the process receives SIGTERM or SIGINT.
+pub(crate) async fn shutdown_signal() {
+    let (Ok(mut terminate), Ok(mut interrupt)) =
+        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
+    else {
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+}

@@ -16,7 +16,10 @@ use gateway::{Cidr, Destination};
 use model::Name;
 use serde::Deserialize;
 
-use crate::tokens::JoinSecret;
+use crate::{
+    os::{data_dir::SOCKET_FILE, descriptors::Descriptors},
+    tokens::JoinSecret,
+};
 
 /// The default of the setting `log`. openraft warns of each call that fails, many times a second
 /// while a member is away, and `raft_inner` calls a normal stop an error. The crate `raft` reports
@@ -30,8 +33,6 @@ const TRAFFIC_DISK: u64 = 512 << 20;
 const TRAFFIC_DISK_MIN: u64 = 16 << 20;
 /// The default port of name servers.
 const DNS_PORT: u16 = 53;
-/// The file in the data folder at which the admin API is served on this machine.
-const ADMIN_SOCKET: &str = "admin.sock";
 /// The longest path of a Unix socket, in bytes: the size of the field in `sockaddr_un` without the
 /// final NUL (unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
@@ -336,6 +337,33 @@ pub(crate) struct Settings {
     pub(crate) join_token_file: Option<PathBuf>,
     pub(crate) join_secret: Option<JoinSecret>,
     pub(crate) admin_token_file: Option<PathBuf>,
+}
+
+impl Settings {
+    /// Returns the settings of the data plane.
+    pub(crate) fn data_plane(&self, descriptors: &Descriptors) -> gateway::Settings {
+        let mut proxy = gateway::Settings::new(self.proxy);
+        proxy.name.clone_from(&self.name);
+        proxy.listen_tls = self.proxy_tls;
+        proxy.listen_tcp.clone_from(&self.tcp);
+        proxy.http2_plain = self.http2_plain;
+        proxy.underscores_in_headers = self.underscores_in_headers;
+        proxy.title_case_headers = self.title_case_headers;
+        proxy.tls_tickets = self.tls_tickets;
+        proxy.workers = self.workers;
+        proxy.trusted_proxies.clone_from(&self.trusted_proxies);
+        proxy.trusted_identity_proxies.clone_from(&self.trusted_identity_proxies);
+        proxy.zone.clone_from(&self.zone);
+        proxy.dns_servers.clone_from(&self.dns_servers);
+        proxy.proxy_protocol = self.proxy_protocol;
+        proxy.access_log.clone_from(&self.access_log);
+        proxy.route_log.json = self.log_json;
+        proxy.data = Some(self.data.join("gateway"));
+        proxy.limits.clone_from(&self.limits);
+        proxy.limits.connections_max = descriptors.clients(self.limits.connections_max);
+        proxy.limits.descriptors_end = descriptors.proxy_end;
+        proxy
+    }
 }
 
 impl RawSettings {
@@ -649,7 +677,7 @@ impl RawSettings {
 
 /// Checks the paths of the data folder and of files.
 fn check_files(data: &Path, files: &[(&str, &Option<PathBuf>)], mistakes: &mut Vec<String>) {
-    let (length, socket) = (data.as_os_str().len(), data.join(ADMIN_SOCKET).as_os_str().len());
+    let (length, socket) = (data.as_os_str().len(), data.join(SOCKET_FILE).as_os_str().len());
     if let Some(over) = socket.checked_sub(SOCKET_PATH_BYTES_MAX).filter(|over| *over > 0) {
         mistakes.push(format!(
             "data: the path has {length} bytes, and may have {}, because the node's admin socket is in this folder",

@@ -5,6 +5,7 @@
 mod copies;
 mod report;
 mod sharing;
+mod spans;
 mod steps;
 mod store;
 
@@ -28,12 +29,14 @@ use self::{
     steps::RecentSteps,
     store::{DAY_S, MINUTE_S, Store},
 };
-use crate::{admin::Spans, identity::now_ms};
+use crate::{
+    cluster::{member::Membership, questions::Responders},
+    identity::now_ms,
+};
 
 pub(crate) use report::{Received, Span, Steps, TrafficQuestion, ask, ask_except, installed_at};
-pub(crate) use sharing::{
-    DaysQuestion, answer_days, hand_over_before_removal, hand_over_before_stop, keep_copies,
-};
+pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
+pub(crate) use spans::{SPAN_S, Spans};
 pub(crate) use steps::STEP_S;
 
 /// The most batches that wait, which take up to 16 MiB. Workers add up their own requests while there is
@@ -221,6 +224,15 @@ impl Traffic {
             each(&present);
         }
     }
+}
+
+/// Adds the responders for the questions about traffic.
+pub(crate) fn add_responders(responders: &mut Responders, traffic: &Arc<Traffic>, membership: &Membership) {
+    responders.add(traffic, report::respond);
+    let handles = (traffic.clone(), membership.clone());
+    responders.add(&handles, sharing::list_days);
+    responders.add(&handles, sharing::fetch_day);
+    responders.add(&handles, sharing::copy_days);
 }
 
 /// Starts the thread that collects the counts. It ends after the last worker, and stores what is left.

@@ -170,7 +170,7 @@ async fn identify(
     requires_token: bool,
 ) -> Result<Option<Caller>, AccessError> {
     let refuse = |reason: RefusalReason, owner: Option<&str>, detail: &str| {
-        node.logins.refuse(ADMIN_PORT, address, owner, detail);
+        node.auth_failures.refuse(ADMIN_PORT, address, owner, detail);
         AccessError {
             refusal: Refusal::unauthenticated(detail),
             audit_reason: Some((reason, owner.map(str::to_owned))),
@@ -179,7 +179,7 @@ async fn identify(
     let token = credentials::bearer(request.headers());
     let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
     if token.is_none() && cookie.is_none() && requires_token {
-        node.logins.refuse(ADMIN_PORT, address, None, "the request has no admin token");
+        node.auth_failures.refuse(ADMIN_PORT, address, None, "the request has no admin token");
         let refusal = Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…");
         return Err(AccessError { refusal, audit_reason: Some((RefusalReason::TokenMissing, None)) });
     }

@@ -17,11 +17,8 @@ use crate::{
         history::{self, Filter},
         reply::{self, Refusal},
     },
-    cluster::{
-        member::Member,
-        questions::{self, Answers, Question},
-    },
-    node::Node,
+    cluster::{member::Member, questions::Answers},
+    node::{Node, questions::GetRefusals},
 };
 
 /// How long an action that changes nothing waits until the audit log has it.
@@ -41,8 +38,7 @@ pub(super) async fn refused(node: Arc<Node>, call: Call) -> Answer {
     let filter = Filter::read(&call, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let Answers { answers, silent } =
-        questions::ask::<Vec<RefusedAttempt>>(&node, member, &Question::Refusals).await;
+    let Answers { answers, silent } = member.ask(&GetRefusals).await;
     let attempts = answers.into_iter().flat_map(|(id, attempts)| {
         attempts.into_iter().map(move |attempt| RefusedAttempt { node_id: Some(id), ..attempt })
     });

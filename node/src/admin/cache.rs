@@ -6,7 +6,7 @@ use gateway::{Mark, PageAddress};
 use http::StatusCode;
 use model::{
     Purge,
-    api::{CacheReport, PurgeRequest, PurgeResult, StoredPage, StoredPages},
+    api::{CacheReport, PurgeRequest, PurgeResult, StoredPages},
     cluster::{ClusterChange, ClusterOutcome},
 };
 
@@ -16,8 +16,11 @@ use crate::{
         reply::{self, Refusal},
         write::{self, Goal, WriteOptions},
     },
-    cluster::questions::{self, Answers, Question},
-    node::Node,
+    cluster::questions::Answers,
+    node::{
+        Node,
+        questions::{GetCacheUsage, GetCachedPages},
+    },
 };
 
 /// The most names in one purge.
@@ -94,7 +97,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
 pub(super) async fn usage(node: Arc<Node>, _: Call) -> Answer {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let Answers { answers, silent } = questions::ask(&node, member, &Question::CacheUsage).await;
+    let Answers { answers, silent } = member.ask(&GetCacheUsage).await;
     reply::json(StatusCode::OK, &CacheReport { nodes: answers, silent })
 }
 
@@ -104,8 +107,8 @@ pub(super) async fn pages(node: Arc<Node>, call: Call) -> Answer {
     PageAddress::parse(url).map_err(Refusal::invalid)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let question = Question::CachedPages { url: url.to_owned() };
-    let Answers { mut answers, silent } = questions::ask::<Vec<StoredPage>>(&node, member, &question).await;
+    let question = GetCachedPages { url: url.to_owned() };
+    let Answers { mut answers, silent } = member.ask(&question).await;
     if !call.caller.role.may_see_values() {
         answers.values_mut().for_each(|pages| content::hide_in_pages(pages));
     }

@@ -72,7 +72,7 @@ pub(super) async fn leave(node: Arc<Node>, call: Call) -> Answer {
 /// Removes a member. Repeating this has no effect.
 async fn remove_member(node: &Node, member: &Member, call: &Call, node_id: NodeId) -> Answer {
     let options = WriteOptions::read(call)?;
-    crate::traffic::hand_over_before_removal(node, member, node_id).await;
+    crate::traffic::hand_over_before_removal(&node.traffic, member, node_id).await;
     // A removed node may repeat `leave`, so skip the check that would refuse it.
     if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
         check_still_allowed(member, call)?;

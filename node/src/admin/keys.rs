@@ -18,9 +18,9 @@ use crate::{
         reply::{self, Refusal},
         write,
     },
-    cluster::questions::{self, Answers, KeyUses, Question},
+    cluster::questions::Answers,
     identity,
-    node::Node,
+    node::{Node, questions::GetKeyUses},
     tokens,
 };
 
@@ -188,10 +188,10 @@ fn warnings(config: &Config) -> Vec<String> {
 pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec<NodeId>, Refusal> {
     let names = || keys.iter().map(|key| &key.name);
     let (Some(first), Some(last)) = (names().min(), names().max()) else { return Ok(Vec::new()) };
-    let question = Question::KeyUses { first: first.clone(), last: last.clone() };
+    let question = GetKeyUses { first: first.clone(), last: last.clone() };
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let Answers { answers, silent } = questions::ask::<KeyUses>(node, member, &question).await;
+    let Answers { answers, silent } = member.ask(&question).await;
     let since_s = answers.values().map(|answer| answer.since_s).max();
     for key in keys {
         let last_used_s = answers.values().filter_map(|answer| answer.last_used_s.get(&key.name)).max();

@@ -267,7 +267,7 @@ pub(super) async fn apply(node: Arc<Node>, mut call: Call) -> Answer {
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));
             }
             let violations =
-                tokio::task::block_in_place(|| crate::cluster::member::violations(&config, &change));
+                tokio::task::block_in_place(|| crate::cluster::admission::violations(&config, &change));
             if !violations.is_empty() {
                 return Err(Refusal::violations(violations));
             }

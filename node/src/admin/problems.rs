@@ -13,8 +13,8 @@ use crate::{
         Answer, Call,
         reply::{self, Refusal},
     },
-    cluster::questions::{self, Answers, Question},
-    doctor::{self, Examined},
+    cluster::questions::Answers,
+    doctor::{self, Examine, Examined},
     identity,
     node::Node,
 };
@@ -27,8 +27,7 @@ const PROBLEMS_MAX: usize = 500;
 pub(super) async fn list(node: Arc<Node>, _: Call) -> Answer {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let Answers { answers, silent } =
-        questions::ask_within::<Examined>(&node, member, &Question::Problems, ANSWER_TIMEOUT).await;
+    let Answers { answers, silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
     let mut problems = merge(&answers);
     problems.extend(doctor::compare(&answers, identity::now_ms()));
     problems.sort_by(|a, b| (a.problem, &a.subject).cmp(&(b.problem, &b.subject)));

@@ -5,10 +5,7 @@ use std::{sync::PoisonError, time::Duration};
 use gateway::{Gateway, MatchedNames, RecentRequest};
 use model::{Change, Config, Kind, Op, api::Reroute};
 
-use crate::{
-    cluster::questions::{self, Question},
-    node::Node,
-};
+use crate::node::{Node, questions::GetRecentRequests};
 
 /// How long a plan waits for the requests of other nodes. Late nodes are left out.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,8 +25,8 @@ pub(super) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<Rero
     let requests: Vec<RecentRequest> = {
         let member = node.member.read().await;
         let Some(member) = &*member else { return Vec::new() };
-        let question = Question::RecentRequests(names);
-        let asked = questions::ask_within::<Vec<RecentRequest>>(node, member, &question, ANSWER_TIMEOUT);
+        let question = GetRecentRequests(names);
+        let asked = member.ask_within(&question, ANSWER_TIMEOUT);
         asked.await.answers.into_values().flatten().collect()
     };
     let plan = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Gateway::plan);

@@ -23,8 +23,12 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
     admin::{Answer, Call, Caller, audit, reply::Refusal},
-    cluster::questions::{self, Answers, Question},
-    node::{Node, refusals::RefusalReason},
+    cluster::questions::Answers,
+    node::{
+        Node,
+        questions::{CloseTap, PollTap},
+        refusals::RefusalReason,
+    },
     tokens,
 };
 
@@ -159,8 +163,8 @@ impl Tap {
             let _ = parts.try_send(Err(io::Error::other("the tap has ended early")));
         }
         if let Some(member) = &*self.node.member.read().await {
-            let question = Question::CloseTap { id: self.id.clone() };
-            stop.run_until_cancelled(questions::ask::<()>(&self.node, member, &question)).await;
+            let question = CloseTap { id: self.id.clone() };
+            stop.run_until_cancelled(member.ask(&question)).await;
         }
     }
 
@@ -170,8 +174,8 @@ impl Tap {
         let member = self.node.member.read().await;
         self.caller.check_credential(member.as_ref()?).ok()?;
         let (id, filter, token_id) = (self.id.clone(), self.filter.clone(), self.caller.token_id.clone());
-        let question = Question::Tap { id, filter, takes, token_id };
-        Some(questions::ask(&self.node, member.as_ref()?, &question).await)
+        let question = PollTap { id, filter, takes, token_id };
+        Some(member.as_ref()?.ask(&question).await)
     }
 
     /// Returns the lines for these answers, or an empty line that shows the client that the tap is alive.

@@ -29,15 +29,14 @@ use crate::{
     },
     cluster::{member::Member, questions::Answers},
     node::Node,
-    traffic::{Received, STEP_S, Span, Steps, TrafficQuestion, ask, ask_except, installed_at, now_s},
+    traffic::{
+        Received, SPAN_S, STEP_S, Span, Spans, Steps, TrafficQuestion, ask, ask_except, installed_at, now_s,
+    },
 };
 
 const MINUTE_S: u64 = 60;
 /// The time of the report, if the caller names none.
 const LAST_S: u64 = 5 * MINUTE_S;
-/// Routes are named if they have become worse in the last 5 minutes, compared with the 5 minutes before
-/// and the hour before these.
-const SPAN_S: u64 = 5 * MINUTE_S;
 const HOUR_S: u64 = 60 * MINUTE_S;
 /// A comparison needs this much time before and after the revision.
 const COMPARED_S: u64 = 10 * MINUTE_S;
@@ -103,7 +102,8 @@ pub(super) async fn report(node: Arc<Node>, call: Call) -> Answer {
     if times_s.end > now_s {
         sums.extend(spans.all().map(|span| Span::new(span, Parts::ROUTES)));
     }
-    let Answers { mut answers, mut silent } = ask(&node, member, TrafficQuestion { sums, steps: None }).await;
+    let Answers { mut answers, mut silent } =
+        ask(&node.traffic, member, TrafficQuestion { sums, steps: None }).await;
     let all_silent = silent.clone();
     let cluster = member.consensus.cluster().borrow().clone();
     if let Some(only) = only {
@@ -150,33 +150,6 @@ pub(super) async fn report(node: Arc<Node>, call: Call) -> Answer {
     reply::json(StatusCode::OK, &report)
 }
 
-/// The times that are compared to find out which routes have become worse.
-pub(crate) struct Spans {
-    hour: Range<u64>,
-    earlier: Range<u64>,
-    last: Range<u64>,
-}
-
-impl Spans {
-    pub(crate) fn until(now_s: u64) -> Self {
-        let last_s = (now_s / MINUTE_S * MINUTE_S).saturating_sub(SPAN_S);
-        let earlier_s = last_s.saturating_sub(SPAN_S);
-        Self {
-            hour: earlier_s.saturating_sub(HOUR_S)..earlier_s,
-            earlier: earlier_s..last_s,
-            last: last_s..now_s + 1,
-        }
-    }
-
-    pub(crate) fn all(&self) -> impl Iterator<Item = Range<u64>> {
-        [&self.hour, &self.earlier, &self.last].into_iter().cloned()
-    }
-
-    fn together(&self) -> Range<u64> {
-        self.hour.start..self.last.end
-    }
-}
-
 /// Finds the routes that have become worse, and since when.
 async fn worse_routes(
     node: &Node,
@@ -205,7 +178,7 @@ async fn worse_routes(
     let routes = traces.iter().map(|trace| trace.route.clone()).collect();
     let steps = Steps { times_s: spans.together(), length_s: MINUTE_S, routes };
     let question = TrafficQuestion { sums: Vec::new(), steps: Some(steps) };
-    let minutes = ask_except(node, member, question, silent).await.answers;
+    let minutes = ask_except(&node.traffic, member, question, silent).await.answers;
     let mut installs = BTreeMap::new();
     for (revision, at_s) in counts.iter().flat_map(|counts| &counts.totals().installs) {
         let first_s = installs.entry(*revision).or_insert(*at_s);
@@ -318,7 +291,8 @@ pub(super) async fn of_objects(
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let sums = vec![Span::new(now_s.saturating_sub(last_s)..now_s + 1, query.parts())];
-    let Answers { answers, silent } = ask(node, member, TrafficQuestion { sums, ..Default::default() }).await;
+    let Answers { answers, silent } =
+        ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }).await;
     let mut sum = Sum::default();
     for (id, received) in &answers {
         received
@@ -360,7 +334,7 @@ pub(super) async fn compare(node: Arc<Node>, call: Call) -> Answer {
     let made_s = made_at_s(&past, revision);
     let (installs, silent) = match made_s {
         Some(made_s) => (BTreeMap::from([(revision, made_s)]), Vec::new()),
-        None => installed_at(&node, member, now_s()).await,
+        None => installed_at(&node.traffic, member, now_s()).await,
     };
     let Some(installed_s) = installs.get(&revision).copied() else {
         let known = installs.first_key_value().map_or_else(String::new, |(first, _)| {
@@ -378,7 +352,7 @@ pub(super) async fn compare(node: Arc<Node>, call: Call) -> Answer {
     ];
     let sums = sides.into_iter().map(|side| Span::new(side, Parts::ROUTES)).collect();
     let question = TrafficQuestion { sums, steps: None };
-    let Answers { answers, silent } = ask_except(&node, member, question, &silent).await;
+    let Answers { answers, silent } = ask_except(&node.traffic, member, question, &silent).await;
     let mut counts = [Counts::default(), Counts::default()];
     for received in answers.values() {
         for (counts, summary) in counts.iter_mut().zip(&received.sums) {
@@ -416,7 +390,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call) -> Answer {
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone() });
-    let Answers { answers, silent } = ask(&node, member, TrafficQuestion { sums, steps }).await;
+    let Answers { answers, silent } = ask(&node.traffic, member, TrafficQuestion { sums, steps }).await;
     let (mut steps, mut sum) = (BTreeMap::<u64, Counts>::new(), Counts::default());
     for received in answers.values() {
         received.sums.iter().flatten().for_each(|summary| sum.add(summary));
@@ -459,7 +433,7 @@ pub(super) async fn unused(node: Arc<Node>, call: Call) -> Answer {
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let question = TrafficQuestion { sums: vec![span], steps: None };
-    let Answers { answers, silent } = ask(&node, member, question).await;
+    let Answers { answers, silent } = ask(&node.traffic, member, question).await;
     let (mut counts, mut first_s) = (Counts::default(), now_s);
     for summary in answers.values().flat_map(|received| received.sums.iter().flatten()) {
         block_in_place(|| counts.add(summary));

@@ -20,7 +20,7 @@ use crate::{
         Answer, Call, memory, objects,
         reply::{self, Refusal},
     },
-    node::{Node, proxy_settings},
+    node::Node,
 };
 
 /// Each trial has threads of its own, or compiles a whole config. Further trials are refused.
@@ -52,7 +52,7 @@ pub(super) async fn run(node: Arc<Node>, call: Call) -> Answer {
         }
     };
     let revision = config.revision;
-    let settings = proxy_settings(&node.settings, &node.descriptors);
+    let settings = node.settings.data_plane(&node.descriptors);
     let outcome =
         trial::run(settings, gateway::standard_policies(), config, &request).await.map_err(|error| {
             match error {
@@ -106,7 +106,7 @@ async fn config_with(node: &Node, call: &Call, what: &str, document: &str) -> Re
 fn applied(config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
     let change = document.change(config, false);
-    let violations = crate::cluster::member::violations(config, &change);
+    let violations = crate::cluster::admission::violations(config, &change);
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{Config, Violation, document::Document};
 
-use crate::cluster::member;
+use crate::cluster::admission;
 
 /// Returns all violations in `document`: those in `found`, from reading it, and those that its
 /// objects would cause in `config`. Violations that only follow from the ones in `found` are left
@@ -23,7 +23,7 @@ pub(super) fn all(config: &Config, document: &Document, found: Vec<Violation>) -
         let mut inner = places.range(path.to_owned()..).map_while(|place| place.strip_prefix(path));
         inner.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let more = member::violations(config, &change).into_iter();
+    let more = admission::violations(config, &change).into_iter();
     let more = more.filter(|more| !unreadable.contains(&more.message) && !has_found_within(&more.path));
     let mut all: Vec<Violation> = more.chain(found).collect();
     all.sort();

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use http::StatusCode;
 use model::{
     Name,
-    api::{AttackReport, AttackReports, SuggestedException, SuggestedExceptions},
+    api::{AttackReports, SuggestedException, SuggestedExceptions},
 };
 
 use crate::{
@@ -13,17 +13,20 @@ use crate::{
         Answer, Call, content,
         reply::{self, Refusal},
     },
-    cluster::questions::{self, Answers, Question},
-    node::Node,
+    cluster::questions::Answers,
+    node::{
+        Node,
+        questions::{GetAttacks, SuggestExceptions},
+    },
 };
 
 /// `GET /v1/waf/requests/{id}`
 pub(super) async fn explain(node: Arc<Node>, call: Call) -> Answer {
     let request_id = call.arguments.first().cloned().unwrap_or_default();
-    let question = Question::Attacks { request_id: request_id.clone() };
+    let question = GetAttacks { request_id: request_id.clone() };
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let Answers { mut answers, silent } = questions::ask::<Vec<AttackReport>>(&node, member, &question).await;
+    let Answers { mut answers, silent } = member.ask(&question).await;
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
         let mut detail = format!(
@@ -61,9 +64,8 @@ pub(super) async fn exceptions(node: Arc<Node>, call: Call) -> Answer {
             return Err(Refusal::not_found(format!("there is no policy {name} of the type waf; {advice}")));
         }
     }
-    let question = Question::WafExceptions { policy };
-    let Answers { mut answers, silent } =
-        questions::ask::<Vec<SuggestedException>>(&node, member, &question).await;
+    let question = SuggestExceptions { policy };
+    let Answers { mut answers, silent } = member.ask(&question).await;
     if !call.caller.role.may_see_values() {
         answers.values_mut().flatten().for_each(|one| content::hide_in_target(&mut one.target));
     }

@@ -19,10 +19,9 @@ use crate::{
     cluster::{
         member::{Member, others},
         peer_service,
-        questions::Question,
     },
     node::Node,
-    tasks::logouts::REVOCATION_WAIT,
+    tasks::{logouts::REVOCATION_WAIT, purges::AwaitPurge},
 };
 
 /// Default time limit for a write.
@@ -273,7 +272,7 @@ async fn is_reached_on(member: &Member, id: NodeId, goal: Goal, limit: Duration)
                 asked.is_ok_and(|installed| installed >= revision)
             }
             Goal::Purged(number) => {
-                let question = Question::Purged { number };
+                let question = AwaitPurge(number);
                 peer_service::ask(consensus, identity, id, &question, left).await.is_ok()
             }
         };

@@ -175,7 +175,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     let nodes: Vec<Node> = (1..=NODES).map(|number| start(number, &dir)).collect::<anyhow::Result<_>>()?;
     let ended = tokio::select! {
         ended = play(&nodes, &dir) => ended,
-        () = crate::node::signal() => Ok(()),
+        () = crate::os::shutdown_signal() => Ok(()),
     };
     if ended.is_err() && temporary.is_some() {
         nodes.iter().for_each(print_end_of_log);

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::{
     admin,
     cli::{local, terminal},
-    node,
+    run,
     settings::RawSettings,
 };
 
@@ -56,7 +56,7 @@ async fn list_metrics(data: &Path) -> anyhow::Result<Vec<Value>> {
     settings.workers = 1;
     let registry = Registry::new();
     tokio::select! {
-        stopped = Box::pin(node::run(settings, registry.clone())) => {
+        stopped = Box::pin(run::run(settings, registry.clone())) => {
             stopped?;
             bail!("the node was stopped");
         }

@@ -33,7 +33,7 @@ pub(crate) async fn ask<T: DeserializeOwned>(
 }
 
 async fn send(data: &Path, method: Method, path: &str, body: Vec<u8>) -> anyhow::Result<(StatusCode, Bytes)> {
-    let socket = data.join(crate::node::SOCKET_FILE);
+    let socket = data.join(crate::os::data_dir::SOCKET_FILE);
     let stream =
         UnixStream::connect(&socket).await.with_context(|| format!("connect to {}", socket.display()))?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

@@ -15,8 +15,8 @@ use raft::Remains;
 pub(crate) use self::decryption::Key;
 use crate::{
     cluster::address,
-    identity::{self, Place},
-    node::lock,
+    identity::{self, NodeInfo},
+    os::data_dir::lock,
     settings::Settings,
     tokens,
 };
@@ -58,20 +58,20 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     }
     let Some(settings) = settings else { return Ok(()) };
     let data = settings.data.clone();
-    let (_lock, _) = (lock(&settings)?, must_be_empty(&data)?);
+    let (_lock, _) = (lock(&data)?, must_be_empty(&data)?);
     let advertise = settings
         .advertise
         .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
-    let place = Place { name: settings.name, advertise, admin: settings.admin_advertise };
+    let place = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise };
     let (identity, node) = identity::found_again(&data, &place, cluster, remains.node_id())?;
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
     // This comes last, because it makes the folder the data folder of a member.
     identity.store()?;
-    let socket = data.join(crate::node::SOCKET_FILE).display().to_string();
+    let socket = data.join(crate::os::data_dir::SOCKET_FILE).display().to_string();
     let _ = writeln!(
         io::stdout(),
         "{} is now the data folder of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\

@@ -58,7 +58,7 @@ pub(crate) use self::{
     seal::{Boot, LocalBoot, Session},
 };
 use crate::{
-    cluster::{counters::Counters, health_gossip::Findings},
+    cluster::{counters::Counters, health_gossip::HealthGossip},
     identity,
 };
 
@@ -148,7 +148,7 @@ impl Gossip {
         socket: UdpSocket,
         cluster: watch::Receiver<Arc<Cluster>>,
         facts: Facts,
-        (rates, findings): (Counters, Findings),
+        (rates, health): (Counters, HealthGossip),
         registry: &Registry,
     ) -> anyhow::Result<Self> {
         let metrics = Metrics::new(registry).context("gossip metrics")?;
@@ -167,7 +167,7 @@ impl Gossip {
             directory.members.clone(),
             metrics.clone(),
             heard.clone(),
-            (rates, findings),
+            (rates, health),
         );
         let transport = Sealed {
             socket,

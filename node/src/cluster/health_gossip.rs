@@ -32,7 +32,7 @@ const DATAGRAMS_MAX: usize = 32;
 
 /// Exchanges results of health checks with other nodes. Owned by the task that reads the gossip
 /// socket.
-pub(crate) struct Findings {
+pub(crate) struct HealthGossip {
     checks: Arc<gateway::Checks>,
     heard: BTreeMap<NodeId, Instant>,
     /// The nodes that share checks, as last set in the data plane: this node first.
@@ -46,7 +46,7 @@ pub(crate) struct Findings {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
-impl Findings {
+impl HealthGossip {
     /// Exchanges the results of `checks`.
     ///
     /// # Errors

@@ -36,7 +36,7 @@ pub(crate) use self::{
     group::Group, invitation::keep_invitation, service::JoinService, surplus::remove_surplus,
 };
 use crate::{
-    identity::{self, Error, Key, NodeIdentity, Place},
+    identity::{self, Error, Key, NodeIdentity, NodeInfo},
     tokens::{self, JoinSecret},
 };
 
@@ -79,7 +79,7 @@ pub(crate) async fn join(
     data: &Path,
     address: &str,
     invitation: &Invitation<'_>,
-    place: &Place,
+    place: &NodeInfo,
     listener: &TcpListener,
 ) -> Result<NodeIdentity, Error> {
     let token = match invitation {

@@ -1,36 +1,45 @@
-//! A member of a cluster: Raft, gossip, certificate renewal and the other tasks that start and stop
-//! together.
+//! A member of a cluster: Raft, the peer port, gossip, and the tasks that stop with them.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
+use futures::future::join_all;
 use model::{
-    Change, Config, NodeId, Revision, Violation,
+    NodeId, Revision,
     cluster::{Cluster, ClusterChange},
-    feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
 };
-use raft::{Admission, Command, Consensus, OnRefusal, Storage};
+use raft::{Consensus, OnRefusal, Storage};
 use tokio::{
     net::{TcpListener, UdpSocket},
-    sync::{mpsc, watch},
+    sync::{RwLock, watch},
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
 
+use super::{
+    admission::Checks,
+    counters::{Counters, View},
+    gossip::{self, Ask, Facts, Gossip, LocalBoot, RemovedSenderLog},
+    health_gossip::HealthGossip,
+    peer_service,
+    questions::{Answers, Question, Responders},
+};
 use crate::{
-    auth_failures::{PEER_PORT, RefusedLogins},
-    cluster::{
-        counters::{Counters, View},
-        gossip::{self, Ask, Facts, Gossip, LocalBoot, RemovedSenderLog},
-        health_gossip::Findings,
-        peer_service,
-        questions::Answering,
-    },
-    identity::{NodeIdentity, Place, renew},
+    auth_failures::{AuthFailures, PEER_PORT},
+    identity::NodeIdentity,
     os::descriptors::Descriptors,
     settings::Settings,
-    tasks::{clocks, expiry, lease, listing::Listing, logouts, quotas, rotation},
 };
+
+/// How long a node waits for the answers of the others by default.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The member, while this node is in a cluster. The member can't stop while a reader holds the lock.
+pub(crate) type Membership = Arc<RwLock<Option<Member>>>;
 
 /// The peer port: Raft and joining over TCP, gossip over UDP.
 pub(crate) struct PeerPort {
@@ -57,75 +66,26 @@ pub(crate) struct Member {
     pub(crate) limits: Arc<View>,
     /// When this process joined the other members.
     pub(crate) since: Instant,
+    /// Identifies this start of the process.
+    pub(crate) boot: LocalBoot,
+    /// The reason, once a task of the member has failed permanently.
+    pub(crate) failed: watch::Sender<Option<String>>,
+    responders: Responders,
     stop: CancellationToken,
-    failed: watch::Sender<Option<String>>,
     tasks: JoinSet<anyhow::Result<()>>,
 }
 
 /// The parts of the node that a member uses.
 pub(crate) struct MemberContext<'a> {
     pub(crate) counters: Counters,
-    pub(crate) findings: Findings,
-    pub(crate) logouts: mpsc::Receiver<gateway::Logout>,
+    pub(crate) health: HealthGossip,
     pub(crate) settings: &'a Settings,
     pub(crate) installed: watch::Receiver<Revision>,
-    pub(crate) lease: &'a Arc<gateway::Lease>,
     pub(crate) registry: &'a gateway::Registry,
-    pub(crate) logins: &'a Arc<RefusedLogins>,
-    pub(crate) answering: Answering,
+    pub(crate) auth_failures: &'a Arc<AuthFailures>,
+    pub(crate) responders: Responders,
     pub(crate) facts: Facts,
-    pub(crate) place: Place,
     pub(crate) descriptors: Descriptors,
-}
-
-/// Checks changes on the leader by the rules of the model and the data plane.
-struct Checks;
-
-impl Admission for Checks {
-    fn check(&self, config: &Config, change: &Change) -> Vec<Violation> {
-        violations(config, change)
-    }
-
-    fn feature_level(&self, command: &Command) -> FeatureLevel {
-        match command {
-            // The new feature of the later release that a debug build can simulate.
-            Command::Cluster(ClusterChange::Freeze { .. }) if supported_level() > FEATURE_LEVEL => {
-                FeatureLevel { level: supported_level(), version: "99.0.0".to_owned() }
-            }
-            _ => FeatureLevel::first_release(),
-        }
-    }
-}
-
-/// Returns all violations that the model and the data plane find in a change, ordered by path. A
-/// violation found by the data plane is left out if the model has found one at the same path, or
-/// one with the same message at a part of that path.
-///
-/// The check blocks this thread, and runs on another one with a small stack.
-pub(crate) fn violations(config: &Config, change: &Change) -> Vec<Violation> {
-    panics::with_stack("check", panics::CHECK_STACK_BYTES, || find_violations(config, change))
-}
-
-fn find_violations(config: &Config, change: &Change) -> Vec<Violation> {
-    let mut violations = model::check::check(config, change);
-    let found: BTreeSet<(String, String)> =
-        violations.iter().map(|found| (found.path.clone(), found.message.clone())).collect();
-    let is_found = |violation: &Violation| {
-        let part = format!("{}.", violation.path);
-        let at = |path: &str| found.range((path.to_owned(), String::new())..);
-        at(&violation.path).next().is_some_and(|(path, _)| *path == violation.path)
-            || at(&part)
-                .take_while(|(path, _)| path.starts_with(&part))
-                .any(|(_, same)| *same == violation.message)
-    };
-    violations.extend(
-        gateway::check(&gateway::standard_policies(), config, change)
-            .into_iter()
-            .filter(|violation| !is_found(violation)),
-    );
-    violations.sort();
-    violations.dedup();
-    violations
 }
 
 impl Member {
@@ -150,14 +110,20 @@ impl Member {
         let consensus = Consensus::start(storage, who, &tls, members, Arc::new(Checks), settings).await?;
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         let boot = gossip::begin(&context.settings.data)?;
-        let (installed, logins) = (context.installed.clone(), context.logins.clone());
-        let (answering, secret) = (context.answering, context.settings.join_secret.clone());
-        let routes =
-            peer_service::routes(&consensus, &identity, boot.clone(), installed, answering, (logins, secret));
+        let (installed, auth_failures) = (context.installed.clone(), context.auth_failures.clone());
+        let (responders, secret) = (context.responders.clone(), context.settings.join_secret.clone());
+        let routes = peer_service::routes(
+            &consensus,
+            &identity,
+            boot.clone(),
+            installed,
+            responders,
+            (auth_failures, secret),
+        );
         let (serving, stopping) = (consensus.clone(), stop.clone());
-        let logins = context.logins.clone();
+        let auth_failures = context.auth_failures.clone();
         let on_refusal: OnRefusal =
-            Arc::new(move |address, reason| logins.refuse(PEER_PORT, address, None, reason));
+            Arc::new(move |address, reason| auth_failures.refuse(PEER_PORT, address, None, reason));
         let failed = watch::Sender::new(None);
         let failing = failed.clone();
         tasks.spawn(async move {
@@ -171,82 +137,95 @@ impl Member {
             let address = context.facts.advertise.clone();
             consensus.form(&address, form).await.context("form the cluster")?;
         }
-        let keeping = renew::keep_renewed(identity.clone(), cluster.clone(), stop.clone());
-        tasks.spawn(async move {
-            keeping.await;
-            Ok(())
-        });
-        let keeping =
-            lease::keep(consensus.clone(), context.installed.clone(), context.lease.clone(), stop.clone());
-        tasks.spawn(async move {
-            keeping.await;
-            Ok(())
-        });
-        let gauge = clocks::register_metric(context.registry).context("metrics of clocks")?;
-        let (offsets, stopping) = (consensus.clock_offsets(), stop.clone());
-        tasks.spawn(async move {
-            tokio::select! {
-                () = clocks::watch(gauge, offsets) => {}
-                () = stopping.cancelled() => {}
-            }
-            Ok(())
-        });
-        tasks.spawn(restarted(expiry::keep, consensus.clone(), identity.node_id, stop.clone()));
-        tasks.spawn(restarted(rotation::keep, consensus.clone(), identity.node_id, stop.clone()));
-        let keeping = logouts::keep(
-            consensus.clone(),
-            identity.clone(),
-            context.installed,
-            context.logouts,
-            stop.clone(),
-        );
-        tasks.spawn(async move {
-            keeping.await;
-            Ok(())
-        });
         let limits = context.counters.view();
         let mut counters = context.counters;
         counters.follow(consensus.usage(), cluster.borrow().nodes.len());
-        let keeping = quotas::keep(consensus.clone(), limits.clone(), stop.clone());
-        tasks.spawn(async move {
-            keeping.await;
-            Ok(())
-        });
-        let listing = Listing {
-            consensus: consensus.clone(),
-            identity: identity.clone(),
-            boot: boot.clone(),
-            place: context.place,
-        };
-        let (listed, stopping, failing) = (cluster.clone(), stop.clone(), failed.clone());
-        tasks.spawn(async move {
-            tokio::select! {
-                duplicate = listing.keep(listed) => drop(failing.send_replace(Some(duplicate.to_string()))),
-                () = stopping.cancelled() => {}
-            }
-            Ok(())
-        });
         let asking = ask(&consensus, &identity, &boot);
         let members = consensus.clone();
         let starting = Gossip::start(
             identity.node_id,
             &identity.cluster_id,
-            boot,
+            boot.clone(),
             asking,
             RemovedSenderLog::new(move |node| members.is_gone(node)),
             port.udp,
             cluster,
             context.facts,
-            (counters, context.findings),
+            (counters, context.health),
             context.registry,
         );
         // On the heap, since the future contains everything that gossip is made of.
         let gossip = Box::pin(starting).await.context("start gossip")?;
         tracing::info!(address = %gossip.address(), "gossiping");
-        Ok(Self { consensus, identity, gossip, limits, since: Instant::now(), stop, failed, tasks })
+        Ok(Self {
+            consensus,
+            identity,
+            gossip,
+            limits,
+            since: Instant::now(),
+            boot,
+            failed,
+            responders: context.responders,
+            stop,
+            tasks,
+        })
     }
 
-    /// Returns the reason when a part has failed for good. Then the process must end.
+    /// Runs a task that ends by itself after [`Self::stopping`]. [`Self::stop`] waits for it.
+    pub(crate) fn spawn(&mut self, task: impl Future + Send + 'static) {
+        self.tasks.spawn(async move {
+            task.await;
+            Ok(())
+        });
+    }
+
+    /// Cancelled when the tasks of the member must end.
+    pub(crate) fn stopping(&self) -> &CancellationToken {
+        &self.stop
+    }
+
+    /// Asks all members at the same time, this node included.
+    pub(crate) async fn ask<Q: Question>(&self, question: &Q) -> Answers<Q::Answer> {
+        self.ask_within(question, ANSWER_TIMEOUT).await
+    }
+
+    /// Like [`Self::ask`], with another time limit.
+    pub(crate) async fn ask_within<Q: Question>(&self, question: &Q, limit: Duration) -> Answers<Q::Answer> {
+        self.ask_except(question, limit, &[]).await
+    }
+
+    /// Like [`Self::ask_within`], but does not wait again for members that have just been `silent`.
+    /// They count as silent again.
+    pub(crate) async fn ask_except<Q: Question>(
+        &self,
+        question: &Q,
+        limit: Duration,
+        silent: &[NodeId],
+    ) -> Answers<Q::Answer> {
+        let me = self.identity.node_id;
+        let mut asked = others(&self.consensus.cluster().borrow(), me);
+        let silent: Vec<NodeId> = asked.extract_if(.., |id| silent.contains(id)).collect();
+        let asking = asked.into_iter().map(|id| async move {
+            let answer = peer_service::ask(&self.consensus, &self.identity, id, question, limit).await;
+            (id, answer.map_err(anyhow::Error::from))
+        });
+        let (mut results, own) = futures::join!(join_all(asking), self.responders.ask(question));
+        results.push((me, own));
+        let mut answers = Answers { answers: BTreeMap::new(), silent };
+        for (id, result) in results {
+            match result {
+                Ok(answer) => drop(answers.answers.insert(id, answer)),
+                Err(reason) => {
+                    tracing::debug!(node = %id, %reason, "a member has not answered a question");
+                    answers.silent.push(id);
+                }
+            }
+        }
+        answers.silent.sort_unstable();
+        answers
+    }
+
+    /// Returns the reason when a part has failed permanently. Then the process must end.
     pub(crate) fn failure(&self) -> impl Future<Output = String> + use<> {
         let (mut consensus, mut gossip) = (self.consensus.fatal(), self.gossip.failed());
         let mut other = self.failed.subscribe();
@@ -259,10 +238,9 @@ impl Member {
         }
     }
 
-    /// Reports the usage of quotas, transfers the leadership, leaves gossip, and stops.
-    /// Acknowledged writes are already on the disk.
+    /// Transfers the leadership, leaves gossip, and stops. Acknowledged writes are already on the
+    /// disk.
     pub(crate) async fn stop(mut self) {
-        quotas::report_last(&self.consensus, &self.limits).await;
         if let Err(error) = self.consensus.shutdown().await {
             tracing::warn!(%error, "consensus did not stop cleanly");
         }
@@ -275,18 +253,6 @@ impl Member {
             }
         }
     }
-}
-
-/// Runs a task of the leader until `stop`, and starts it again after a panic. Otherwise the same config
-/// would end one leader after the other.
-async fn restarted<F: Future<Output = ()>>(
-    start: fn(Consensus, NodeId, CancellationToken) -> F,
-    consensus: Consensus,
-    me: NodeId,
-    stop: CancellationToken,
-) -> anyhow::Result<()> {
-    stop.run_until_cancelled(panics::restart(|| start(consensus.clone(), me, stop.clone()))).await;
-    Ok(())
 }
 
 /// Returns the function that asks other members for their current session.
@@ -310,24 +276,4 @@ pub(crate) async fn first_reason(why: &mut watch::Receiver<Option<String>>) -> S
 /// The members besides this node.
 pub(crate) fn others(cluster: &Cluster, me: NodeId) -> Vec<NodeId> {
     cluster.nodes.keys().copied().filter(|id| *id != me).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use model::{Kind, Name, Op, document};
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_violation_that_both_find_is_reported_once() {
-        let spec = json!({"targets": [{"address": "10.0.0.1"}]});
-        let name = Name::new("u").unwrap();
-        let doc = document::canonical(&spec);
-        let change = Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Upstream, name, doc }] };
-        assert!(!gateway::check(&gateway::standard_policies(), &Config::default(), &change).is_empty());
-        let found = violations(&Config::default(), &change);
-        let places: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
-        assert_eq!(places, ["upstreams.u.targets[0].address"], "{found:?}");
-    }
 }

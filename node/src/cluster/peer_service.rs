@@ -16,11 +16,11 @@ use tokio::{sync::watch, time::timeout};
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::{
-    auth_failures::RefusedLogins,
+    auth_failures::AuthFailures,
     cluster::{
         gossip::{Boot, LocalBoot, Session},
         join::{Group, JoinService, code_of, status},
-        questions::{Answering, Question},
+        questions::{self, Question, Responders},
     },
     identity::{Error, NodeIdentity},
     tokens::JoinSecret,
@@ -42,14 +42,14 @@ pub(crate) fn routes(
     identity: &NodeIdentity,
     boot: LocalBoot,
     installed: watch::Receiver<Revision>,
-    answering: Answering,
-    (logins, secret): (Arc<RefusedLogins>, Option<JoinSecret>),
+    responders: Responders,
+    (auth_failures, secret): (Arc<AuthFailures>, Option<JoinSecret>),
 ) -> tonic::service::Routes {
     let cluster = consensus.cluster();
     let by_key: Caller = |extensions| extensions.get::<raft::PeerId>().map(|peer| peer.0);
-    let joins = JoinService::new(consensus.clone(), identity.clone(), cluster.clone(), logins, secret);
+    let joins = JoinService::new(consensus.clone(), identity.clone(), cluster.clone(), auth_failures, secret);
     let identity = identity.clone();
-    let peers = PeerService { identity, cluster, boot, installed, answering, caller: by_key };
+    let peers = PeerService { identity, cluster, boot, installed, responders, caller: by_key };
     tonic::service::Routes::new(joins.server()).add_service(peers.server())
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct PeerService {
     pub(crate) boot: LocalBoot,
     /// The revision that the data plane of this node has installed.
     pub(crate) installed: watch::Receiver<Revision>,
-    pub(crate) answering: Answering,
+    pub(crate) responders: Responders,
     pub(crate) caller: Caller,
 }
 
@@ -106,10 +106,10 @@ impl Peer for PeerService {
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
         self.caller(&request, request.get_ref().header.as_ref())?;
-        let question: Question = serde_json::from_slice(&request.get_ref().question).map_err(|error| {
+        let pending = self.responders.respond(&request.get_ref().question).map_err(|error| {
             Status::unimplemented(format!("this node does not know the question: {error}"))
         })?;
-        let answer = (self.answering)(question).await.map_err(|reason| status(Code::Unavailable, reason))?;
+        let answer = pending.await.map_err(|reason| status(Code::Unavailable, reason))?;
         Ok(Response::new(AskReply { answer: answer.into() }))
     }
 
@@ -150,32 +150,34 @@ pub(crate) async fn await_installed<G: Group>(
     revision: Revision,
     limit: Duration,
 ) -> Result<Revision, Error> {
-    let channel = group.channel(node).map_err(|error| of_raft(&error))?;
+    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
     let request = AwaitRequest {
         header: Some(header(identity, node)),
         revision: revision.0,
         timeout_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
     };
     let mut client = PeerClient::new(channel);
-    let reply = timeout(limit, client.await_installed(request)).await.map_err(|_| late(node, limit))?;
-    reply.map(|reply| Revision(reply.into_inner().installed)).map_err(|status| of_status(&status))
+    let reply = timeout(limit, client.await_installed(request)).await.map_err(|_| timed_out(node, limit))?;
+    reply.map(|reply| Revision(reply.into_inner().installed)).map_err(|status| from_status(&status))
 }
 
-/// Asks another member a question. Returns the answer in JSON.
-pub(crate) async fn ask<G: Group>(
+/// Asks another member a question.
+pub(crate) async fn ask<G: Group, Q: Question>(
     group: &G,
     identity: &NodeIdentity,
     node: NodeId,
-    question: &Question,
+    question: &Q,
     limit: Duration,
-) -> Result<Vec<u8>, Error> {
-    let channel = group.channel(node).map_err(|error| of_raft(&error))?;
-    let question = serde_json::to_vec(question)
-        .map_err(|error| Error::Refused { code: Code::Invalid, reason: error.to_string() })?;
+) -> Result<Q::Answer, Error> {
+    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
+    let invalid =
+        |error: serde_json::Error| Error::Refused { code: Code::Invalid, reason: error.to_string() };
+    let question = questions::encode(question).map_err(invalid)?;
     let request = AskRequest { header: Some(header(identity, node)), question: question.into() };
     let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
-    let reply = timeout(limit, client.ask(request)).await.map_err(|_| late(node, limit))?;
-    reply.map(|reply| reply.into_inner().answer.into()).map_err(|status| of_status(&status))
+    let reply = timeout(limit, client.ask(request)).await.map_err(|_| timed_out(node, limit))?;
+    serde_json::from_slice(&reply.map_err(|status| from_status(&status))?.into_inner().answer)
+        .map_err(invalid)
 }
 
 /// Asks another member for its present start, and for the secret that opens its datagrams.
@@ -185,22 +187,23 @@ pub(crate) async fn confirm_start<G: Group>(
     node: NodeId,
     boot: &LocalBoot,
 ) -> Result<Session, Error> {
-    let channel = group.channel(node).map_err(|error| of_raft(&error))?;
+    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
     let request =
         ConfirmStartRequest { header: Some(header(identity, node)), caller_nonce: boot.boot().nonce };
-    let reply = PeerClient::new(channel).confirm_start(request).await.map_err(|status| of_status(&status))?;
+    let reply =
+        PeerClient::new(channel).confirm_start(request).await.map_err(|status| from_status(&status))?;
     let ConfirmStartReply { started_ms, nonce, secret } = reply.into_inner();
     Ok(Session { boot: Boot { started_ms, nonce }, secret: secret.to_vec() })
 }
 
-fn late(node: NodeId, limit: Duration) -> Error {
+fn timed_out(node: NodeId, limit: Duration) -> Error {
     Error::Unreachable { address: format!("node {node}"), reason: format!("no answer within {limit:?}") }
 }
 
-fn of_raft(error: &raft::Error) -> Error {
+fn from_raft(error: &raft::Error) -> Error {
     Error::Refused { code: error.code(), reason: error.to_string() }
 }
 
-fn of_status(status: &Status) -> Error {
+fn from_status(status: &Status) -> Error {
     Error::Refused { code: code_of(status), reason: status.message().to_owned() }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use model::{Revision, api::ProblemKind};
 
-use super::{Finding, Visit};
+use super::{Doctor, Finding, Visit};
 use crate::{cluster::member::Member, node::Node};
 
 /// How long a node may take to use a new revision.
@@ -32,19 +32,19 @@ impl Lag {
 }
 
 /// Notes which revision the node uses now. Returns the newest one if the node is too far behind.
-pub(super) fn look(node: &Node, member: &Member) -> Option<Revision> {
+pub(super) fn look(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
     let leader = member.consensus.status().leader;
     let peers = member.gossip.peers();
     let announced = peers.iter().find(|peer| Some(peer.node_id) == leader);
     let announced = announced.and_then(|leader| leader.facts.as_ref()).map(|facts| facts.applied);
     let newest = member.consensus.config().borrow().revision.max(announced.unwrap_or_default());
     let installed = *node.installed.borrow();
-    let mut lag = node.doctor.lag.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lag = doctor.lag.lock().unwrap_or_else(PoisonError::into_inner);
     lag.note(installed, newest, Instant::now()).map(|_| newest)
 }
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
-    let (newest, installed) = (look(visit.node, visit.member), *visit.node.installed.borrow());
+    let (newest, installed) = (look(visit.doctor, visit.node, visit.member), *visit.node.installed.borrow());
     let (what, next) = match (panic_location(visit.node), newest) {
         (Some(location), _) => (
             format!(

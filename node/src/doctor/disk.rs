@@ -5,8 +5,8 @@ use std::sync::PoisonError;
 use model::api::ProblemKind;
 use raft::SyncCounts;
 
-use super::{Finding, Visit};
-use crate::{cluster::member::Member, node::Node};
+use super::{Doctor, Finding, Visit};
+use crate::cluster::member::Member;
 
 /// With less free space, a problem is reported, in bytes.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -29,8 +29,8 @@ impl SyncWindow {
 }
 
 /// Begins the next minute of syncs.
-pub(super) fn look(node: &Node, member: &Member) {
-    let mut window = node.doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
+pub(super) fn look(doctor: &Doctor, member: &Member) {
+    let mut window = doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
     *window = SyncWindow { before: window.last, last: member.consensus.syncs() };
 }
 
@@ -55,7 +55,7 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
             ));
         }
     }
-    let window = visit.node.doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
+    let window = visit.doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
     if window.is_slow(visit.member.consensus.syncs()) {
         found.push(Finding::new(
             ProblemKind::DiskSlow,

@@ -11,8 +11,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
 
-fn place() -> Place {
-    Place {
+fn place() -> NodeInfo {
+    NodeInfo {
         name: "one".to_owned(),
         advertise: "gateway-1.example:7080".to_owned(),
         admin: "[2001:db8::1]:9080".to_owned(),

@@ -1,5 +1,5 @@
-//! Protects the data folder. It contains secrets of the cluster, so only the node's user may enter
-//! it.
+//! The data directory, with its lock and the admin socket. It contains secrets of the cluster, so
+//! only the node's user may enter it.
 
 use std::{
     fs::{self, DirBuilder, Permissions},
@@ -7,6 +7,12 @@ use std::{
     os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
 };
+
+use anyhow::{Context, bail};
+use tokio::net::UnixListener;
+
+/// The name of the admin socket in the data directory.
+pub(crate) const SOCKET_FILE: &str = "admin.sock";
 
 /// The permission bits of all users except the owner.
 const OTHERS: u32 = 0o077;
@@ -75,6 +81,31 @@ fn close(path: &Path) {
     if found.is_dir() {
         fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| close(&entry.path()));
     }
+}
+
+/// Locks the data folder. Creates it if it is missing, and makes it private.
+///
+/// # Errors
+/// Fails if another process uses the folder, or the folder can't be used.
+pub(crate) fn lock(data: &Path) -> anyhow::Result<fs::File> {
+    let what = || format!("use the data folder {}", data.display());
+    make_private(data).with_context(what)?;
+    let file = fs::File::create(data.join("lock")).with_context(what)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(fs::TryLockError::WouldBlock) => bail!("{} is in use by another gwnode", data.display()),
+        Err(fs::TryLockError::Error(error)) => Err(error).with_context(what),
+    }
+}
+
+/// Opens the local socket for the admin API.
+pub(crate) fn listen(path: &Path) -> anyhow::Result<UnixListener> {
+    let what = || format!("listen on {}", path.display());
+    // A process that was killed leaves its socket behind. The lock shows that it no longer runs.
+    let _ = fs::remove_file(path);
+    let listener = UnixListener::bind(path).with_context(what)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600)).with_context(what)?;
+    Ok(listener)
 }
 
 #[cfg(test)]

@@ -16,13 +16,17 @@ use std::{
 use anyhow::{Context, bail};
 use gateway::CertificateInfo;
 use instant_acme::ChallengeType;
-use model::{Acme, Certificate, Kind, Name, Op, document};
+use model::{Acme, Certificate, Kind, Name, Op, Revision, document};
 use raft::{Edit, Expect, Role};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+use tokio::sync::watch;
 
-pub(crate) use self::account::deactivate_accounts;
 use self::{account::Accounts, order::Issued};
-use crate::{cluster::member::Member, identity::now_ms, node::Node};
+pub(crate) use self::{account::deactivate_accounts, order::add_responders};
+use crate::{
+    cluster::member::{Member, Membership},
+    identity::now_ms,
+};
 
 /// The author of new certificates in the audit log.
 const AUTHOR: &str = "acme";
@@ -77,19 +81,13 @@ impl Attempts {
     }
 
     /// Orders the certificate, unless an earlier attempt has got it, and stores it.
-    async fn attempt(
-        &mut self,
-        node: &Node,
-        member: &Member,
-        accounts: &mut Accounts,
-        name: &Name,
-    ) -> anyhow::Result<()> {
+    async fn attempt(&mut self, member: &Member, accounts: &mut Accounts, name: &Name) -> anyhow::Result<()> {
         // If one port is blocked, the other one may be open.
         let kind =
             if self.failures.is_multiple_of(2) { ChallengeType::Http01 } else { ChallengeType::TlsAlpn01 };
         let issued = match self.unstored.take() {
             Some(issued) => issued,
-            None => order::order(node, member, accounts, &self.hosts, &self.acme, kind).await?,
+            None => order::order(member, accounts, &self.hosts, &self.acme, kind).await?,
         };
         let config = member.consensus.config().borrow().clone();
         let Some(entry) = config.certificates.get(name).filter(|entry| self.is_for(&entry.spec)) else {
@@ -132,33 +130,29 @@ impl Attempts {
     }
 }
 
-/// Orders certificates while this node is the leader, until the node stops.
-pub(crate) async fn keep(node: Arc<Node>) {
+/// Orders certificates while this node is the leader. `installed` is the revision that it serves.
+pub(crate) async fn keep(
+    membership: Membership,
+    mut installed: watch::Receiver<Revision>,
+    failed: Arc<FailedOrders>,
+) {
     let (mut attempts, mut accounts) = (BTreeMap::new(), Accounts::default());
-    let mut installed = node.installed.clone();
-    let stop = node.stopping().clone();
-    let ordering = async {
-        loop {
-            match &*node.member.read().await {
-                Some(member) if member.consensus.status().role == Role::Leader => {
-                    order_due(&node, member, &mut accounts, &mut attempts).await;
-                }
-                _ => node.failed_orders.replace(&BTreeMap::new()),
+    loop {
+        match &*membership.read().await {
+            Some(member) if member.consensus.status().role == Role::Leader => {
+                order_due(&failed, member, &mut accounts, &mut attempts).await;
             }
-            // A change of the config can bring a new order. The channel closes when the node drains.
-            if matches!(tokio::time::timeout(INTERVAL, installed.changed()).await, Ok(Err(_))) {
-                return;
-            }
+            _ => failed.replace(&BTreeMap::new()),
         }
-    };
-    tokio::select! {
-        () = ordering => {}
-        () = stop.cancelled() => {}
+        // A change of the config can bring a new order. The channel closes when the node drains.
+        if matches!(tokio::time::timeout(INTERVAL, installed.changed()).await, Ok(Err(_))) {
+            return;
+        }
     }
 }
 
 async fn order_due(
-    node: &Node,
+    failed: &FailedOrders,
     member: &Member,
     accounts: &mut Accounts,
     attempts: &mut BTreeMap<Name, Attempts>,
@@ -168,7 +162,7 @@ async fn order_due(
         let entry = config.certificates.get(name);
         entry.is_some_and(|entry| made.is_for(&entry.spec) && is_due(&entry.spec, now_ms() / 1_000))
     });
-    node.failed_orders.replace(attempts);
+    failed.replace(attempts);
     for (name, entry) in &config.certificates {
         let Some(acme) = entry.spec.acme.as_ref().filter(|_| is_due(&entry.spec, now_ms() / 1_000)) else {
             continue;
@@ -177,11 +171,11 @@ async fn order_due(
         if Instant::now() < made.next_at || member.consensus.status().role != Role::Leader {
             continue;
         }
-        match made.attempt(node, member, accounts, name).await {
+        match made.attempt(member, accounts, name).await {
             Ok(()) => drop(attempts.remove(name)),
             Err(error) => made.fail(name, &error),
         }
-        node.failed_orders.replace(attempts);
+        failed.replace(attempts);
     }
 }
 

@@ -1,20 +1,20 @@
 //! Gives the audit log to the data plane while this node is the leader, for the sinks that want it.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use gateway::AuditLog;
 use tokio::sync::watch;
 
-use crate::node::Node;
+use crate::cluster::member::Membership;
 
 /// How often the node looks for new records.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Keeps `to` up to date until the node stops.
-pub(crate) async fn publish(node: Arc<Node>, to: watch::Sender<AuditLog>) {
-    let stop = node.stopping().clone();
-    while tokio::time::timeout(INTERVAL, stop.cancelled()).await.is_err() {
-        let member = node.member.read().await;
+/// Keeps `to` up to date.
+pub(crate) async fn publish(membership: Membership, to: watch::Sender<AuditLog>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let member = membership.read().await;
         let leader = member
             .as_ref()
             .filter(|member| member.consensus.status().leader == Some(member.identity.node_id));

@@ -1,11 +1,11 @@
 //! Warns about certificates that expire soon.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use gateway::CertificateInfo;
 use model::Config;
 
-use crate::{identity, node::Node};
+use crate::{cluster::member::Membership, identity};
 
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(12 * 3_600);
@@ -14,18 +14,13 @@ const SOON_S: u64 = 14 * 86_400;
 /// The most warnings per check.
 const NAMED_MAX: usize = 20;
 
-/// Checks the certificates at intervals, and once when the config of a cluster arrives, until the
-/// node stops.
-pub(crate) async fn watch(node: Arc<Node>) {
-    let stop = node.stopping().clone();
+/// Checks the certificates at intervals, and once when the config of a cluster arrives.
+pub(crate) async fn watch(membership: Membership) {
     let mut wait = Duration::from_secs(10);
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(wait) => {}
-        }
+        tokio::time::sleep(wait).await;
         wait = INTERVAL;
-        let config = match &*node.member.read().await {
+        let config = match &*membership.read().await {
             Some(member) => member.consensus.config().borrow().clone(),
             None => continue,
         };

@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::{
     cluster::{gossip::LocalBoot, peer_service},
-    identity::{NodeIdentity, Place},
+    identity::{NodeIdentity, NodeInfo},
 };
 
 /// Time limit for committing the change.
@@ -44,7 +44,7 @@ pub(crate) struct Listing {
     pub(crate) consensus: Consensus,
     pub(crate) identity: NodeIdentity,
     pub(crate) boot: LocalBoot,
-    pub(crate) place: Place,
+    pub(crate) info: NodeInfo,
 }
 
 impl Listing {
@@ -58,7 +58,7 @@ impl Listing {
             // This is checked once at every start, before the node changes its address, because a
             // copy of the node may have the same settings.
             if let Some(listed) = &listed
-                && (is_first || listed.address != self.place.advertise)
+                && (is_first || listed.address != self.info.advertise)
             {
                 if let Some(duplicate) = self.duplicate(&listed.address).await {
                     return duplicate;
@@ -66,7 +66,7 @@ impl Listing {
                 is_first = false;
             }
             if let Some(listed) = listed
-                && let entry = entry(&self.place, &listed)
+                && let entry = entry(&self.info, &listed)
                 && entry != listed
             {
                 match self.update_or_release_address(entry, &listed.address).await {
@@ -119,12 +119,12 @@ impl Listing {
     }
 }
 
-/// The entry that this node should have in place of `listed`.
-fn entry(place: &Place, listed: &Node) -> Node {
+/// The entry that this node should have in info of `listed`.
+fn entry(info: &NodeInfo, listed: &Node) -> Node {
     Node {
-        name: place.name.clone(),
-        address: place.advertise.clone(),
-        admin: place.admin.clone(),
+        name: info.name.clone(),
+        address: info.advertise.clone(),
+        admin: info.admin.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ..listed.clone()
     }

@@ -6,15 +6,13 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use gateway::{Mark, NodeCache, PurgeKind};
 use model::{Purge, Purges};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::{
-    cluster::{
-        member::{Member, others},
-        peer_service,
-        questions::Question,
-    },
-    node::Node,
+use crate::cluster::{
+    member::{Member, Membership, others},
+    peer_service,
+    questions::{Question, Responders},
 };
 
 /// The most changed pages that wait. Further ones stay in the caches of other nodes until they expire.
@@ -28,8 +26,41 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most announcements that wait for an answer. Nodes that don't answer must not use up memory.
 const ANNOUNCEMENTS_MAX: usize = 256;
 
-/// Applies these purges.
-pub(crate) fn apply(cache: &NodeCache, purges: &[Purge]) {
+/// Makes a node drop the pages that clients have changed.
+#[derive(Clone, Serialize, Deserialize)]
+struct DropPages(Vec<Purge>);
+
+impl Question for DropPages {
+    const NAME: &'static str = "drop_pages";
+    type Answer = ();
+}
+
+/// A node answers this when it has applied all purges up to this number.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AwaitPurge(pub(crate) u64);
+
+impl Question for AwaitPurge {
+    const NAME: &'static str = "await_purge";
+    type Answer = ();
+}
+
+/// Adds the responders for purges. `applied` is the number of the newest applied purge.
+pub(crate) fn add_responders(
+    responders: &mut Responders,
+    cache: &Arc<NodeCache>,
+    applied: &watch::Receiver<u64>,
+) {
+    responders.add(cache, |cache, DropPages(purges): DropPages| async move {
+        apply(&cache, &purges);
+        Ok(())
+    });
+    responders.add(applied, |mut applied, AwaitPurge(number): AwaitPurge| async move {
+        let reached = applied.wait_for(|newest| *newest >= number).await;
+        reached.map(drop).map_err(|_| "the node is stopping".to_owned())
+    });
+}
+
+fn apply(cache: &NodeCache, purges: &[Purge]) {
     for purge in purges {
         let kind = if purge.is_soft { PurgeKind::Soft } else { PurgeKind::Hard };
         cache.purges.add(Mark::from_bytes(purge.mark), kind);
@@ -37,9 +68,8 @@ pub(crate) fn apply(cache: &NodeCache, purges: &[Purge]) {
 }
 
 /// Applies all purges of the cluster, and announces the number of the newest in `applied`. Its first
-/// value is the number of the newest purge before this process was started. Ends with the node.
+/// value is the number of the newest purge before this process was started.
 pub(crate) async fn follow(
-    node: Arc<Node>,
     cache: Arc<NodeCache>,
     mut purges: watch::Receiver<Purges>,
     applied: watch::Sender<u64>,
@@ -53,38 +83,33 @@ pub(crate) async fn follow(
             }
             applied.send_replace(known.newest());
         }
-        tokio::select! {
-            changed = purges.changed() => if changed.is_err() { return },
-            () = node.stopping().cancelled() => return,
+        if purges.changed().await.is_err() {
+            return;
         }
     }
 }
 
-/// Announces the pages that clients of this node have changed. Ends with the node.
-pub(crate) async fn announce(node: Arc<Node>, mut changed: mpsc::Receiver<Mark>) {
-    let places = Arc::new(Semaphore::new(ANNOUNCEMENTS_MAX));
+/// Announces the pages that clients of this node have changed.
+pub(crate) async fn announce(membership: Membership, mut changed: mpsc::Receiver<Mark>) {
+    let permits = Arc::new(Semaphore::new(ANNOUNCEMENTS_MAX));
     loop {
         let mut marks = Vec::new();
-        let count = tokio::select! {
-            count = changed.recv_many(&mut marks, BATCH_MAX) => count,
-            () = node.stopping().cancelled() => return,
-        };
-        if count == 0 {
+        if changed.recv_many(&mut marks, BATCH_MAX).await == 0 {
             return;
         }
         let marks: HashSet<Mark> = marks.into_iter().collect();
         let purges = marks.into_iter().map(|mark| Purge { mark: mark.to_bytes(), is_soft: false }).collect();
-        if let Some(member) = &*node.member.read().await {
-            tell(member, &Question::Purge { purges }, &places);
+        if let Some(member) = &*membership.read().await {
+            notify_others(member, &DropPages(purges), &permits);
         }
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
 /// Asks all other members to apply purges, and does not wait for their answers.
-fn tell(member: &Member, question: &Question, places: &Arc<Semaphore>) {
+fn notify_others(member: &Member, question: &DropPages, permits: &Arc<Semaphore>) {
     for id in others(&member.consensus.cluster().borrow(), member.identity.node_id) {
-        let Ok(place) = places.clone().try_acquire_owned() else {
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
             tracing::debug!(node = %id, "a member does not hear which pages were changed: too many answers are missing");
             continue;
         };
@@ -95,7 +120,7 @@ fn tell(member: &Member, question: &Question, places: &Arc<Semaphore>) {
             if let Err(error) = asked {
                 tracing::debug!(node = %id, %error, "a member may not have heard which pages were changed");
             }
-            drop(place);
+            drop(permit);
         }));
     }
 }

@@ -1,15 +1,17 @@
 //! Has the tokens of each login session refreshed by one node, so that the provider sees a refresh token
 //! only once ([ADR 0042](../../../docs/adr/0042-one-node-refreshes-a-session.md)).
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use gateway::{RefreshJob, Refreshed, TokenRefresh};
+use gateway::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh};
 use model::NodeId;
+use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::{
-    cluster::{member::Member, peer_service, questions::Question},
-    node::Node,
+use crate::cluster::{
+    member::{Member, Membership},
+    peer_service,
+    questions::Question,
 };
 
 /// The most refreshes that wait. This node does further ones itself.
@@ -17,34 +19,39 @@ pub(crate) const WAITING_MAX: usize = 1_024;
 /// How long the responsible node may take. It waits up to 5 s for the provider.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(5_500);
 
-/// Finds the responsible node for each session, and asks that node. Ends with the node.
-pub(crate) async fn keep(node: Arc<Node>, mut jobs: mpsc::Receiver<RefreshJob>) {
-    loop {
-        let job = tokio::select! {
-            job = jobs.recv() => job,
-            () = node.stopping().cancelled() => return,
-        };
-        let Some((refresh, sender)) = job else { return };
-        let node = node.clone();
+/// Asks a node to refresh the tokens of a login session.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RefreshTokens(pub(crate) TokenRefresh);
+
+impl Question for RefreshTokens {
+    const NAME: &'static str = "refresh_tokens";
+    /// `None` if the provider does not answer.
+    type Answer = Option<TokenAnswer>;
+}
+
+/// Finds the responsible node for each session, and asks that node.
+pub(crate) async fn keep(membership: Membership, mut jobs: mpsc::Receiver<RefreshJob>) {
+    while let Some((refresh, sender)) = jobs.recv().await {
+        let membership = membership.clone();
         tokio::spawn(panics::contain(panics::Operation::Background, async move {
             // The request may have ended.
-            let _ = sender.send(ask(&node, refresh).await);
+            let _ = sender.send(ask(&membership, refresh).await);
         }));
     }
 }
 
-async fn ask(node: &Node, refresh: TokenRefresh) -> Refreshed {
-    let member = node.member.read().await;
+async fn ask(membership: &Membership, refresh: TokenRefresh) -> Refreshed {
+    let member = membership.read().await;
     let Some(member) = &*member else { return Refreshed::Here };
     let id = responsible(member, &refresh.id());
     if id == member.identity.node_id {
         return Refreshed::Here;
     }
-    let question = Question::RefreshTokens(Box::new(refresh));
+    let question = RefreshTokens(refresh);
     let asked = peer_service::ask(&member.consensus, &member.identity, id, &question, ANSWER_TIMEOUT).await;
-    match asked.map(|answer| serde_json::from_slice(&answer)) {
-        Ok(Ok(Some(answer))) => Refreshed::Elsewhere(answer),
-        Ok(_) => Refreshed::Unreachable,
+    match asked {
+        Ok(Some(answer)) => Refreshed::Elsewhere(answer),
+        Ok(None) => Refreshed::Unreachable,
         Err(error) => {
             tracing::debug!(node = %id, %error, "the node that refreshes the tokens of a session does not answer");
             Refreshed::Unreachable

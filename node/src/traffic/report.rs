@@ -5,6 +5,7 @@ use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,12 +16,9 @@ use tokio::sync::Semaphore;
 use traffic::{Counts, Parts, Summary};
 
 use super::{DAY_S, MINUTE_S, STEP_S, Traffic};
-use crate::{
-    cluster::{
-        member::Member,
-        questions::{self, Answers, Question},
-    },
-    node::Node,
+use crate::cluster::{
+    member::Member,
+    questions::{Answers, Question},
 };
 
 /// How far back revisions are looked for.
@@ -40,7 +38,7 @@ const UNPACKED_BYTES_MAX: usize = 32 << 20;
 /// Limits the questions whose answers this node holds.
 static OPEN_QUESTIONS: Semaphore = Semaphore::const_new(64);
 
-/// What is the traffic of these times? The answer is a [`TrafficAnswer`].
+/// Asks for the traffic of these times.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TrafficQuestion {
     /// The traffic of each of these is added up.
@@ -50,9 +48,22 @@ pub(crate) struct TrafficQuestion {
     pub(crate) steps: Option<Steps>,
 }
 
+impl Question for TrafficQuestion {
+    const NAME: &'static str = "traffic";
+    type Answer = TrafficAnswer;
+}
+
+pub(super) async fn respond(
+    traffic: Arc<Traffic>,
+    question: TrafficQuestion,
+) -> Result<TrafficAnswer, String> {
+    question.check()?;
+    traffic.work(move |traffic| traffic.answer(&question)).await.map_err(|error| error.to_string())
+}
+
 impl TrafficQuestion {
     /// Refuses a question of a member that is much larger than any question of the admin API.
-    pub(crate) fn check(&self) -> Result<(), &'static str> {
+    fn check(&self) -> Result<(), &'static str> {
         let is_small = |Steps { times_s, length_s, routes }: &Steps| {
             // Few steps of 10 s and few days are stored.
             let is_short = !(MINUTE_S..DAY_S).contains(length_s)
@@ -147,7 +158,7 @@ pub(crate) struct TrafficAnswer {
 
 impl Traffic {
     /// Answers a question of a member. This reads files.
-    pub(crate) fn answer(&self, question: &TrafficQuestion) -> TrafficAnswer {
+    fn answer(&self, question: &TrafficQuestion) -> TrafficAnswer {
         let encode = |summary: Summary| STANDARD.encode(summary.encode());
         let sum = |asked: &Span| {
             let (counts, from_s) = self.sum(&asked.times_s, asked.parts());
@@ -228,22 +239,25 @@ pub(crate) struct Received {
 
 /// Asks all members. A member whose answer can't be read counts as silent. Silent and former members
 /// get an answer from the copies of their days, if this node has any.
-pub(crate) async fn ask(node: &Node, member: &Member, question: TrafficQuestion) -> Answers<Received> {
-    ask_except(node, member, question, &[]).await
+pub(crate) async fn ask(
+    traffic: &Arc<Traffic>,
+    member: &Member,
+    question: TrafficQuestion,
+) -> Answers<Received> {
+    ask_except(traffic, member, question, &[]).await
 }
 
 /// Like [`ask`], but does not wait again for members that have just been `silent`.
 pub(crate) async fn ask_except(
-    node: &Node,
+    traffic: &Arc<Traffic>,
     member: &Member,
     question: TrafficQuestion,
     silent: &[NodeId],
 ) -> Answers<Received> {
     let _turn = OPEN_QUESTIONS.acquire().await;
-    let (sent, limit) = (Question::Traffic(question.clone()), question.time_limit());
-    let answers = questions::ask_except::<TrafficAnswer>(node, member, &sent, limit, silent).await;
+    let answers = member.ask_except(&question, question.time_limit(), silent).await;
     let all = answers.answers.keys().chain(&answers.silent).copied().collect();
-    let completed = node.traffic.work(move |traffic| traffic.complete(&question, answers)).await;
+    let completed = traffic.work(move |traffic| traffic.complete(&question, answers)).await;
     completed.unwrap_or_else(|_| Answers { answers: BTreeMap::new(), silent: all })
 }
 
@@ -272,13 +286,13 @@ fn receive(answer: &TrafficAnswer) -> Option<Received> {
 /// Returns when the first node had installed each revision of the last 60 days, as far as it is known,
 /// and the members that did not answer.
 pub(crate) async fn installed_at(
-    node: &Node,
+    traffic: &Arc<Traffic>,
     member: &Member,
     now_s: u64,
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
     let asked = Span::new(now_s.saturating_sub(INSTALLED_S)..now_s + 1, Parts::default());
     let question = TrafficQuestion { sums: vec![asked], steps: None };
-    let Answers { answers, silent } = ask(node, member, question).await;
+    let Answers { answers, silent } = ask(traffic, member, question).await;
     let mut counts = Counts::default();
     answers.values().flat_map(|received| received.sums.iter().flatten()).for_each(|sum| counts.add(sum));
     (counts.totals().installs.clone(), silent)

@@ -8,8 +8,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::join_all;
 use model::NodeId;
 use raft::Consensus;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use traffic::{Parts, Summary};
 
 use super::{
@@ -20,12 +19,11 @@ use super::{
 };
 use crate::{
     cluster::{
-        member::{Member, others},
+        member::{Member, Membership, others},
         peer_service,
         questions::Question,
     },
     identity::NodeIdentity,
-    node::Node,
 };
 
 /// How often a node asks the others for the days that it lacks.
@@ -40,16 +38,32 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the others may take to copy the days of a node that stops or is removed.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A question about the days that a node stores.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum DaysQuestion {
-    /// Which days do you have, of yourself and of former members? The answer is a list of [`Day`].
-    List,
-    /// The answer is the summary of this day in Base64, or `null`.
-    Fetch(Day),
-    /// Copy the days of this member now. The answer is `null`.
-    CopyFrom(NodeId),
+/// Asks which days a node stores, of itself and of former members.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListDays;
+
+impl Question for ListDays {
+    const NAME: &'static str = "list_days";
+    type Answer = Vec<Day>;
+}
+
+/// Asks for the summary of a day.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FetchDay(Day);
+
+impl Question for FetchDay {
+    const NAME: &'static str = "fetch_day";
+    /// The summary in Base64, if the node has it.
+    type Answer = Option<String>;
+}
+
+/// Asks a node to copy the days of this member now.
+#[derive(Serialize, Deserialize)]
+pub(super) struct CopyDays(NodeId);
+
+impl Question for CopyDays {
+    const NAME: &'static str = "copy_days";
+    type Answer = ();
 }
 
 impl Traffic {
@@ -89,14 +103,15 @@ struct Sharing {
 }
 
 impl Sharing {
-    fn new(node: &Node, member: &Member) -> Self {
+    fn new(traffic: &Arc<Traffic>, member: &Member) -> Self {
         let (consensus, identity) = (member.consensus.clone(), member.identity.clone());
-        Self { traffic: node.traffic.clone(), consensus, identity }
+        Self { traffic: traffic.clone(), consensus, identity }
     }
 
-    /// Returns `None` if the node is in no cluster.
-    async fn from_node(node: &Node) -> Option<Self> {
-        node.member.read().await.as_ref().map(|member| Self::new(node, member))
+    /// Fails if the node is in no cluster.
+    async fn from_membership(traffic: &Arc<Traffic>, membership: &Membership) -> Result<Self, &'static str> {
+        let member = membership.read().await;
+        member.as_ref().map(|member| Self::new(traffic, member)).ok_or("the node is in no cluster")
     }
 
     /// The members except for one. Empty if this node was removed, since they would refuse its calls.
@@ -107,52 +122,26 @@ impl Sharing {
         if is_member { others(&cluster, but) } else { Vec::new() }
     }
 
-    async fn ask<T: DeserializeOwned>(&self, id: NodeId, question: DaysQuestion) -> anyhow::Result<T> {
-        let question = Question::Days(question);
-        let answer =
-            peer_service::ask(&self.consensus, &self.identity, id, &question, ANSWER_TIMEOUT).await?;
-        Ok(serde_json::from_slice(&answer)?)
+    async fn ask<Q: Question>(&self, id: NodeId, question: Q) -> anyhow::Result<Q::Answer> {
+        Ok(peer_service::ask(&self.consensus, &self.identity, id, &question, ANSWER_TIMEOUT).await?)
     }
 
     /// Fetches the days that a member has and this node lacks, the newest first.
     async fn copy_from(&self, id: NodeId) -> anyhow::Result<()> {
-        let mut days: Vec<Day> = self.ask(id, DaysQuestion::List).await?;
+        let mut days = self.ask(id, ListDays).await?;
         // A member speaks only for itself and for former members.
         let members = self.others(id);
         days.retain(|day| day.node != self.identity.node_id && !members.contains(&day.node));
         days.sort_unstable();
         while let Some(day) = days.pop() {
             if self.traffic.copies.lacks(day, now_s())
-                && let Some(text) = self.ask::<Option<String>>(id, DaysQuestion::Fetch(day)).await?
+                && let Some(text) = self.ask(id, FetchDay(day)).await?
             {
                 let encoded = STANDARD.decode(text)?;
                 self.traffic.work(move |traffic| traffic.store_copy(day, &encoded)).await??;
             }
         }
         Ok(())
-    }
-
-    async fn answer(&self, question: DaysQuestion) -> anyhow::Result<Value> {
-        let me = self.identity.node_id;
-        match question {
-            DaysQuestion::List => {
-                let mut days = self.traffic.work(move |traffic| traffic.own_days(me)).await?;
-                // Members send their own days, which are never older than a copy.
-                let members = self.others(me);
-                days.extend(
-                    self.traffic.copies.days().into_iter().filter(|day| !members.contains(&day.node)),
-                );
-                Ok(json!(days))
-            }
-            DaysQuestion::Fetch(day) => {
-                let load = move |traffic: &Traffic| match day.node == me {
-                    true => traffic.own_day(day.number, DAY_PARTS).map(|summary| summary.encode()),
-                    false => traffic.copies.load(day),
-                };
-                Ok(json!(self.traffic.work(load).await?.map(|encoded| STANDARD.encode(encoded))))
-            }
-            DaysQuestion::CopyFrom(id) => self.copy_from(id).await.map(|()| Value::Null),
-        }
     }
 
     /// Lets all other members copy the days of a member. Members that fail keep their older copies.
@@ -164,7 +153,7 @@ impl Sharing {
         let copying = async {
             match to == self.identity.node_id {
                 true => self.copy_from(from).await,
-                false => self.ask::<()>(to, DaysQuestion::CopyFrom(from)).await,
+                false => self.ask(to, CopyDays(from)).await,
             }
         };
         let copied = tokio::time::timeout(HAND_OVER_TIMEOUT, copying).await.context("it takes too long");
@@ -193,23 +182,52 @@ impl Sharing {
     }
 }
 
-/// Answers a question of another member.
-pub(crate) async fn answer_days(node: &Node, question: DaysQuestion) -> Result<Value, String> {
-    let sharing = Sharing::from_node(node).await.ok_or("the node is in no cluster")?;
-    sharing.answer(question).await.map_err(|error| error.to_string())
+/// The handles of the responders.
+type Handles = (Arc<Traffic>, Membership);
+
+pub(super) async fn list_days((traffic, membership): Handles, _: ListDays) -> Result<Vec<Day>, String> {
+    let sharing = Sharing::from_membership(&traffic, &membership).await?;
+    let me = sharing.identity.node_id;
+    let mut days =
+        traffic.work(move |traffic| traffic.own_days(me)).await.map_err(|error| error.to_string())?;
+    // Members send their own days, which are never older than a copy.
+    let members = sharing.others(me);
+    days.extend(traffic.copies.days().into_iter().filter(|day| !members.contains(&day.node)));
+    Ok(days)
+}
+
+pub(super) async fn fetch_day(
+    (traffic, membership): Handles,
+    FetchDay(day): FetchDay,
+) -> Result<Option<String>, String> {
+    let me = Sharing::from_membership(&traffic, &membership).await?.identity.node_id;
+    let load = move |traffic: &Traffic| match day.node == me {
+        true => traffic.own_day(day.number, DAY_PARTS).map(|summary| summary.encode()),
+        false => traffic.copies.load(day),
+    };
+    let encoded = traffic.work(load).await.map_err(|error| error.to_string())?;
+    Ok(encoded.map(|encoded| STANDARD.encode(encoded)))
+}
+
+pub(super) async fn copy_days(
+    (traffic, membership): Handles,
+    CopyDays(from): CopyDays,
+) -> Result<(), String> {
+    let sharing = Sharing::from_membership(&traffic, &membership).await?;
+    sharing.copy_from(from).await.map_err(|error| error.to_string())
 }
 
 /// Lets the other members copy the days of a member that is about to be removed, today included.
-pub(crate) async fn hand_over_before_removal(node: &Node, member: &Member, leaving: NodeId) {
+pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Member, leaving: NodeId) {
     let is_member = member.consensus.cluster().borrow().nodes.contains_key(&leaving);
     if is_member {
-        Sharing::new(node, member).hand_over(leaving).await;
+        Sharing::new(traffic, member).hand_over(leaving).await;
     }
 }
 
 /// Lets the other members copy today's numbers of this node, which may never start again.
-pub(crate) async fn hand_over_before_stop(node: &Node) {
-    if let Some(sharing) = Sharing::from_node(node).await
+pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, membership: &Membership) {
+    if let Ok(sharing) = Sharing::from_membership(traffic, membership).await
         && sharing.traffic.work(Traffic::requests_today).await.is_ok_and(|requests| requests > 0)
     {
         sharing.hand_over(sharing.identity.node_id).await;
@@ -217,18 +235,12 @@ pub(crate) async fn hand_over_before_stop(node: &Node) {
 }
 
 /// Copies the days of the other members once an hour, and whenever a member comes or goes.
-pub(crate) async fn keep_copies(node: Arc<Node>) {
-    let keeping = async {
-        loop {
-            let sharing = Sharing::from_node(&node).await;
-            tokio::time::sleep(SETTLING).await;
-            if let Some(sharing) = sharing {
-                sharing.run_round().await;
-            }
+pub(crate) async fn keep_copies(traffic: Arc<Traffic>, membership: Membership) {
+    loop {
+        let sharing = Sharing::from_membership(&traffic, &membership).await;
+        tokio::time::sleep(SETTLING).await;
+        if let Ok(sharing) = sharing {
+            sharing.run_round().await;
         }
-    };
-    tokio::select! {
-        () = node.stopping().cancelled() => {}
-        () = keeping => {}
     }
 }

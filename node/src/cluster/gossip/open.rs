@@ -129,7 +129,7 @@ impl Inbox {
 /// several times the rate at which nodes send.
 fn interval(kind: Kind) -> Duration {
     match kind {
-        Kind::Gossip | Kind::Findings => Duration::from_millis(1),
+        Kind::Gossip | Kind::Health => Duration::from_millis(1),
         Kind::Counters => Duration::from_micros(100),
     }
 }

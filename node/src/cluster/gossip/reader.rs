@@ -24,7 +24,7 @@ use super::{
     seal::{Drop, Head, Kind, LocalBoot},
     transport::{self, Contact, DATAGRAM_BYTES_MAX, Heard, Members, Messages, Outlet, transient},
 };
-use crate::cluster::{counters::Counters, health_gossip::Findings};
+use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 
 /// The most messages that wait for chitchat. Further ones are dropped, which gossip tolerates.
 const MESSAGES_MAX: usize = 256;
@@ -42,12 +42,12 @@ pub(super) struct Reader {
     removed_senders: RemovedSenderLog,
     content: Content,
     outlet: Outlet,
-    findings_outlet: Outlet,
+    health_outlet: Outlet,
     metrics: transport::Metrics,
     heard: Heard,
     messages: mpsc::Sender<std::io::Result<(NodeId, ChitchatMessage)>>,
     counters: Counters,
-    findings: Findings,
+    health: HealthGossip,
     node: NodeId,
     buffer: Vec<u8>,
 }
@@ -64,12 +64,12 @@ impl Reader {
         members: Arc<ArcSwap<Members>>,
         metrics: transport::Metrics,
         heard: Heard,
-        (counters, findings): (Counters, Findings),
+        (counters, health): (Counters, HealthGossip),
     ) -> (Self, Messages) {
         let (messages, taken) = mpsc::channel(MESSAGES_MAX);
         let reader = Self {
             outlet: Outlet::new(Kind::Counters, node, boot.clone(), socket.clone(), heard.clone()),
-            findings_outlet: Outlet::new(Kind::Findings, node, boot.clone(), socket.clone(), heard.clone()),
+            health_outlet: Outlet::new(Kind::Health, node, boot.clone(), socket.clone(), heard.clone()),
             socket,
             members,
             version: 0,
@@ -81,7 +81,7 @@ impl Reader {
             heard,
             messages,
             counters,
-            findings,
+            health,
             node,
             buffer: vec![0; DATAGRAM_BYTES_MAX + 1],
         };
@@ -90,7 +90,7 @@ impl Reader {
 
     /// Reads until the socket fails or chitchat has ended.
     pub(super) async fn run(mut self) {
-        let (rates, checks) = (self.counters.rates().clone(), self.findings.checks().clone());
+        let (rates, checks) = (self.counters.rates().clone(), self.health.checks().clone());
         loop {
             let at = self.send_due();
             tokio::select! {
@@ -118,7 +118,7 @@ impl Reader {
                 }
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
                 () = rates.due() => self.counters.make_due(),
-                () = checks.is_urgent() => self.findings.make_due(),
+                () = checks.is_urgent() => self.health.make_due(),
                 () = sleep_until(at.into()) => {}
                 () = self.messages.closed() => return,
             }
@@ -165,8 +165,8 @@ impl Reader {
                 let heard = self.counters.receive(sender, started_ms, opened.body, now);
                 heard.map_err(|_| Drop::Message)?;
             }
-            Kind::Findings => {
-                self.findings.receive(sender, opened.body, now).map_err(|_| Drop::Message)?;
+            Kind::Health => {
+                self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?;
             }
             Kind::Gossip => {
                 let start = (sender, started_ms);
@@ -185,13 +185,13 @@ impl Reader {
     /// Sends the counters and health check results that are due. Returns when to call this again.
     fn send_due(&mut self) -> Instant {
         let members = self.members.load_full();
-        let Self { counters, findings, outlet, findings_outlet, node, .. } = self;
+        let Self { counters, health, outlet, health_outlet, node, .. } = self;
         let now = Instant::now();
         let counters_at =
             counters.send_due(&members.addresses, now, |body, to| send(outlet, &members, body, to));
-        let findings_at = findings
-            .send_due(*node, &members.addresses, now, |body, to| send(findings_outlet, &members, body, to));
-        counters_at.min(findings_at)
+        let health_at = health
+            .send_due(*node, &members.addresses, now, |body, to| send(health_outlet, &members, body, to));
+        counters_at.min(health_at)
     }
 }
 

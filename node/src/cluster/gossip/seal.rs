@@ -42,18 +42,18 @@ pub enum Kind {
     /// Counters of rate limits.
     Counters,
     /// Results of health checks.
-    Findings,
+    Health,
 }
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Self; 3] = [Self::Gossip, Self::Counters, Self::Findings];
+    pub const ALL: [Self; 3] = [Self::Gossip, Self::Counters, Self::Health];
 
     fn number(self) -> u8 {
         match self {
             Self::Gossip => 1,
             Self::Counters => 2,
-            Self::Findings => 3,
+            Self::Health => 3,
         }
     }
 
@@ -62,7 +62,7 @@ impl Kind {
         match self {
             Self::Gossip => b"phalanx gossip 1",
             Self::Counters => b"phalanx counters 1",
-            Self::Findings => b"phalanx findings 1",
+            Self::Health => b"phalanx findings 1",
         }
     }
 }

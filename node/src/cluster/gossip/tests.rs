@@ -80,7 +80,7 @@ impl Ring {
         });
         let watch = self.cluster.subscribe();
         let registry = Registry::new();
-        let exchanges = (Counters::for_tests(&registry), Findings::without_targets(&registry));
+        let exchanges = (Counters::for_tests(&registry), HealthGossip::without_targets(&registry));
         let removed = RemovedSenderLog::new(|_| false);
         Gossip::start(id, "c", boot, ask, removed, socket, watch, facts("starting"), exchanges, &registry)
             .await

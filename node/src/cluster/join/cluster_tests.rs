@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::{
-    auth_failures::RefusedLogins,
+    auth_failures::AuthFailures,
     cluster::{
         gossip::{self, Facts, Gossip, Health, RemovedSenderLog},
         member, peer_service, questions,
@@ -37,13 +37,17 @@ struct Member {
 }
 
 /// Binds a port that is free for both TCP and UDP.
-async fn port() -> (TcpListener, UdpSocket, Place) {
+async fn port() -> (TcpListener, UdpSocket, NodeInfo) {
     loop {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         if let Ok(socket) = UdpSocket::bind(address).await {
             let admin = "127.0.0.1:1".to_owned();
-            return (listener, socket, Place { name: String::new(), advertise: address.to_string(), admin });
+            return (
+                listener,
+                socket,
+                NodeInfo { name: String::new(), advertise: address.to_string(), admin },
+            );
         }
     }
 }
@@ -57,10 +61,16 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
         Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings).await.unwrap();
     let (installed, installs) = watch::channel(Revision(0));
     let boot = gossip::begin(data.path()).unwrap();
-    let logins = Arc::new(RefusedLogins::new(&gateway::Registry::new()).unwrap());
-    let unanswered = questions::unanswered();
-    let routes =
-        peer_service::routes(&consensus, &identity, boot.clone(), installs, unanswered, (logins, None));
+    let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
+    let responders = questions::Responders::default();
+    let routes = peer_service::routes(
+        &consensus,
+        &identity,
+        boot.clone(),
+        installs,
+        responders,
+        (auth_failures, None),
+    );
     let serving = consensus.clone();
     tokio::spawn(async move {
         serving.serve(listener, &tls, routes, Arc::new(|_, _| {}), CancellationToken::new()).await
@@ -70,7 +80,7 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
     let (id, name) = (identity.node_id, identity.cluster_id.clone());
     let registry = Registry::new();
     let rates = crate::cluster::counters::Counters::for_tests(&registry);
-    let exchanges = (rates, crate::cluster::health_gossip::Findings::without_targets(&registry));
+    let exchanges = (rates, crate::cluster::health_gossip::HealthGossip::without_targets(&registry));
     let ask = member::ask(&consensus, &identity, &boot);
     let removed = RemovedSenderLog::new(|_| false);
     let starting = Gossip::start(id, &name, boot, ask, removed, socket, cluster, facts, exchanges, &registry);

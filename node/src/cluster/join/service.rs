@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 
 use super::{ANY_NAME, Group, JOIN_TIMEOUT, rate::AddressRates, status};
 use crate::{
-    auth_failures::{PEER_PORT, RefusedLogins},
+    auth_failures::{AuthFailures, PEER_PORT},
     identity::{self, NodeIdentity},
     tokens::{self, JoinSecret},
 };
@@ -59,7 +59,7 @@ pub(crate) struct JoinService<G> {
     spent_tokens: Queue,
     /// The queue for callers whose token is unknown. A new token may not have reached this node.
     strangers: Queue,
-    logins: Arc<RefusedLogins>,
+    auth_failures: Arc<AuthFailures>,
     /// The secret of the installation, for nodes that want to know whether to trust this one.
     secret: Option<JoinSecret>,
 }
@@ -94,7 +94,7 @@ impl<G: Group> JoinService<G> {
         group: G,
         identity: NodeIdentity,
         cluster: watch::Receiver<Arc<Cluster>>,
-        logins: Arc<RefusedLogins>,
+        auth_failures: Arc<AuthFailures>,
         secret: Option<JoinSecret>,
     ) -> Self {
         Self {
@@ -104,7 +104,7 @@ impl<G: Group> JoinService<G> {
             invited: Queue::new(),
             spent_tokens: Queue::new(),
             strangers: Queue::new(),
-            logins,
+            auth_failures,
             secret,
         }
     }
@@ -224,7 +224,7 @@ impl<G: Group> Join for JoinService<G> {
             && refused.code() == tonic::Code::Unauthenticated
             && !forwarded
         {
-            self.logins.refuse(PEER_PORT, address, None, refused.message());
+            self.auth_failures.refuse(PEER_PORT, address, None, refused.message());
         }
         reply.map(|reply| {
             let proof = self.secret.as_ref().zip(self.identity.ca_sha256().ok());

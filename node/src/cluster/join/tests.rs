@@ -21,7 +21,7 @@ use tonic::{
 
 use super::*;
 use crate::{
-    auth_failures::RefusedLogins,
+    auth_failures::AuthFailures,
     cluster::{
         gossip::LocalBoot,
         peer_service::{self, PeerService},
@@ -81,9 +81,9 @@ impl Group for Shared {
     }
 }
 
-fn place(name: &str, listener: &TcpListener) -> Place {
+fn place(name: &str, listener: &TcpListener) -> NodeInfo {
     let address = listener.local_addr().unwrap().to_string();
-    Place { name: name.to_owned(), advertise: address, admin: "127.0.0.1:9080".to_owned() }
+    NodeInfo { name: name.to_owned(), advertise: address, admin: "127.0.0.1:9080".to_owned() }
 }
 
 async fn listen() -> TcpListener {
@@ -94,9 +94,9 @@ async fn listen() -> TcpListener {
 fn serve(group: &Shared, listener: TcpListener) -> watch::Sender<Revision> {
     let (installing, installed) = watch::channel(Revision(0));
     let cluster = group.cluster.subscribe();
-    let logins = Arc::new(RefusedLogins::new(&gateway::Registry::new()).unwrap());
-    let joins =
-        JoinService::new(group.clone(), group.identity.clone(), cluster.clone(), logins, None).server();
+    let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
+    let joins = JoinService::new(group.clone(), group.identity.clone(), cluster.clone(), auth_failures, None)
+        .server();
     // These tests identify nodes by the key in the client certificate, and real nodes by its name.
     let by_name = |extensions: &tonic::Extensions| {
         let info = extensions.get::<TlsConnectInfo<tonic::transport::server::TcpConnectInfo>>()?;
@@ -106,8 +106,8 @@ fn serve(group: &Shared, listener: TcpListener) -> watch::Sender<Revision> {
         name.strip_prefix("node-")?.split('.').next()?.parse().ok().map(NodeId)
     };
     let (identity, boot) = (group.identity.clone(), LocalBoot::new(1));
-    let answering = questions::unanswered();
-    let peers = PeerService { identity, cluster, boot, installed, answering, caller: by_name };
+    let responders = questions::Responders::default();
+    let peers = PeerService { identity, cluster, boot, installed, responders, caller: by_name };
     let acceptor = TlsAcceptor::from(group.identity.peer_tls().unwrap().server);
     let incoming = TcpListenerStream::new(listener).then(move |stream| {
         let acceptor = acceptor.clone();
@@ -244,7 +244,7 @@ async fn invalid_joins_are_rejected_with_a_reason() {
     let unknown = tokens::Join::generate(fixture.token.ca_sha256);
     let forged = tokens::Join { secret: unknown.secret.clone(), ..fixture.token.clone() };
     let foreign = tokens::Join { ca_sha256: [9; 32], ..fixture.token.clone() };
-    let at = |advertise: String| Place { advertise, ..good.clone() };
+    let at = |advertise: String| NodeInfo { advertise, ..good.clone() };
     let nobody = {
         let gone = listen().await;
         gone.local_addr().unwrap().to_string()

@@ -1,23 +1,21 @@
 //! One order of a certificate (RFC 8555, section 7.4). Before the authority checks a host, all nodes
 //! learn the answer to its challenge, because the check can arrive at any of them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, bail};
-use gateway::ChallengeAnswer;
+use gateway::{ChallengeAnswer, Challenges};
 use instant_acme::{
     AuthorizationStatus, ChallengeType, Identifier, NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use model::{Acme, cluster::Secret};
 use rcgen::{CertificateParams, CustomExtension, KeyPair};
+use serde::{Deserialize, Serialize};
 
 use super::account::{Accounts, Credentials, is_account_gone};
-use crate::{
-    cluster::{
-        member::Member,
-        questions::{self, Question},
-    },
-    node::Node,
+use crate::cluster::{
+    member::Member,
+    questions::{Question, Responders},
 };
 
 /// How long an order may take.
@@ -33,9 +31,25 @@ pub(super) struct Issued {
     pub(super) account: Credentials,
 }
 
+/// Gives a node the answer to a challenge, before the authority asks for it.
+#[derive(Serialize, Deserialize)]
+struct AddChallenge(ChallengeAnswer);
+
+impl Question for AddChallenge {
+    const NAME: &'static str = "add_challenge";
+    type Answer = ();
+}
+
+/// Adds the responder with which this node stores the answers to challenges.
+pub(crate) fn add_responders(responders: &mut Responders, challenges: &Arc<Challenges>) {
+    responders.add(challenges, |challenges, AddChallenge(answer): AddChallenge| async move {
+        challenges.add(answer);
+        Ok(())
+    });
+}
+
 /// Orders a certificate for these hosts, which the authority checks with this kind of challenge.
 pub(super) async fn order(
-    node: &Node,
     member: &Member,
     accounts: &mut Accounts,
     hosts: &[String],
@@ -44,7 +58,7 @@ pub(super) async fn order(
 ) -> anyhow::Result<Issued> {
     let ordering = async {
         let (mut order, account) = place(member, accounts, hosts, acme).await?;
-        answer_challenges(node, member, &mut order, kind).await?;
+        answer_challenges(member, &mut order, kind).await?;
         let status = order.poll_ready(&POLLING).await;
         if !matches!(status, Ok(OrderStatus::Ready)) {
             // Only the challenges say which host has failed, and why.
@@ -83,12 +97,7 @@ async fn place(
 }
 
 /// Lets all nodes answer the challenges, and asks the authority to check them.
-async fn answer_challenges(
-    node: &Node,
-    member: &Member,
-    order: &mut Order,
-    kind: ChallengeType,
-) -> anyhow::Result<()> {
+async fn answer_challenges(member: &Member, order: &mut Order, kind: ChallengeType) -> anyhow::Result<()> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization.context("get a challenge")?;
@@ -104,9 +113,9 @@ async fn answer_challenges(
             ChallengeType::TlsAlpn01 => tls_answer(host, proof.digest().as_ref())?,
             _ => ChallengeAnswer::Http { token: challenge.token.clone(), content: proof.as_str().to_owned() },
         };
-        let told = questions::ask::<()>(node, member, &Question::Challenge(Box::new(answer))).await;
-        if !told.silent.is_empty() {
-            tracing::debug!(nodes = ?told.silent, "some nodes can't answer the authority");
+        let silent = member.ask(&AddChallenge(answer)).await.silent;
+        if !silent.is_empty() {
+            tracing::debug!(nodes = ?silent, "some nodes can't answer the authority");
         }
         challenge.set_ready().await.context("start a check")?;
     }

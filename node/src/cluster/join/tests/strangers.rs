@@ -59,9 +59,9 @@ async fn the_token_is_checked_before_the_signing_request_and_strangers_do_not_bl
 async fn only_members_can_say_that_they_forward_a_request() {
     let fixture = Fixture::new().await;
     let registry = gateway::Registry::new();
-    let logins = Arc::new(RefusedLogins::new(&registry).unwrap());
+    let auth_failures = Arc::new(AuthFailures::new(&registry).unwrap());
     let (group, identity) = (fixture.group.clone(), fixture.group.identity.clone());
-    let service = JoinService::new(group, identity, fixture.group.cluster.subscribe(), logins, None);
+    let service = JoinService::new(group, identity, fixture.group.cluster.subscribe(), auth_failures, None);
     let refused = || {
         let family = registry.gather().remove(0);
         family.get_metric().iter().map(|metric| metric.get_counter().get_value()).sum::<f64>()
@@ -118,8 +118,8 @@ async fn every_field_of_a_request_has_a_size_limit() {
 fn follower_service(fixture: &Fixture) -> JoinService<Shared> {
     let mut identity = fixture.group.identity.clone();
     identity.node_id = NodeId(2);
-    let logins = Arc::new(RefusedLogins::new(&gateway::Registry::new()).unwrap());
-    JoinService::new(fixture.group.clone(), identity, fixture.group.cluster.subscribe(), logins, None)
+    let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
+    JoinService::new(fixture.group.clone(), identity, fixture.group.cluster.subscribe(), auth_failures, None)
 }
 
 /// A request with the fixture's token, for a node at this address.

@@ -6,9 +6,9 @@ use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use model::NodeId;
+use tokio::sync::watch;
 
-use super::Node;
-use crate::identity;
+use crate::{identity, node::Node};
 
 /// The marker, with the id of the removed member.
 const MARKER_FILE: &str = "removed.json";
@@ -21,8 +21,8 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Ends the node if it learns of its removal before a majority has confirmed it as a member. A node
 /// that is removed later keeps running, so that `gwctl cluster leave` does not undo itself.
-pub(super) async fn end_if_removed(node: Arc<Node>) {
-    while node.lease.age().is_none() && !node.stop.is_cancelled() {
+pub(super) async fn end_if_removed(node: Arc<Node>, failed: watch::Sender<Option<String>>) {
+    while node.lease.age().is_none() {
         if let Some(member) = &*node.member.read().await
             && member.consensus.was_removed_itself()
         {
@@ -33,7 +33,7 @@ pub(super) async fn end_if_removed(node: Arc<Node>) {
                 }
                 Err(error) => error.to_string(),
             };
-            node.failed.send_replace(Some(reason));
+            failed.send_replace(Some(reason));
             return;
         }
         tokio::time::sleep(INTERVAL).await;

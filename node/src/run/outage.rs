@@ -8,11 +8,14 @@ use raft::Storage;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{SOCKET_FILE, listen_locally, proxy_settings, signal};
 use crate::{
     admin::{self, Outage},
     identity::NodeIdentity,
-    os::{descriptors::Descriptors, disk},
+    os::{
+        data_dir::{self, SOCKET_FILE},
+        descriptors::Descriptors,
+        disk, shutdown_signal,
+    },
     settings::Settings,
 };
 
@@ -37,7 +40,7 @@ pub(super) async fn serve_last_config(
     );
     let (_config, configs) = watch::channel(Arc::new(config));
     let gateway = Gateway::start(
-        proxy_settings(settings, &descriptors),
+        settings.data_plane(&descriptors),
         gateway::standard_policies(),
         configs,
         &gateway::Registry::new(),
@@ -49,13 +52,13 @@ pub(super) async fn serve_last_config(
     let api = Outage { descriptors, revision };
     let mut serving = JoinSet::new();
     serving.spawn(admin::serve_tls(api.clone(), listener, identity.admin_tls()?, stop.clone()));
-    match listen_locally(&settings.data.join(SOCKET_FILE)) {
+    match data_dir::listen(&settings.data.join(SOCKET_FILE)) {
         Ok(socket) => drop(serving.spawn(admin::serve_socket(api, socket, stop.clone()))),
         // A file system may also have no room for a new entry.
         Err(error) => tracing::warn!("the local socket is missing: {error:#}"),
     }
     let next = tokio::select! {
-        () = signal() => ControlFlow::Break(()),
+        () = shutdown_signal() => ControlFlow::Break(()),
         () = disk::until_it_takes_writes(settings.data.clone()) => ControlFlow::Continue(()),
     };
     gateway.drain(settings.grace).await;

@@ -1,0 +1,80 @@
+//! The checks that a change must pass before the leader proposes it.
+
+use std::collections::BTreeSet;
+
+use model::{
+    Change, Config, Violation,
+    cluster::ClusterChange,
+    feature::{FEATURE_LEVEL, FeatureLevel, supported_level},
+};
+use raft::{Admission, Command};
+
+/// Checks changes on the leader by the rules of the model and the data plane.
+pub(super) struct Checks;
+
+impl Admission for Checks {
+    fn check(&self, config: &Config, change: &Change) -> Vec<Violation> {
+        violations(config, change)
+    }
+
+    fn feature_level(&self, command: &Command) -> FeatureLevel {
+        match command {
+            // The new feature of the later release that a debug build can simulate.
+            Command::Cluster(ClusterChange::Freeze { .. }) if supported_level() > FEATURE_LEVEL => {
+                FeatureLevel { level: supported_level(), version: "99.0.0".to_owned() }
+            }
+            _ => FeatureLevel::first_release(),
+        }
+    }
+}
+
+/// Returns all violations that the model and the data plane find in a change, ordered by path. A
+/// violation found by the data plane is left out if the model has found one at the same path, or
+/// one with the same message at a part of that path.
+///
+/// The check blocks this thread, and runs on another one with a small stack.
+pub(crate) fn violations(config: &Config, change: &Change) -> Vec<Violation> {
+    panics::with_stack("check", panics::CHECK_STACK_BYTES, || find_violations(config, change))
+}
+
+fn find_violations(config: &Config, change: &Change) -> Vec<Violation> {
+    let mut violations = model::check::check(config, change);
+    let found: BTreeSet<(String, String)> =
+        violations.iter().map(|found| (found.path.clone(), found.message.clone())).collect();
+    let is_found = |violation: &Violation| {
+        let part = format!("{}.", violation.path);
+        let at = |path: &str| found.range((path.to_owned(), String::new())..);
+        at(&violation.path).next().is_some_and(|(path, _)| *path == violation.path)
+            || at(&part)
+                .take_while(|(path, _)| path.starts_with(&part))
+                .any(|(_, same)| *same == violation.message)
+    };
+    violations.extend(
+        gateway::check(&gateway::standard_policies(), config, change)
+            .into_iter()
+            .filter(|violation| !is_found(violation)),
+    );
+    violations.sort();
+    violations.dedup();
+    violations
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Kind, Name, Op, Revision, document};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_violation_that_both_find_is_reported_once() {
+        let spec = json!({"targets": [{"address": "10.0.0.1"}]});
+        let name = Name::new("u").unwrap();
+        let doc = document::canonical(&spec);
+        let change = Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Upstream, name, doc }] };
+        assert!(!gateway::check(&gateway::standard_policies(), &Config::default(), &change).is_empty());
+        let found = violations(&Config::default(), &change);
+        let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
+        assert_eq!(paths, ["upstreams.u.targets[0].address"], "{found:?}");
+    }
+}

@@ -1,0 +1,203 @@
+//! The questions about the data plane and the admin API of a node, and how a node answers them.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use gateway::{Gateway, MatchedNames, RecentRequest, TapBatch, TapError, TokenAnswer};
+use model::{
+    Name,
+    api::{AttackReport, CacheUsage, RefusedAttempt, StoredPage, SuggestedException, TapFilter},
+};
+use serde::{Deserialize, Serialize};
+
+use super::Node;
+use crate::{
+    cluster::questions::{Question, Responders},
+    tasks::refreshes::RefreshTokens,
+};
+
+/// Adds the responders for the questions in this file.
+pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
+    responders.add(node, get_key_uses);
+    responders.add(node, get_attacks);
+    responders.add(node, suggest_exceptions);
+    responders.add(node, get_cache_usage);
+    responders.add(node, get_cached_pages);
+    responders.add(node, get_refusals);
+    responders.add(node, get_recent_requests);
+    responders.add(node, poll_tap);
+    responders.add(node, close_tap);
+    responders.add(node, refresh_tokens);
+}
+
+/// Asks when the API keys with these names, or names between them, were last used.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetKeyUses {
+    pub(crate) first: Name,
+    pub(crate) last: Name,
+}
+
+/// When a node has last seen API keys. All times are in seconds since the Unix epoch.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct KeyUses {
+    /// When the node was started. It does not know of earlier requests.
+    pub(crate) since_s: u64,
+    /// The times of the last requests. Keys without a request are missing.
+    pub(crate) last_used_s: BTreeMap<Name, u64>,
+}
+
+impl Question for GetKeyUses {
+    const NAME: &'static str = "key_uses";
+    type Answer = KeyUses;
+}
+
+async fn get_key_uses(node: Arc<Node>, GetKeyUses { first, last }: GetKeyUses) -> Result<KeyUses, String> {
+    node.with_gateway(|gateway| KeyUses {
+        since_s: gateway.started_s(),
+        last_used_s: gateway.key_uses(first..=last),
+    })
+}
+
+/// Asks what firewalls have found in the request with this id.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetAttacks {
+    pub(crate) request_id: String,
+}
+
+impl Question for GetAttacks {
+    const NAME: &'static str = "attacks";
+    type Answer = Vec<AttackReport>;
+}
+
+async fn get_attacks(node: Arc<Node>, question: GetAttacks) -> Result<Vec<AttackReport>, String> {
+    node.with_gateway(|gateway| gateway.attacks(&question.request_id))
+}
+
+/// Asks which exceptions would let recent requests pass the firewall.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SuggestExceptions {
+    pub(crate) policy: Option<Name>,
+}
+
+impl Question for SuggestExceptions {
+    const NAME: &'static str = "waf_exceptions";
+    type Answer = Vec<SuggestedException>;
+}
+
+async fn suggest_exceptions(
+    node: Arc<Node>,
+    question: SuggestExceptions,
+) -> Result<Vec<SuggestedException>, String> {
+    node.with_gateway(|gateway| gateway.waf_exceptions(question.policy.as_ref()))
+}
+
+/// Asks how a node uses its cache.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetCacheUsage;
+
+impl Question for GetCacheUsage {
+    const NAME: &'static str = "cache_usage";
+    type Answer = CacheUsage;
+}
+
+async fn get_cache_usage(node: Arc<Node>, _: GetCacheUsage) -> Result<CacheUsage, String> {
+    node.with_gateway(Gateway::cache_usage)
+}
+
+/// Asks what the cache has stored for this URL.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetCachedPages {
+    pub(crate) url: String,
+}
+
+impl Question for GetCachedPages {
+    const NAME: &'static str = "cached_pages";
+    type Answer = Vec<StoredPage>;
+}
+
+async fn get_cached_pages(node: Arc<Node>, question: GetCachedPages) -> Result<Vec<StoredPage>, String> {
+    let lookup = node.with_gateway(|gateway| gateway.explain_cache(question.url))??;
+    lookup.await.map_err(|error| error.to_string())
+}
+
+/// Asks which requests to the admin API a node has refused.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetRefusals;
+
+impl Question for GetRefusals {
+    const NAME: &'static str = "refusals";
+    type Answer = Vec<RefusedAttempt>;
+}
+
+async fn get_refusals(node: Arc<Node>, _: GetRefusals) -> Result<Vec<RefusedAttempt>, String> {
+    Ok(node.refusals.list())
+}
+
+/// Asks for the recent requests of a node, with only these headers and parameters.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetRecentRequests(pub(crate) MatchedNames);
+
+impl Question for GetRecentRequests {
+    const NAME: &'static str = "recent_requests";
+    type Answer = Vec<RecentRequest>;
+}
+
+async fn get_recent_requests(
+    node: Arc<Node>,
+    question: GetRecentRequests,
+) -> Result<Vec<RecentRequest>, String> {
+    Ok(node.traffic.samples.recent_requests(&question.0))
+}
+
+/// Opens a tap, or keeps it alive.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PollTap {
+    pub(crate) id: String,
+    pub(crate) filter: TapFilter,
+    /// True if the node should also hand over the requests that the tap has collected.
+    pub(crate) takes: bool,
+    /// The id of the caller's admin token. Empty for the local socket.
+    pub(crate) token_id: String,
+}
+
+impl Question for PollTap {
+    const NAME: &'static str = "tap";
+    type Answer = Result<TapBatch, TapError>;
+}
+
+async fn poll_tap(node: Arc<Node>, question: PollTap) -> Result<Result<TapBatch, TapError>, String> {
+    let PollTap { id, filter, takes, token_id } = question;
+    check_token(&node, &token_id).await?;
+    if takes {
+        return Ok(node.with_gateway(|gateway| gateway.read_tap(&id, &filter))?.await);
+    }
+    let opened = node.with_gateway(|gateway| gateway.open_tap(&id, &filter))?.await;
+    Ok(opened.map(|()| TapBatch::default()))
+}
+
+/// Fails if an admin token was deleted. The asking node may have missed the deletion.
+async fn check_token(node: &Node, token_id: &str) -> Result<(), String> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or("the node is in no cluster")?;
+    let is_known =
+        token_id.is_empty() || member.consensus.cluster().borrow().admin_tokens.contains_key(token_id);
+    if is_known { Ok(()) } else { Err("the admin token is unknown".to_owned()) }
+}
+
+/// Closes a tap.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CloseTap {
+    pub(crate) id: String,
+}
+
+impl Question for CloseTap {
+    const NAME: &'static str = "close_tap";
+    type Answer = ();
+}
+
+async fn close_tap(node: Arc<Node>, question: CloseTap) -> Result<(), String> {
+    node.with_gateway(|gateway| gateway.close_tap(&question.id))
+}
+
+async fn refresh_tokens(node: Arc<Node>, question: RefreshTokens) -> Result<Option<TokenAnswer>, String> {
+    Ok(node.with_gateway(|gateway| gateway.refresh_tokens(question.0))?.await)
+}

@@ -1,0 +1,144 @@
+//! Runs a node: starts its parts, connects them, and stops them. Only this module knows all parts.
+
+mod bootstrap;
+mod forming;
+mod hangup;
+mod member;
+mod outage;
+mod rejoin;
+mod start;
+
+use std::{
+    ops::ControlFlow,
+    sync::{Arc, Mutex, PoisonError},
+    thread::JoinHandle,
+};
+
+use anyhow::Context;
+use gateway::{Gateway, Registry};
+use model::api::NewCluster;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::watch,
+    task::JoinSet,
+};
+
+use self::member::MemberParts;
+use crate::{
+    cluster::member::first_reason,
+    identity::NodeIdentity,
+    node::{Node, Phase},
+    os::{data_dir, descriptors::Descriptors, disk, shutdown_signal},
+    settings::Settings,
+    tasks::quotas,
+    traffic,
+};
+
+/// Owns the tasks of a node, and the parts that wait until the node is in a cluster.
+struct Runner {
+    node: Arc<Node>,
+    /// `None` once the node is a member.
+    member_parts: tokio::sync::Mutex<Option<MemberParts>>,
+    /// The result of forming a cluster, until a caller has received it.
+    formed: tokio::sync::Mutex<Option<NewCluster>>,
+    tasks: Mutex<JoinSet<()>>,
+    /// The reason, once a part has failed permanently.
+    failed: watch::Sender<Option<String>>,
+}
+
+/// Runs a node until it receives a signal to stop. Its parts add their metrics to `registry`.
+pub(crate) async fn run(settings: Settings, registry: Registry) -> anyhow::Result<()> {
+    let hangups = signal(SignalKind::hangup()).context("handle SIGHUP")?;
+    let descriptors = Descriptors::claim();
+    let _lock = data_dir::lock(&settings.data)?;
+    rejoin::set_old_data_aside(&settings.data)?;
+    let identity = NodeIdentity::load(&settings.data)?;
+    let opened = start::open_storage(&settings, descriptors, identity.as_ref()).await?;
+    let ControlFlow::Continue(storage) = opened else { return Ok(()) };
+    let (runner, collector) = start::start(settings, registry, descriptors, storage, identity).await?;
+    runner.spawn_until_stop(hangup::follow(runner.node.clone(), hangups));
+    if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
+        tracing::warn!(%error, "can't notify systemd that the node has started");
+    }
+
+    let result = runner.serve().await;
+
+    runner.node.set_phase(Phase::Draining);
+    runner.node.announce().await;
+    tokio::select! {
+        () = runner.stop(collector) => tracing::info!("stopped"),
+        () = shutdown_signal() => tracing::warn!("stopped immediately after a second signal"),
+    }
+    let _ = std::fs::remove_file(runner.node.socket_path());
+    result
+}
+
+impl Runner {
+    /// Waits for a signal to stop, or until a part has failed permanently.
+    async fn serve(&self) -> anyhow::Result<()> {
+        let mut failed = self.failed.subscribe();
+        let why = tokio::select! {
+            () = shutdown_signal() => return Ok(()),
+            why = first_reason(&mut failed) => why,
+        };
+        // If the disk is full or broken, a restart would not help. So clients are served from the
+        // present config.
+        tracing::error!(
+            why,
+            "this node takes no part in the cluster any more. It still serves clients, and stops once the disk \
+             accepts writes, so that it can be restarted"
+        );
+        tokio::select! {
+            () = shutdown_signal() => {}
+            () = disk::until_it_takes_writes(self.node.settings.data.clone()) => {}
+        }
+        Err(anyhow::anyhow!("{why}"))
+    }
+
+    /// Gives load balancers time to notice that the node is not ready. Then closes the listeners,
+    /// finishes open requests, hands over the leadership and closes the storage. `collector` is the
+    /// thread that collects the traffic statistics.
+    async fn stop(&self, collector: JoinHandle<()>) {
+        let node = &self.node;
+        let _ = node.with_gateway(Gateway::announce_end);
+        tokio::time::sleep(node.settings.shutdown_delay).await;
+        let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(gateway) = gateway {
+            gateway.drain(node.settings.grace).await;
+        }
+        // The last minute is stored once all workers have ended.
+        let _ = tokio::task::spawn_blocking(move || collector.join()).await;
+        traffic::hand_over_before_stop(&node.traffic, &node.member).await;
+        node.stop.cancel();
+        if let Some(member) = node.member.write().await.take() {
+            quotas::report_last(&member.consensus, &member.limits).await;
+            member.stop().await;
+        }
+        let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        while tasks.join_next().await.is_some() {}
+    }
+
+    /// Runs a task that ends by itself when the node stops. The node waits for it.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(task);
+    }
+
+    /// Runs a task, and cancels it when the node stops.
+    fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (stop, task) = (self.node.stop.clone(), Box::pin(task));
+        self.spawn(async move {
+            stop.run_until_cancelled(task).await;
+        });
+    }
+
+    /// Like [`Self::spawn_until_stop`], and starts the task again after a panic.
+    fn spawn_restarted<F>(&self, start: impl Fn(&Arc<Node>) -> F + Send + Sync + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let node = self.node.clone();
+        self.spawn_until_stop(async move {
+            panics::restart(|| start(&node)).await;
+        });
+    }
+}

@@ -1,0 +1,174 @@
+//! What a node does about its cluster when it starts: a member resumes, and a new node follows the
+//! setting `bootstrap`.
+
+use std::{sync::Arc, time::Duration};
+
+use model::Code;
+
+use super::{
+    Runner,
+    forming::{FORMING_FILE, write_secret},
+    rejoin,
+};
+use crate::{
+    cluster::join::{self, Invitation},
+    identity::{self, NodeIdentity},
+    node::Formation,
+    settings::{Bootstrap, Settings},
+};
+
+/// Refuses to form a second cluster on a node that formed one before and lost its data folder.
+///
+/// # Errors
+/// Fails if a token file of the first cluster exists.
+pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
+    let is_unfinished = settings.data.join(FORMING_FILE).exists();
+    if settings.bootstrap != Bootstrap::Init || is_unfinished {
+        return Ok(());
+    }
+    let files = [&settings.join_token_file, &settings.admin_token_file].into_iter().flatten();
+    let Some(file) = files.into_iter().find(|file| file.exists()) else { return Ok(()) };
+    anyhow::bail!(
+        "{} exists, so this node has formed a cluster before, but its data folder {} is empty. A second cluster \
+         would compete with the first.\n  To bring the node back, run these commands on another node and start \
+         this one with --bootstrap join:\n    gwctl cluster status\n    gwctl cluster remove ID-OF-THIS-NODE\n    \
+         gwctl cluster token create\n  To form a new cluster, delete the file.",
+        file.display(),
+        settings.data.display(),
+    )
+}
+
+impl Runner {
+    /// Starts the member that the data directory belongs to.
+    pub(super) async fn resume(self: &Arc<Self>, identity: NodeIdentity) -> anyhow::Result<()> {
+        let forming = identity::read_file(&self.forming_file())?;
+        let admin = self.admin_listener().await?;
+        self.become_member(identity.clone(), forming, admin, None).await?;
+        identity::remove_file(&self.forming_file())?;
+        if matches!(self.node.settings.bootstrap, Bootstrap::Auto(_)) {
+            self.spawn_until_stop(rejoin::end_if_removed(self.node.clone(), self.failed.clone()));
+        }
+        let runner = self.clone();
+        self.spawn_until_stop(async move { runner.resume_init(&identity).await });
+        Ok(())
+    }
+
+    /// With an empty data folder: forms or joins a cluster if the settings say so.
+    pub(super) fn bootstrap(self: &Arc<Self>) {
+        let runner = self.clone();
+        match self.node.settings.bootstrap.clone() {
+            Bootstrap::None => tracing::info!(
+                socket = %self.node.socket_path().display(),
+                "in no cluster: gwctl cluster init, or gwctl cluster join"
+            ),
+            Bootstrap::Init => self.spawn(async move {
+                if let Err(error) = runner.bootstrap_init().await {
+                    runner.failed.send_replace(Some(format!("bootstrap init: {error:#}")));
+                }
+            }),
+            Bootstrap::Join(address) => {
+                self.spawn_until_stop(async move { runner.bootstrap_join(&address).await })
+            }
+            Bootstrap::Auto(nodes) => {
+                self.spawn_until_stop(async move { runner.bootstrap_auto(&nodes).await })
+            }
+        }
+    }
+
+    async fn bootstrap_init(self: &Arc<Self>) -> Result<(), identity::Error> {
+        let formed = self.clone().form(None).await?;
+        tracing::info!(cluster = %formed.cluster_id, "formed a cluster");
+        self.share_join_token(&formed.join_token)
+    }
+
+    /// On a restarted founder: writes the file with the join token if it is missing, because the
+    /// node may have crashed before that.
+    async fn resume_init(&self, identity: &NodeIdentity) {
+        let missing = self.node.settings.join_token_file.as_ref().is_some_and(|file| !file.exists());
+        if !missing || !matches!(self.node.settings.bootstrap, Bootstrap::Init) {
+            return;
+        }
+        while let Err(error) =
+            self.first_join_token(identity).await.and_then(|token| self.share_join_token(&token))
+        {
+            tracing::info!(%error, "the join token is not created yet");
+            tokio::time::sleep(Duration::from_secs(5)).await;
+        }
+    }
+
+    fn share_join_token(&self, token: &str) -> Result<(), identity::Error> {
+        self.node.settings.join_token_file.as_ref().map_or(Ok(()), |file| write_secret(file, token))
+    }
+
+    async fn bootstrap_join(&self, address: &str) {
+        let mut wait = Duration::from_millis(200);
+        loop {
+            let token = self
+                .node
+                .settings
+                .join_token_file
+                .as_ref()
+                .and_then(|file| std::fs::read_to_string(file).ok());
+            let joined = match (&self.node.settings.join_secret, &token) {
+                (Some(secret), _) => self.accept(address, &Invitation::Secret(secret), None).await.map(drop),
+                (None, Some(token)) => self.join(address, token.trim(), None).await.map(drop),
+                (None, None) => {
+                    let reason = "the file with the join token does not exist yet".to_owned();
+                    Err(identity::Error::Refused { code: Code::NotFound, reason })
+                }
+            };
+            let tried = joined.map_err(|error| error.to_string());
+            match tried {
+                Ok(()) => return,
+                Err(error) => tracing::info!(%error, %address, "not joined yet"),
+            }
+            tokio::time::sleep(wait).await;
+            wait = (wait * 2).min(Duration::from_secs(5));
+        }
+    }
+
+    /// Joins the cluster of one of these nodes. If there is none, the first node forms it.
+    async fn bootstrap_auto(self: &Arc<Self>, nodes: &[String]) {
+        let Some(secret) = &self.node.settings.join_secret else { return };
+        let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
+        let is_first = nodes.first().as_ref().is_some_and(is_own);
+        while self.node.member.read().await.is_none() {
+            let (mut without_cluster, mut has_found_member) = (0, false);
+            for address in nodes.iter().filter(|node| !is_own(node)) {
+                match self.accept(address, &Invitation::Secret(secret), None).await {
+                    Ok(_) => return,
+                    Err(error) => {
+                        tracing::info!(%error, address, "not joined yet");
+                        let is_without_cluster = error.code() == Code::NotFound;
+                        without_cluster += usize::from(is_without_cluster);
+                        has_found_member |=
+                            !is_without_cluster && matches!(error, identity::Error::Refused { .. });
+                    }
+                }
+            }
+            // Together with this node, a majority is in no cluster. So a node that has lost its data never
+            // forms a second cluster, even if it can't reach the others. A member without a leader
+            // can't admit nodes, but has the config from which an admin can restore the cluster.
+            if is_first && !has_found_member && without_cluster >= nodes.len() / 2 {
+                match self.bootstrap_init().await {
+                    Ok(()) => return,
+                    Err(error) => tracing::warn!(%error, "no cluster was formed yet"),
+                }
+            }
+            self.wait_to_join(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Waits, and tells the nodes that ask for a cluster that this one is in none.
+    async fn wait_to_join(&self, time: Duration) {
+        let parts = self.member_parts.lock().await;
+        let waiting = tokio::time::sleep(time);
+        match parts.as_ref().map(|parts| join::answer_strangers(&parts.port.tcp)) {
+            Some(Ok(answering)) => tokio::select! {
+                () = waiting => {}
+                () = answering => {}
+            },
+            _ => waiting.await,
+        }
+    }
+}

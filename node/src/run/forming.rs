@@ -1,0 +1,244 @@
+//! Forms a cluster, or joins one.
+
+use std::{
+    fs::OpenOptions,
+    io::Write,
+    net::SocketAddr,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use model::{
+    Code,
+    api::{JoinResult, NewCluster},
+    cluster::ClusterChange,
+};
+use tokio::net::TcpListener;
+
+use super::{Runner, member::MemberParts};
+use crate::{
+    cluster::join::{self, Invitation},
+    identity::{self, NodeIdentity, NodeInfo},
+    node::Formation,
+    settings::{Bootstrap, address_towards},
+    tokens,
+};
+
+/// How long the first join token of a cluster is valid, in milliseconds.
+const FIRST_TOKEN_TTL_MS: u64 = 3_600_000;
+/// File with the first change of a new cluster, until that change is committed.
+pub(super) const FORMING_FILE: &str = "forming.json";
+/// How many nodes can join with the first join token.
+const FIRST_TOKEN_USES: u32 = 16;
+/// Time limit for storing the first join token.
+const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(300);
+/// Within this time, the leader contacts a node that has joined.
+const JOINING_MAX: Duration = Duration::from_secs(15);
+
+/// Writes a file that only its owner can read, completely or not at all.
+pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), identity::Error> {
+    let temporary = file.with_extension("new");
+    // A file that an earlier attempt left behind would keep its mode. Usually there is none.
+    let _ = std::fs::remove_file(&temporary);
+    let write = || {
+        let mut to = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        to.write_all(text.as_bytes())?;
+        to.sync_all()?;
+        std::fs::rename(&temporary, file)
+    };
+    write().map_err(|source| identity::Error::File { file: file.to_owned(), source })
+}
+
+#[async_trait::async_trait]
+impl Formation for Runner {
+    async fn form(self: Arc<Self>, advertise: Option<String>) -> Result<NewCluster, identity::Error> {
+        let runner = self.clone();
+        let forming = tokio::spawn(async move {
+            let mut formed = runner.formed.lock().await;
+            if formed.is_none() {
+                *formed = Some(runner.form_alone(advertise).await?);
+            }
+            Ok::<_, identity::Error>(())
+        });
+        let unfinished = |reason: String| identity::Error::Refused { code: Code::Unavailable, reason };
+        forming.await.map_err(|error| unfinished(error.to_string()))??;
+        let formed = self.formed.lock().await.take();
+        formed.ok_or_else(|| unfinished("another call has formed a cluster of this node".to_owned()))
+    }
+
+    async fn join(
+        &self,
+        address: &str,
+        token: &str,
+        advertise: Option<String>,
+    ) -> Result<JoinResult, identity::Error> {
+        if let Some(member) = &*self.node.member.read().await {
+            member.consensus.ask_members().await;
+            if member.consensus.was_removed_itself() {
+                let reason = format!(
+                    "this node was removed from its cluster. Stop it, empty its data folder {}, start it again and join",
+                    self.node.settings.data.display()
+                );
+                return Err(identity::Error::Refused { code: Code::Conflict, reason });
+            }
+            let same = tokens::Join::parse(token)
+                .is_ok_and(|token| member.identity.ca_sha256().is_ok_and(|ca| ca == token.ca_sha256));
+            if same && member.consensus.status().leader.is_none() && member.since.elapsed() > JOINING_MAX {
+                let id = member.identity.node_id;
+                let reason = format!(
+                    "this node is a member already, as node {id}, but no leader accepts it. If the members that it knew were \
+                     replaced while it was off: run `gwctl cluster remove {id}` on another node, stop this one, empty its \
+                     data folder {}, start it again and join",
+                    self.node.settings.data.display()
+                );
+                return Err(identity::Error::Refused { code: Code::Conflict, reason });
+            }
+            if same {
+                // Most likely a retry of a join that worked. But a restored cluster has the same CA.
+                let identity = &member.identity;
+                return Ok(JoinResult {
+                    cluster_id: identity.cluster_id.clone(),
+                    node_id: identity.node_id,
+                    was_member: true,
+                });
+            }
+            let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` if that cluster has \
+                          other members, stop gwnode, empty its data folder and start it again";
+            return Err(identity::Error::Refused { code: Code::Conflict, reason: reason.into() });
+        }
+        self.accept(address, &Invitation::Token(token), advertise).await
+    }
+}
+
+impl Runner {
+    pub(super) fn forming_file(&self) -> PathBuf {
+        self.node.settings.data.join(FORMING_FILE)
+    }
+
+    pub(super) async fn admin_listener(&self) -> anyhow::Result<TcpListener> {
+        let bound = TcpListener::bind(self.node.settings.admin).await;
+        bound.with_context(|| format!("serve the admin API on {}", self.node.settings.admin))
+    }
+
+    fn info(&self, advertise: Option<String>) -> Result<NodeInfo, identity::Error> {
+        let advertise = advertise.or_else(|| self.node.settings.advertise.clone()).ok_or_else(|| {
+            let reason = "the address at which other nodes reach this one is missing: --advertise HOST:PORT"
+                .to_owned();
+            identity::Error::Refused { code: Code::Invalid, reason }
+        })?;
+        Ok(self.node.info(advertise))
+    }
+
+    async fn form_alone(&self, advertise: Option<String>) -> Result<NewCluster, identity::Error> {
+        let refused = |code, reason: String| identity::Error::Refused { code, reason };
+        if self.node.member.read().await.is_some() {
+            let reason = format!(
+                "this node is in a cluster already. If you have no admin token for it: gwctl --socket {} token create",
+                self.node.socket_path().display()
+            );
+            return Err(refused(Code::Conflict, reason));
+        }
+        let info = self.info(advertise)?;
+        let failed = |error: anyhow::Error| refused(Code::Unavailable, format!("{error:#}"));
+        if self.member_parts.lock().await.is_none() {
+            return Err(refused(Code::Conflict, "this node is forming or joining a cluster already".into()));
+        }
+        // Before anything is written, because the port may be in use.
+        let admin = self.admin_listener().await.map_err(failed)?;
+        let founded = identity::found(&self.node.settings.data, &info)?;
+        // Kept until the change is committed: a crash before that must not lose the CA's key or the
+        // pepper.
+        identity::write_file(&self.forming_file(), &founded.change)?;
+        if let (Bootstrap::Init, Some(file)) =
+            (&self.node.settings.bootstrap, &self.node.settings.admin_token_file)
+        {
+            write_secret(file, &founded.admin_token)?;
+        }
+        founded.identity.store()?;
+        let advertise = Some(info.advertise.clone());
+        let becoming = self.become_member(founded.identity.clone(), Some(founded.change), admin, advertise);
+        becoming.await.map_err(failed)?;
+        identity::remove_file(&self.forming_file())?;
+        let join_token = self.first_join_token(&founded.identity).await?;
+        Ok(NewCluster {
+            cluster_id: founded.identity.cluster_id.clone(),
+            node_id: founded.identity.node_id,
+            ca_certificate: founded.identity.ca_pem(),
+            admin: info.admin,
+            admin_token: founded.admin_token,
+            join_token,
+            join_address: info.advertise,
+        })
+    }
+
+    pub(super) async fn first_join_token(&self, identity: &NodeIdentity) -> Result<String, identity::Error> {
+        let token = tokens::Join::generate(identity.ca_sha256()?);
+        let expires_at_ms = identity::now_ms() + FIRST_TOKEN_TTL_MS;
+        let change = ClusterChange::PutJoinToken {
+            id: token.id.clone(),
+            token: token.stored(expires_at_ms, FIRST_TOKEN_USES),
+        };
+        let until = Instant::now() + FIRST_TOKEN_TIMEOUT;
+        loop {
+            let member = self.node.member.read().await;
+            let Some(member) = &*member else { return Ok(String::new()) };
+            let timeout = Duration::from_secs(10);
+            match member.consensus.cluster_change(change.clone(), "init", None, timeout).await {
+                Ok(_) => return Ok(token.text()),
+                // The disk may be slow, and the caller waits for the only copy of the admin token.
+                Err(_) if Instant::now() < until => {}
+                Err(error) => {
+                    return Err(identity::Error::Refused { code: error.code(), reason: error.to_string() });
+                }
+            }
+        }
+    }
+
+    /// Returns the peer port at the address from which this machine reaches a member. The leader
+    /// checks it before the node is admitted.
+    async fn own_address_towards(&self, member: &str) -> Option<String> {
+        let peer = self.node.settings.peer;
+        let mut addresses = tokio::net::lookup_host(member).await.ok()?;
+        let own = address_towards(addresses.find(|address| address.is_ipv4() || peer.is_ipv6())?)?;
+        Some(SocketAddr::new(own, peer.port()).to_string())
+    }
+
+    /// Accepts an invitation of the member at `address`.
+    pub(super) async fn accept(
+        &self,
+        address: &str,
+        invitation: &Invitation<'_>,
+        advertise: Option<String>,
+    ) -> Result<JoinResult, identity::Error> {
+        let advertise = match advertise {
+            None if self.node.settings.advertise.is_none() => self.own_address_towards(address).await,
+            given => given,
+        };
+        let info = self.info(advertise)?;
+        let failed = |error: anyhow::Error| identity::Error::Refused {
+            code: Code::Unavailable,
+            reason: format!("{error:#}"),
+        };
+        let admin = self.admin_listener().await.map_err(failed)?;
+        let identity = {
+            let member_parts = self.member_parts.lock().await;
+            let Some(MemberParts { port, .. }) = &*member_parts else {
+                let reason = "this node is forming or joining a cluster already".into();
+                return Err(identity::Error::Refused { code: Code::Conflict, reason });
+            };
+            join::join(&self.node.settings.data, address, invitation, &info, &port.tcp).await?
+        };
+        let joined = JoinResult {
+            cluster_id: identity.cluster_id.clone(),
+            node_id: identity.node_id,
+            was_member: false,
+        };
+        // A node with half of its parts running could neither serve as a member nor join again.
+        let becoming = Box::pin(self.become_member(identity, None, admin, Some(info.advertise)));
+        panics::abort_on_panic(becoming).await.map_err(failed)?;
+        Ok(joined)
+    }
+}

@@ -1,0 +1,23 @@
+//! SIGHUP opens the file of the access log again, for log rotation.
+
+use std::sync::Arc;
+
+use gateway::Gateway;
+use tokio::signal::unix::Signal;
+
+use crate::node::Node;
+
+/// Reopens the access log after each of these signals.
+pub(super) async fn follow(node: Arc<Node>, mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        let Ok(Some(reopening)) = node.with_gateway(Gateway::reopen_access_log) else {
+            tracing::info!("SIGHUP has no effect, because the access log is not a file");
+            continue;
+        };
+        match reopening.await {
+            Ok(Ok(())) => tracing::info!("opened the access log again"),
+            Ok(Err(error)) => tracing::warn!(%error, "the access log stays in its old file"),
+            Err(_) => return,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Makes the node a member of its cluster, and starts the tasks that only members run.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use model::{NodeId, cluster::ClusterChange};
+use raft::{Consensus, Storage};
+use tokio::{net::TcpListener, sync::mpsc};
+use tokio_util::sync::CancellationToken;
+
+use super::Runner;
+use crate::{
+    admin,
+    cluster::{
+        address,
+        counters::Counters,
+        gossip::Facts,
+        health_gossip::HealthGossip,
+        join,
+        member::{Member, MemberContext, PeerPort},
+        questions::Responders,
+    },
+    identity::{NodeIdentity, renew},
+    node::Node,
+    tasks::{clocks, expiry, lease, listing::Listing, logouts, quotas, rotation},
+};
+
+/// The parts that a [`Member`] takes over when the node is in a cluster.
+pub(super) struct MemberParts {
+    pub(super) storage: Storage,
+    pub(super) port: PeerPort,
+    pub(super) counters: Counters,
+    pub(super) health: HealthGossip,
+    /// The revocations that logouts cause.
+    pub(super) logouts: mpsc::Receiver<gateway::Logout>,
+    pub(super) responders: Responders,
+}
+
+impl Runner {
+    /// Starts the member, and serves the admin API on `admin`. With `form`, this node is the first
+    /// member and proposes this change. `advertise` is the address from gwctl.
+    pub(super) async fn become_member(
+        &self,
+        identity: NodeIdentity,
+        form: Option<ClusterChange>,
+        admin: TcpListener,
+        advertise: Option<String>,
+    ) -> anyhow::Result<()> {
+        let (node, settings) = (&self.node, &self.node.settings);
+        let tls = identity.admin_tls()?;
+        let parts = self.member_parts.lock().await.take().context("this node is in a cluster already")?;
+        let cluster = parts.storage.cluster();
+        let listed = cluster.borrow().nodes.get(&identity.node_id).map(|entry| entry.address.clone());
+        let advertise = address::choose(&settings.data, advertise, settings.advertise.as_ref(), listed);
+        node.advertised.get_or_init(|| advertise.unwrap_or_default());
+        let member = start_member(node, parts, identity, form).await.inspect_err(|error| {
+            // The parts of the member are used up. The next start continues with the data on the
+            // disk.
+            self.failed.send_replace(Some(format!("become a member: {error:#}")));
+        })?;
+        tracing::info!(id = %member.identity.node_id, cluster = %member.identity.cluster_id, "in the cluster");
+        let (failure, failed) = (member.failure(), self.failed.clone());
+        self.spawn_until_stop(async move {
+            failed.send_replace(Some(failure.await));
+        });
+        if let Some(secret) = settings.join_secret.clone() {
+            self.spawn(join::keep_invitation(member.consensus.clone(), secret, node.stop.clone()));
+        }
+        let tls = match settings.admin_certificate.clone() {
+            Some(name) => admin::with_public_certificate(&tls, name, member.consensus.config()),
+            None => tls,
+        };
+        if let Some(size) = settings.cluster_size {
+            let (consensus, after) = (member.consensus.clone(), settings.remove_after);
+            self.spawn(join::remove_surplus(consensus, size, after, node.stop.clone()));
+        }
+        *node.member.write().await = Some(member);
+        self.spawn(admin::serve_tls(node.clone(), admin, tls, node.stop.clone()));
+        Ok(())
+    }
+}
+
+/// Starts consensus, gossip, and the tasks that stop with them.
+async fn start_member(
+    node: &Arc<Node>,
+    parts: MemberParts,
+    identity: NodeIdentity,
+    form: Option<ClusterChange>,
+) -> anyhow::Result<Member> {
+    let MemberParts { storage, port, counters, health, logouts, responders } = parts;
+    let clock_gauge = clocks::register_metric(&node.registry).context("metrics of clocks")?;
+    let context = MemberContext {
+        counters,
+        health,
+        responders,
+        settings: &node.settings,
+        installed: node.installed.clone(),
+        registry: &node.registry,
+        auth_failures: &node.auth_failures,
+        facts: Facts { certificate_expires_at_ms: identity.certificate_expires_at_ms(), ..node.facts(None) },
+        descriptors: node.descriptors,
+    };
+    let mut member = Member::start(storage, identity.clone(), port, form, context).await?;
+
+    let (consensus, stop) = (member.consensus.clone(), member.stopping().clone());
+    let installed = || node.installed.clone();
+    member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster(), stop.clone()));
+    member.spawn(lease::keep(consensus.clone(), installed(), node.lease.clone(), stop.clone()));
+    member
+        .spawn(stop.clone().run_until_cancelled_owned(clocks::watch(clock_gauge, consensus.clock_offsets())));
+    member.spawn(restarted(expiry::keep, consensus.clone(), identity.node_id, stop.clone()));
+    member.spawn(restarted(rotation::keep, consensus.clone(), identity.node_id, stop.clone()));
+    member.spawn(logouts::keep(consensus.clone(), identity.clone(), installed(), logouts, stop.clone()));
+    member.spawn(quotas::keep(consensus.clone(), member.limits.clone(), stop.clone()));
+    let (cluster, failed) = (consensus.cluster(), member.failed.clone());
+    let listing =
+        Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };
+    member.spawn(stop.run_until_cancelled_owned(async move {
+        failed.send_replace(Some(listing.keep(cluster).await.to_string()));
+    }));
+    Ok(member)
+}
+
+/// Runs a task of the leader until `stop`, and starts it again after a panic. Otherwise the same
+/// config would crash one leader after the other.
+async fn restarted<F: Future<Output = ()>>(
+    start: fn(Consensus, NodeId, CancellationToken) -> F,
+    consensus: Consensus,
+    me: NodeId,
+    stop: CancellationToken,
+) {
+    stop.run_until_cancelled(panics::restart(|| start(consensus.clone(), me, stop.clone()))).await;
+}

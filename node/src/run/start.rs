@@ -1,0 +1,219 @@
+//! Starts a node: first the storage, then the data plane, then the admin API, the membership and the
+//! background tasks.
+
+use std::{
+    ops::ControlFlow,
+    sync::{Arc, Mutex, OnceLock, Weak, atomic::AtomicU8},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use anyhow::Context;
+use gateway::{Gateway, Registry};
+use raft::Storage;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::{Runner, bootstrap, member::MemberParts, outage};
+use crate::{
+    admin,
+    auth_failures::AuthFailures,
+    cluster::{
+        counters::{self, Counters},
+        health_gossip::HealthGossip,
+        member::{Membership, PeerPort},
+        questions::Responders,
+    },
+    doctor::{self, Doctor},
+    identity::NodeIdentity,
+    node::{self, Node, Phase, refusals::Refusals},
+    os::{data_dir, descriptors::Descriptors},
+    settings::Settings,
+    tasks::{acme, audit_log, certificates, logouts, purges, refreshes},
+    tokens,
+    traffic::{self, Traffic},
+};
+
+/// How often this node announces its state by gossip.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The maximum number of rate limit keys that nodes count together. For any other key, each node
+/// gets an equal part of the limit.
+const SHARED_KEYS_MAX: usize = 8_192;
+
+/// Opens the storage. While the disk accepts no writes, a member serves clients from its last
+/// config. Returns `Break` if the process receives a signal to stop during that time.
+pub(super) async fn open_storage(
+    settings: &Settings,
+    descriptors: Descriptors,
+    identity: Option<&NodeIdentity>,
+) -> anyhow::Result<ControlFlow<(), Storage>> {
+    match identity {
+        Some(_) => Storage::must_be_there(&settings.data)?,
+        None => bootstrap::must_be_first_init(settings)?,
+    }
+    let storage = match (Storage::open(&settings.data), identity) {
+        (Err(error @ raft::Error::Io { .. }), Some(identity)) => {
+            if outage::serve_last_config(settings, descriptors, identity, &error).await?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            Storage::open(&settings.data)?
+        }
+        (opened, _) => opened?,
+    };
+    let has_state = storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
+    anyhow::ensure!(
+        identity.is_some() || !has_state,
+        "{} has data of a cluster, but no identity of a node. If a restore has failed, move the folder away and \
+         restore again",
+        settings.data.display()
+    );
+    Ok(ControlFlow::Continue(storage))
+}
+
+/// Starts all parts. Also returns the thread that collects the traffic statistics.
+pub(super) async fn start(
+    settings: Settings,
+    registry: Registry,
+    descriptors: Descriptors,
+    storage: Storage,
+    identity: Option<NodeIdentity>,
+) -> anyhow::Result<(Arc<Runner>, JoinHandle<()>)> {
+    admin::register_build_info(&registry).context("metrics of the build")?;
+    let auth_failures = Arc::new(AuthFailures::new(&registry).context("metrics of logins")?);
+    let refusals = Refusals::new(&registry).context("metrics of the admin API")?;
+    let doctor = Arc::new(Doctor::new(&registry).context("metrics of problems")?);
+
+    let mut proxy = settings.data_plane(&descriptors);
+    let lease = proxy.lease.clone();
+    let counters = share_rate_limits(&mut proxy, settings.rate_limit_keys, &storage, &registry)?;
+    let challenges = proxy.challenges.clone();
+    let (sender, logouts) = mpsc::channel(logouts::WAITING_MAX);
+    proxy.logouts = sender;
+    let (sender, refresh_jobs) = mpsc::channel(refreshes::WAITING_MAX);
+    proxy.refreshes = sender;
+    let (sender, changed_pages) = mpsc::channel(purges::WAITING_MAX);
+    proxy.changed_pages = sender;
+    let audit_log = watch::Sender::new(gateway::AuditLog::default());
+    proxy.audit_log = audit_log.subscribe();
+    let traffic = Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, &registry)
+        .context("metrics of the traffic")?;
+    let (sender, from_workers) = std::sync::mpsc::sync_channel(traffic::WAITING_MAX);
+    proxy.traffic = Some(sender);
+    proxy.samples = traffic.samples.clone();
+    let health = HealthGossip::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
+    let gateway = Gateway::start(proxy, gateway::standard_policies(), storage.config(), &registry)
+        .with_context(|| format!("serve clients on {}", settings.proxy))?;
+    log_listeners(&gateway, &storage);
+    let collector = traffic::start(traffic.clone(), from_workers, gateway.installed())
+        .context("start the thread that collects the traffic")?;
+
+    let port = PeerPort::bind(&settings).await?;
+    let mut newest = gateway.installed();
+    let (install, installed) = watch::channel(newest.borrow().revision);
+    let (cache, known_purges) = (gateway.cache().clone(), storage.purges());
+    let (purge, purged) = watch::channel(known_purges.borrow().newest());
+    let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
+        let node = Arc::new(Node {
+            settings,
+            registry,
+            descriptors,
+            auth_failures,
+            refusals,
+            traffic,
+            failed_orders: Arc::default(),
+            gateway: Mutex::new(Some(gateway)),
+            installed,
+            purged,
+            lease,
+            member: Membership::default(),
+            advertised: OnceLock::new(),
+            phase: AtomicU8::new(Phase::Starting as u8),
+            formation: Weak::<Runner>::clone(runner),
+            stop: CancellationToken::new(),
+        });
+        let mut responders = Responders::default();
+        node::questions::add_responders(&mut responders, &node);
+        doctor::add_responders(&mut responders, &doctor, &node);
+        traffic::add_responders(&mut responders, &node.traffic, &node.member);
+        purges::add_responders(&mut responders, &cache, &node.purged);
+        acme::add_responders(&mut responders, &challenges);
+        let parts = MemberParts { storage, port, counters, health, logouts, responders };
+        Runner {
+            node,
+            member_parts: tokio::sync::Mutex::new(Some(parts)),
+            formed: tokio::sync::Mutex::default(),
+            tasks: Mutex::default(),
+            failed: watch::Sender::new(None),
+        }
+    });
+    let node = &runner.node;
+    runner.spawn(async move {
+        // This task ends with the gateway.
+        while newest.changed().await.is_ok() {
+            install.send_replace(newest.borrow_and_update().revision);
+        }
+    });
+    let socket = data_dir::listen(&node.socket_path())?;
+    runner.spawn(admin::serve_socket(node.clone(), socket, node.stop.clone()));
+    match identity {
+        Some(identity) => runner.resume(identity).await?,
+        None => runner.bootstrap(),
+    }
+
+    runner.spawn_until_stop(announce(node.clone()));
+    runner.spawn_restarted(|node| certificates::watch(node.member.clone()));
+    runner.spawn_restarted(move |node| doctor::watch(doctor.clone(), node.clone()));
+    runner.spawn_until_stop(audit_log::publish(node.member.clone(), audit_log));
+    runner.spawn_restarted(|node| traffic::keep_copies(node.traffic.clone(), node.member.clone()));
+    runner.spawn_restarted(|node| {
+        acme::keep(node.member.clone(), node.installed.clone(), node.failed_orders.clone())
+    });
+    runner.spawn_until_stop(refreshes::keep(node.member.clone(), refresh_jobs));
+    runner.spawn_until_stop(purges::follow(cache, known_purges, purge));
+    runner.spawn_until_stop(purges::announce(node.member.clone(), changed_pages));
+    Ok((runner, collector))
+}
+
+/// Gives the data plane rate limits for `keys` keys. Returns the counters that gossip shares.
+fn share_rate_limits(
+    proxy: &mut gateway::Settings,
+    keys: usize,
+    storage: &Storage,
+    registry: &Registry,
+) -> anyhow::Result<Counters> {
+    let (rates, pushers) = gateway::RateLimits::new(limits::Settings {
+        keys,
+        shared_keys: SHARED_KEYS_MAX.min(keys),
+        peers: counters::NUMBERS_MAX,
+        seed: u64::from_be_bytes(tokens::random()),
+    });
+    let mut counters = Counters::new(rates.clone(), pushers, registry).context("metrics of rate limits")?;
+    // The usage of quotas is on the disk, so it is known before clients are served.
+    counters.follow(storage.usage(), storage.cluster().borrow().nodes.len());
+    proxy.rate_limits = rates;
+    Ok(counters)
+}
+
+fn log_listeners(gateway: &Gateway, storage: &Storage) {
+    if let Some(address) = gateway.address_tls() {
+        tracing::info!(%address, "serving clients over TLS");
+    }
+    for (listener, address) in gateway.addresses_tcp() {
+        tracing::info!(%listener, %address, "serving clients of TCP routes");
+    }
+    tracing::info!(address = %gateway.address(), revision = %storage.config().borrow().revision, "serving clients");
+}
+
+/// Announces the state of the node at intervals, and after each installed revision.
+async fn announce(node: Arc<Node>) {
+    let mut ticks = tokio::time::interval(ANNOUNCE_INTERVAL);
+    let mut installed = node.installed.clone();
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {}
+            changed = installed.changed() => if changed.is_err() { return },
+        }
+        node.announce().await;
+    }
+}
