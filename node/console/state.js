@@ -24,7 +24,7 @@ export const reload = () => void events.dispatchEvent(new Event("load"));
 export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? "";
 
 /** The time that the user has chosen, as "1h". */
-export const since = () => parameter("since") || "1h";
+export const timeRange = () => parameter("since") || "1h";
 
 /**
  * The address after some changes. Another page keeps only the time.

@@ -6,7 +6,7 @@ import { figures } from "../parts/columns.js";
 import { h } from "../parts/dom.js";
 import { plural, relative } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { known, since } from "../state.js";
+import { known, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -21,7 +21,7 @@ function describe(cluster) {
 }
 
 export async function load() {
-  const { rows } = await api.traffic({ by: "node", since: since(), limit: 1000 });
+  const { rows } = await api.traffic({ by: "node", since: timeRange(), limit: 1000 });
   const trafficOf = (/** @type {Api.Member} */ member) =>
     rows.find((row) => row.keys[0] === String(member.id));
   return () => [

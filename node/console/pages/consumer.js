@@ -8,7 +8,7 @@ import { count, gwctl, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
 import { actions, configAndHistory } from "../parts/objects.js";
 import { table } from "../parts/table.js";
-import { parameter, since } from "../state.js";
+import { parameter, timeRange } from "../state.js";
 import { ending } from "./consumers.js";
 import { reason } from "./route.js";
 
@@ -18,7 +18,7 @@ import { reason } from "./route.js";
 const EXPLAINED_MAX = 3;
 
 export const title = () => parameter("name");
-export const command = () => gwctl(["traffic"], { consumer: title(), since: since() });
+export const command = () => gwctl(["traffic"], { consumer: title(), since: timeRange() });
 
 /** @param {Api.TrafficRow} row */
 const failures = (row) => (row.errors ?? 0) + (row.client_errors ?? 0);
@@ -27,7 +27,7 @@ export async function load() {
   const name = title();
   const [consumer, routes, keys, limitsOf, history] = await Promise.all([
     api.object("consumers", name),
-    api.traffic({ consumer: name, since: since(), limit: 300 }),
+    api.traffic({ consumer: name, since: timeRange(), limit: 300 }),
     api.list("keys", { q: `consumer=${name}`, last_use: true }),
     loadLimits(),
     api.history({ consumer: name, limit: 10 }),
@@ -39,7 +39,7 @@ export async function load() {
   // Reasons are counted by route, and not by consumer.
   const reasons = new Map(
     await Promise.all(failing.map(async ({ keys: [route] }) => {
-      const { rows } = await api.traffic({ route, by: "code", since: since(), limit: 2 });
+      const { rows } = await api.traffic({ route, by: "code", since: timeRange(), limit: 2 });
       return /** @type {const} */ ([route, rows.map((row) => reason(row.keys[0])).join(", ")]);
     })),
   );

@@ -7,7 +7,7 @@ import { h } from "../parts/dom.js";
 import { gwctl, relative } from "../parts/format.js";
 import { loadLimits, usage } from "../parts/limits.js";
 import { search, table } from "../parts/table.js";
-import { since } from "../state.js";
+import { timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -16,11 +16,11 @@ const SOON_S = 7 * 86400;
 
 export const title = () => "Consumers";
 export const command = () =>
-  gwctl(["consumer", "list"], { traffic: since(), filter: search().q, sort: search().sort });
+  gwctl(["consumer", "list"], { traffic: timeRange(), filter: search().q, sort: search().sort });
 
 export async function load() {
   const [{ items, total }, limitsOf] = await Promise.all([
-    api.list("consumers", { ...search(), traffic: since() }),
+    api.list("consumers", { ...search(), traffic: timeRange() }),
     loadLimits(),
   ]);
   const keys = await api.list("keys", { q: `consumer=${items.map((item) => item.name)}`, limit: 10000 });

@@ -5,7 +5,7 @@ import { card, changeButton, heading, tabs } from "../parts/blocks.js";
 import { ERRORS_BAD, errorShare, EVENT, shareCell } from "../parts/columns.js";
 import { time } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { parameter, since } from "../state.js";
+import { parameter, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -44,7 +44,7 @@ function errorsAround({ points, step_s }, event, side) {
 }
 
 async function changes() {
-  const [history, series] = await Promise.all([api.history({ limit: 500 }), api.series({ since: since() })]);
+  const [history, series] = await Promise.all([api.history({ limit: 500 }), api.series({ since: timeRange() })]);
   const rows = history.items.map((event) => ({
     ...event,
     before: errorsAround(series, event, -1),

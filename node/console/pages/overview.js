@@ -7,7 +7,7 @@ import { ERRORS_BAD, errorShare, figures, objectsOf, subject } from "../parts/co
 import { h } from "../parts/dom.js";
 import { count, duration, gwctl, percent, relative, sentence, span, time } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { known, link, since } from "../state.js";
+import { known, link, timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 /** @import { Child } from "../parts/dom.js" */
@@ -18,14 +18,14 @@ const SUSPECTED_S = 120;
 const PRESENT_S = 300;
 
 export const title = () => "Overview";
-export const command = () => gwctl(["traffic"], { since: since() });
+export const command = () => gwctl(["traffic"], { since: timeRange() });
 
 export async function load() {
-  const isByMinute = ["15m", "1h", "6h"].includes(since());
+  const isByMinute = ["15m", "1h", "6h"].includes(timeRange());
   const [routes, consumers, series, minutes, doctor, history] = await Promise.all([
-    api.traffic({ since: since(), limit: 10 }),
-    api.list("consumers", { traffic: since(), q: "errors>0", sort: "-errors", limit: 5 }),
-    api.series({ since: since() }),
+    api.traffic({ since: timeRange(), limit: 10 }),
+    api.list("consumers", { traffic: timeRange(), q: "errors>0", sort: "-errors", limit: 5 }),
+    api.series({ since: timeRange() }),
     isByMinute ? undefined : api.series({ since: "1h" }),
     api.problems(),
     api.history({ limit: 10 }),

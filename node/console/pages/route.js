@@ -8,19 +8,19 @@ import { h } from "../parts/dom.js";
 import { gwctl } from "../parts/format.js";
 import { actions, configAndHistory, destination, hosts, paths } from "../parts/objects.js";
 import { table } from "../parts/table.js";
-import { parameter, since } from "../state.js";
+import { parameter, timeRange } from "../state.js";
 import { loadTargets, targetTable } from "./upstreams.js";
 
 /** @import * as Api from "../types.d.ts" */
 
 export const title = () => parameter("name");
-export const command = () => gwctl(["traffic"], { route: title(), by: "consumer", since: since() });
+export const command = () => gwctl(["traffic"], { route: title(), by: "consumer", since: timeRange() });
 
 /** @param {Api.TrafficRow} row */
 const itself = (row) => row;
 
 export async function load() {
-  const query = { route: title(), since: since() };
+  const query = { route: title(), since: timeRange() };
   const [route, series, consumers, statuses, reasons, history] = await Promise.all([
     api.object("routes", query.route),
     api.series(query),

@@ -7,19 +7,19 @@ import { h } from "../parts/dom.js";
 import { gwctl } from "../parts/format.js";
 import { destination, hosts, paths } from "../parts/objects.js";
 import { search, table } from "../parts/table.js";
-import { since } from "../state.js";
+import { timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
 export const title = () => "Routes";
 export const command = () =>
-  gwctl(["route", "list"], { traffic: since(), filter: search().q, sort: search().sort });
+  gwctl(["route", "list"], { traffic: timeRange(), filter: search().q, sort: search().sort });
 
 /** @param {string[]} texts */
 const lines = (texts) => texts.map((text) => h("div", {}, text));
 
 export async function load() {
-  const { items, total } = await api.list("routes", { ...search(), traffic: since() });
+  const { items, total } = await api.list("routes", { ...search(), traffic: timeRange() });
   return () => [
     heading(
       "Routes",

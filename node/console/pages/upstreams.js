@@ -5,7 +5,7 @@ import { badge, card, changeButton, heading, named } from "../parts/blocks.js";
 import { figures } from "../parts/columns.js";
 import { count, plural, span } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { since } from "../state.js";
+import { timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
@@ -20,7 +20,7 @@ function withTraffic(targets, { rows }) {
   return targets.map((target) => ({ ...target, traffic: byAddress.get(target.target) }));
 }
 
-const loadTraffic = () => api.traffic({ by: "target", since: since(), limit: 1000 });
+const loadTraffic = () => api.traffic({ by: "target", since: timeRange(), limit: 1000 });
 
 /** The targets of some upstreams. @param {string[]} upstreams */
 export async function loadTargets(upstreams) {

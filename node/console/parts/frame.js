@@ -1,7 +1,7 @@
 // What surrounds every page: the menu, the state of the cluster, the search and the time.
 
 import * as api from "../api.js";
-import { go, known, link, parameter, reload, since } from "../state.js";
+import { go, known, link, parameter, reload, timeRange } from "../state.js";
 import { badge, changeButton, copyable, icon, notice, revisionLink } from "./blocks.js";
 import { h } from "./dom.js";
 import { sentence, span } from "./format.js";
@@ -107,7 +107,7 @@ function tools() {
   const choose = (/** @type {Event} */ event) =>
     go(link({ since: /** @type {HTMLSelectElement} */ (event.target).value }));
   const logOut = () => api.logOut().finally(() => location.reload());
-  const times = Object.entries({ [since()]: since(), ...TIMES }).sort(([one], [other]) =>
+  const times = Object.entries({ [timeRange()]: timeRange(), ...TIMES }).sort(([one], [other]) =>
     Object.keys(TIMES).indexOf(one) - Object.keys(TIMES).indexOf(other)
   );
   return h(
@@ -122,8 +122,8 @@ function tools() {
     ),
     h(
       "select",
-      { "aria-label": "Time", "data-value": since(), oninput: choose },
-      times.map(([value, name]) => h("option", { value, selected: value === since() }, `Last ${name}`)),
+      { "aria-label": "Time", "data-value": timeRange(), oninput: choose },
+      times.map(([value, name]) => h("option", { value, selected: value === timeRange() }, `Last ${name}`)),
     ),
     session &&
       h("span", { class: "user" }, session.name, " ", h("span", { class: "quiet" }, `(${session.role})`)),
