@@ -176,7 +176,7 @@ fn save_body(
     if matches!(request.body(), RequestBody::Empty) {
         return Some(SavedBody::Empty);
     }
-    let bytes_max = u64::from(retry.body_bytes_max);
+    let bytes_max = retry.body_bytes_max;
     if bytes_max == 0 || request.body().size_hint().lower() > bytes_max {
         return None;
     }

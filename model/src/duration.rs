@@ -1,5 +1,5 @@
-//! Parses and formats durations such as `250ms`, `1s`, `5m`, `1h` and `7d`. For serde, use `with =
-//! "model::duration::Text"`.
+//! Parses and formats durations such as `250ms`, `1m30s`, `1h` and `7d`. For serde, use
+//! `with = "model::duration::Text"`.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -13,15 +13,28 @@ const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_0
 /// into an `i64`.
 pub const MAX: Duration = Duration::from_secs(36_500 * 86_400);
 
-/// Parses a whole number with a unit. The result is at most [`MAX`].
+/// A regular expression for durations, without anchors.
+pub const PATTERN: &str = "([0-9]+(ms|s|m|h|d))+";
+
+/// Parses whole numbers with units, the longest unit first: `90s` or `1m30s`. The result is at most
+/// [`MAX`].
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let bad =
-        || format!("{text:?} is not a duration: write a whole number and ms, s, m, h or d, as in 250ms");
-    let number: u64 = number.parse().map_err(|_| bad())?;
-    let (_, unit_ms) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
-    let duration = Duration::from_millis(number.saturating_mul(*unit_ms));
+    let bad = || {
+        format!("{text:?} is not a duration: write whole numbers with ms, s, m, h or d, as in 250ms or 1m30s")
+    };
+    let (mut rest, mut shorter_units, mut ms) = (text, UNITS.iter(), 0u64);
+    loop {
+        let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+        let (unit, after) = after.split_at(after.bytes().take_while(u8::is_ascii_lowercase).count());
+        let number: u64 = number.parse().map_err(|_| bad())?;
+        let (_, unit_ms) = shorter_units.find(|(name, _)| *name == unit).ok_or_else(bad)?;
+        ms = ms.saturating_add(number.saturating_mul(*unit_ms));
+        rest = after;
+        if rest.is_empty() {
+            break;
+        }
+    }
+    let duration = Duration::from_millis(ms);
     if duration > MAX {
         return Err(format!("{text:?} is too long: no duration may be longer than {}", format(MAX)));
     }
@@ -77,7 +90,7 @@ impl JsonSchema for Text {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)$", "examples": ["250ms", "5m"]})
+        json_schema!({"type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"]})
     }
 }
 
@@ -127,6 +140,12 @@ mod tests {
     }
 
     #[test]
+    fn units_can_be_combined() {
+        assert_eq!(parse("1m30s"), parse("90s"));
+        assert_eq!(parse("1d2h3m4s5ms"), Ok(Duration::from_millis(93_784_005)));
+    }
+
+    #[test]
     fn invalid_texts_are_refused() {
         for text in [
             "",
@@ -136,6 +155,10 @@ mod tests {
             "1.5s",
             "1 s",
             "1w",
+            "1m30",
+            "30s1m",
+            "1m1m",
+            "36500d1ms",
             "36501d",
             "99999999999999999999s",
             "999999999999999999d",

@@ -1,5 +1,5 @@
-//! Parses and formats sizes such as `512B`, `64KiB`, `1MiB` and `2GiB`. For serde, use `with =
-//! "model::size::Text"`, which also accepts a number of bytes.
+//! Parses and formats sizes such as `512`, `512B`, `64KiB` and `2GiB`. For serde, use
+//! `with = "model::size::Text"`.
 
 use std::borrow::Cow;
 
@@ -12,12 +12,13 @@ const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 <
 /// The largest size in bytes: 1 PiB. Sums and small multiples of sizes never overflow.
 pub const MAX: u64 = 1 << 50;
 
-/// Parses a whole number with a unit, and returns the number of bytes, at most [`MAX`].
+/// Parses a whole number with an optional unit, and returns the number of bytes, at most [`MAX`].
 pub fn parse(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
     let bad = || format!("{text:?} is not a size: write a whole number and B, KiB, MiB or GiB, as in 64KiB");
     let number: u64 = number.parse().map_err(|_| bad())?;
+    let unit = if unit.is_empty() { "B" } else { unit };
     let (_, bytes) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;
     check_max(number.saturating_mul(*bytes))
 }
@@ -79,7 +80,7 @@ impl JsonSchema for Text {
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
             "type": ["string", "integer"],
-            "pattern": "^[0-9]+(B|KiB|MiB|GiB)$",
+            "pattern": "^[0-9]+(B|KiB|MiB|GiB)?$",
             "minimum": 0,
             "examples": ["64KiB", "1MiB"],
         })
@@ -102,7 +103,6 @@ mod tests {
     fn invalid_texts_are_refused() {
         for text in [
             "",
-            "1",
             "KiB",
             "-1B",
             "1.5MiB",
@@ -126,6 +126,7 @@ mod tests {
         }
         let read = |text| serde_json::from_str::<Upload>(text).map(|upload| upload.size);
         assert_eq!(read(r#"{"size": 17}"#).unwrap(), 17);
+        assert_eq!(read(r#"{"size": "17"}"#).unwrap(), 17);
         assert_eq!(read(r#"{"size": "1KiB"}"#).unwrap(), 1024);
         assert!(read(r#"{"size": -1}"#).is_err());
         assert!(read(r#"{"size": 18446744073709551615}"#).is_err());

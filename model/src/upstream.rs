@@ -38,7 +38,7 @@ pub use token::{ClientMethod, TokenClient, UpstreamToken};
 pub(crate) const TARGETS_MAX: usize = 1_000;
 pub(crate) const ATTEMPTS_MAX: u32 = 10;
 pub(crate) const LIST_MAX: usize = 32;
-pub(crate) const BODY_BYTES_MAX: u32 = 1 << 20;
+pub(crate) const BODY_BYTES_MAX: u64 = 1 << 20;
 pub(crate) const MIN_PER_S_MAX: u32 = 10_000;
 pub(crate) const LIMIT_MAX: u32 = 1_000_000;
 pub(crate) const HEDGES_MAX: u32 = 4;

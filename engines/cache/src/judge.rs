@@ -228,7 +228,7 @@ impl Rules {
 /// answers to conditions, or errors that can be caused by a header that other requests lack. Otherwise
 /// a client could make a page unavailable for all others (H. V. Nguyen, L. Lo Iacono, H. Federrath,
 /// "Your Cache Has Fallen: Cache-Poisoned Denial-of-Service Attack", 2019).
-fn may_have_status(status: StatusCode) -> bool {
+pub fn may_have_status(status: StatusCode) -> bool {
     !status.is_informational()
         && !matches!(
             status.as_u16(),

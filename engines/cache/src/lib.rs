@@ -24,4 +24,4 @@ pub mod variant;
 pub use date::{format as format_date, parse as parse_date};
 pub use directives::Directives;
 pub use freshness::{Freshness, Source, Times, Usable, age_s};
-pub use judge::{Cookies, Rules, Storable, Unstorable};
+pub use judge::{Cookies, Rules, Storable, Unstorable, may_have_status};

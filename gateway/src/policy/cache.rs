@@ -21,6 +21,7 @@ mod repeat;
 mod request;
 mod spec;
 mod store;
+mod ttl;
 mod wait;
 
 use std::{sync::Arc, time::Duration};

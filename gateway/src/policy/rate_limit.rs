@@ -7,6 +7,7 @@
 mod calendar;
 mod charges;
 mod fields;
+mod per;
 mod spec;
 
 use std::{cell::Cell, num::NonZeroU64, sync::Arc};

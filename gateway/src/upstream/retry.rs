@@ -26,9 +26,8 @@ impl FailureConditions {
     /// Uses the conditions in `named`, or those in `default` if it is empty.
     pub(crate) fn new(named: &[Condition], default: &[Condition]) -> Self {
         let on = if named.is_empty() { default } else { named };
-        let is_status = |condition: &Condition| {
-            matches!(condition, Condition::GatewayError | Condition::ServerError | Condition::Status(_))
-        };
+        let is_status =
+            |condition: &Condition| matches!(condition, Condition::GatewayError | Condition::Status(_));
         Self {
             connect: on.contains(&Condition::Connect),
             reset: on.contains(&Condition::Reset),

@@ -72,7 +72,7 @@ async fn non_idempotent_methods_are_only_retried_if_configured() {
     assert_eq!(busy.count(), 2);
     let enabled = start_with_targets(
         &[&busy],
-        json!({"retry": {"on": all, "methods": ["POST"], "body_bytes_max": 1000, "attempts": 1}}),
+        json!({"retry": {"on": all, "methods": ["POST"], "body_bytes_max": "1KiB", "attempts": 1}}),
     );
     assert_eq!(ask(&enabled, POST).await.status, 503);
     assert_eq!(busy.count(), 4);

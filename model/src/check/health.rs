@@ -113,7 +113,4 @@ fn check_http(check: &HttpCheck, violations: &mut Violations) {
     if check.statuses.len() > LIST_MAX {
         violations.add("health.active.http.statuses", format!("may have at most {LIST_MAX} items"));
     }
-    if check.statuses.iter().any(|status| !(200..=599).contains(status)) {
-        violations.add("health.active.http.statuses", "must be from 200 to 599");
-    }
 }

@@ -57,9 +57,11 @@ fn check_retry(retry: &Retry, violations: &mut Violations) {
         }
     };
     check_max("attempts", retry.attempts, ATTEMPTS_MAX);
-    check_max("body_bytes_max", retry.body_bytes_max, BODY_BYTES_MAX);
     check_max("budget.percent", retry.budget.percent, 100);
     check_max("budget.min_per_s", retry.budget.min_per_s, MIN_PER_S_MAX);
+    if retry.body_bytes_max > BODY_BYTES_MAX {
+        violations.add("retry.body_bytes_max", "must be at most 1MiB");
+    }
     if retry.on.len() > LIST_MAX {
         violations
             .add("retry.on", format!("has {} items, but at most {LIST_MAX} are allowed", retry.on.len()));

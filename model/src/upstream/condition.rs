@@ -5,6 +5,8 @@ use std::{borrow::Cow, fmt};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
+use crate::status::StatusPattern;
+
 /// A failure condition of an attempt to forward a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Condition {
@@ -16,19 +18,16 @@ pub enum Condition {
     Timeout,
     /// `gateway_error`: the response status was 502, 503 or 504.
     GatewayError,
-    /// `5xx`: the response status was 500 to 599.
-    ServerError,
-    /// A response with this status, from 400 to 599. For example `429`.
-    Status(u16),
+    /// A response with an error status, such as `429` or `5xx`.
+    Status(StatusPattern),
 }
 
 impl Condition {
-    const WORDS: [(&'static str, Self); 5] = [
+    const WORDS: [(&'static str, Self); 4] = [
         ("connect", Self::Connect),
         ("reset", Self::Reset),
         ("timeout", Self::Timeout),
         ("gateway_error", Self::GatewayError),
-        ("5xx", Self::ServerError),
     ];
 
     /// Returns true if a response with this status meets the condition.
@@ -36,18 +35,14 @@ impl Condition {
         match self {
             Self::Connect | Self::Reset | Self::Timeout => false,
             Self::GatewayError => (502..=504).contains(&status),
-            Self::ServerError => (500..=599).contains(&status),
-            Self::Status(named) => named == status,
+            Self::Status(pattern) => pattern.statuses().contains(&status),
         }
     }
 
     fn parse(text: &str) -> Option<Self> {
         let word = Self::WORDS.iter().find(|(word, _)| *word == text).map(|(_, condition)| *condition);
-        word.or_else(|| Self::status(text.parse().ok()?))
-    }
-
-    fn status(status: u64) -> Option<Self> {
-        u16::try_from(status).ok().filter(|status| (400..=599).contains(status)).map(Self::Status)
+        let is_error = |pattern: &StatusPattern| *pattern.statuses().start() >= 400;
+        word.or_else(|| StatusPattern::parse(text).filter(is_error).map(Self::Status))
     }
 }
 
@@ -63,7 +58,7 @@ impl fmt::Display for Condition {
 impl Serialize for Condition {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self::Status(status) => to.serialize_u16(*status),
+            Self::Status(status) => status.serialize(to),
             _ => to.collect_str(self),
         }
     }
@@ -77,7 +72,7 @@ impl<'de> Deserialize<'de> for Condition {
             type Value = Condition;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("connect, reset, timeout, gateway_error, 5xx, or a status of 400 to 599")
+                f.write_str("connect, reset, timeout, gateway_error, 4xx, 5xx, or a status of 400 to 599")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Condition, E> {
@@ -85,7 +80,7 @@ impl<'de> Deserialize<'de> for Condition {
             }
 
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<Condition, E> {
-                Condition::status(number)
+                Condition::parse(&number.to_string())
                     .ok_or_else(|| E::invalid_value(de::Unexpected::Unsigned(number), &self))
             }
         }
@@ -107,7 +102,7 @@ impl JsonSchema for Condition {
         let words = Self::WORDS.map(|(word, _)| word);
         json_schema!({
             "type": ["string", "integer"],
-            "pattern": format!("^({}|[45][0-9][0-9])$", words.join("|")),
+            "pattern": format!("^({}|[45]([0-9][0-9]|xx))$", words.join("|")),
             "minimum": 400,
             "maximum": 599,
             "examples": words,
@@ -121,11 +116,14 @@ mod tests {
 
     #[test]
     fn conditions_are_serialized_as_words_or_statuses() {
-        let text = r#"["connect","reset","timeout","gateway_error","5xx",429]"#;
+        let text = r#"["connect","reset","timeout","gateway_error","4xx","5xx",429]"#;
         let read: Vec<Condition> = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&read).unwrap(), text);
-        assert_eq!(serde_json::from_str::<Condition>(r#""503""#).unwrap(), Condition::Status(503));
-        for bad in [r#""conect""#, "200", "600", r#""6xx""#, "true", "-1"] {
+        assert_eq!(
+            serde_json::from_str::<Condition>(r#""503""#).unwrap(),
+            Condition::Status(StatusPattern::Exact(503))
+        );
+        for bad in [r#""conect""#, "200", "600", r#""2xx""#, r#""6xx""#, "true", "-1"] {
             assert!(serde_json::from_str::<Condition>(bad).is_err(), "{bad}");
         }
     }
@@ -133,8 +131,8 @@ mod tests {
     #[test]
     fn a_status_meets_its_own_condition_and_that_of_its_class() {
         let named = |status| {
-            [Condition::GatewayError, Condition::ServerError, Condition::Status(429), Condition::Reset]
-                .map(|condition| condition.is_status(status))
+            ["gateway_error", "5xx", "429", "reset"]
+                .map(|text| Condition::parse(text).unwrap().is_status(status))
         };
         assert_eq!(named(503), [true, true, false, false]);
         assert_eq!(named(500), [false, true, false, false]);

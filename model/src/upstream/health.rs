@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Condition;
+use crate::status::StatusPattern;
 
 /// When a target is taken out of use.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -142,9 +143,9 @@ pub struct HttpCheck {
     /// The Host header. The default is the address of the target.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub host: String,
-    /// The response statuses of a healthy target. The default is 200 to 299.
+    /// The response statuses of a healthy target, such as `[2xx, 401]`. The default is `2xx`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub statuses: Vec<u16>,
+    pub statuses: Vec<StatusPattern>,
 }
 
 impl Default for HttpCheck {

@@ -81,7 +81,8 @@ impl JsonSchema for After {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"type": "string", "pattern": "^(p[0-9]+|[0-9]+(ms|s|m|h|d))$", "examples": ["50ms", "p95"]})
+        let pattern = format!("^(p[0-9]+|{})$", crate::duration::PATTERN);
+        json_schema!({"type": "string", "pattern": pattern, "examples": ["50ms", "p95"]})
     }
 }
 

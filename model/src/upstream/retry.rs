@@ -29,11 +29,11 @@ pub struct Retry {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = LIST_MAX), inner(pattern(pattern::METHOD)))]
     pub methods: Vec<String>,
-    /// The maximum size in bytes of a request body that is buffered for retries. With 0, the
+    /// The maximum size of a request body that is buffered for retries, at most 1MiB. With 0, the
     /// default, bodies are not buffered.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(with = "crate::size::Text", skip_serializing_if = "is_zero")]
     #[schemars(range(max = BODY_BYTES_MAX))]
-    pub body_bytes_max: u32,
+    pub body_bytes_max: u64,
     /// Limits the number of retries compared with normal requests.
     pub budget: Budget,
     /// The delay before a retry.
@@ -41,7 +41,7 @@ pub struct Retry {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
-fn is_zero(number: &u32) -> bool {
+fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 

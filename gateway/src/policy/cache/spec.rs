@@ -1,20 +1,23 @@
 //! The config of `cache` policies.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use cache::{Cookies, Rules};
-use http::{HeaderName, StatusCode};
+use http::HeaderName;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 
-use super::{Settings, key::Owner, query::QueryRules};
+use super::{
+    Settings,
+    key::Owner,
+    query::QueryRules,
+    ttl::{Ttl, seconds},
+};
 use crate::{base::violations::Violations, message::changes};
 
 const MIB: u64 = 1 << 20;
 /// The largest `max_size`.
 const BYTES_MAX: u64 = 1 << 30;
-/// The longest duration: a year.
-const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// A shorter time would cause needless requests during a normal change of the leader.
 const ISOLATION_AFTER_MIN: Duration = Duration::from_secs(5);
 /// The most entries of a list.
@@ -24,9 +27,10 @@ const LIST_MAX: usize = 64;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// How long responses are fresh if the target does not say it, by status, as `{"200": 30s}`.
+    /// How long responses are fresh if the target does not say it: `30s` for the statuses 200, 301
+    /// and 302, or by status, such as `{2xx: 30s, "404": 5s}`.
     #[serde(default)]
-    ttl: BTreeMap<String, String>,
+    ttl: Ttl,
     /// Use `ttl` and `stale` in place of the caching headers that targets send.
     #[serde(default, rename = "override")]
     overrides: bool,
@@ -231,27 +235,8 @@ impl Spec {
 
     /// Compiles the config. Errors are reported below this path.
     pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Settings {
-        let seconds = |duration: Duration, path: String, violations: &mut Violations| {
-            if duration.subsec_nanos() != 0 || duration > DURATION_MAX {
-                violations.add(path, "must be whole seconds, and at most 365d".to_owned());
-            }
-            u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
-        };
         self.check(path, violations);
-        let mut ttl = Vec::with_capacity(self.ttl.len());
-        for (status, duration) in &self.ttl {
-            let path = format!("{path}.ttl.{status}");
-            let code = status.parse().ok().and_then(|code| StatusCode::from_u16(code).ok());
-            match (code.filter(|code| (200..600).contains(&code.as_u16())), model::duration::parse(duration))
-            {
-                (Some(StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED), _) => {
-                    violations.add(path, "has no effect: such responses are only parts of others".to_owned());
-                }
-                (Some(code), Ok(duration)) => ttl.push((code, seconds(duration, path, violations))),
-                (None, _) => violations.add(path, "is not a status from 200 to 599".to_owned()),
-                (_, Err(message)) => violations.add(path, message),
-            }
-        }
+        let ttl = self.ttl.compile(&format!("{path}.ttl"), violations);
         let mut name = |text: &str, path: String| changes::header_name(text, path, violations);
         let owners = self.by.0.iter().filter_map(|one| {
             Some(match one {
@@ -308,6 +293,8 @@ mod tests {
             (r#""ttl": {"206": "30s"}"#, "ttl.206"),
             (r#""ttl": {"200": "soon"}"#, "ttl.200"),
             (r#""ttl": {"200": "1500ms"}"#, "ttl.200"),
+            (r#""ttl": {"1xx": "30s"}"#, "ttl.1xx"),
+            (r#""ttl": "soon""#, "ttl"),
             (r#""override": true"#, "override"),
             (r#""heuristic": 1.5"#, "heuristic"),
             (r#""max_size": "2GiB""#, "max_size"),

@@ -5,15 +5,11 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use jiff::{Timestamp, ToSpan, Zoned, tz::TimeZone};
 use limits::Rule;
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 const HOUR_S: i64 = 3_600;
 
 /// A period of the calendar.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-#[schemars(inline)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Length {
     /// A day, from midnight.
     Day,

@@ -14,7 +14,7 @@ use super::charges::CostHeader;
 use super::{
     Limit, RateLimit, Span,
     calendar::{Calendar, Length},
-    fields,
+    fields, per,
 };
 use crate::{
     base::violations::Violations,
@@ -84,7 +84,9 @@ pub(crate) struct Quota {
     /// The number of requests in each period.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
     requests: u32,
-    /// The period.
+    /// The calendar period: `day` (or `1d`), `week` (or `7d`), or `month`.
+    #[serde(deserialize_with = "per::period")]
+    #[schemars(schema_with = "per::schema")]
     per: Length,
     /// The time zone in which periods begin, as `Europe/Berlin`.
     #[serde(default = "zone_default")]
@@ -121,8 +123,9 @@ pub(crate) struct Rate {
     /// The number of requests in this time.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
     requests: u32,
-    /// The time, from 100ms to 1d.
-    #[serde(with = "model::duration::Text")]
+    /// The time, from 100ms to 1d, such as `10s` or `minute`.
+    #[serde(deserialize_with = "per::window")]
+    #[schemars(schema_with = "per::schema")]
     per: Duration,
     /// How many requests may come at once. By default, all of `requests`.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]

@@ -481,10 +481,25 @@ fn errors_in_quotas_are_reported_with_their_field() {
         assert_eq!(found.iter().filter(|one| one.starts_with(place)).count(), 1, "{place} in {found:?}");
     }
     assert!(
-        errors(r#"{"type":"quota","limit":{"requests":1,"per":"1d"}}"#)[0]
-            .starts_with("policies.p.limit.per: \"1d\" is not known")
+        errors(r#"{"type":"quota","limit":{"requests":1,"per":"30d"}}"#)[0]
+            .starts_with("policies.p.limit.per: must be day (1d), week (7d) or month")
     );
     let twice =
         r#"{"type":"quota","limits":{"a":{"requests":1,"per":"week"},"b":{"requests":2,"per":"week"}}}"#;
     assert!(errors(twice)[0].contains("has the same window"));
+}
+
+#[test]
+fn a_period_can_be_a_word_or_a_duration() {
+    for (kind, word, duration) in [
+        ("rate-limit", "minute", "60s"),
+        ("rate-limit", "day", "1d"),
+        ("quota", "day", "24h"),
+        ("quota", "week", "7d"),
+    ] {
+        let limits =
+            serde_json::json!({"a": {"requests": 1, "per": word}, "b": {"requests": 2, "per": duration}});
+        let found = errors(&serde_json::json!({"type": kind, "limits": limits}).to_string());
+        assert!(found[0].contains("has the same window"), "{found:?}");
+    }
 }

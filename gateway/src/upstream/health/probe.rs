@@ -128,7 +128,7 @@ fn check_status(check: &HttpCheck, status: u16) -> Result<(), CheckFailure> {
     let good = if check.statuses.is_empty() {
         (200..300).contains(&status)
     } else {
-        check.statuses.contains(&status)
+        check.statuses.iter().any(|pattern| pattern.statuses().contains(&status))
     };
     if good { Ok(()) } else { Err(format!("the response has status {status}").into()) }
 }
@@ -231,7 +231,9 @@ mod tests {
                 && check_status(&check, 301).is_err()
                 && check_status(&check, 503).is_err()
         );
-        let check = HttpCheck { statuses: vec![401], ..check };
+        let statuses = vec![model::StatusPattern::Exact(401), model::StatusPattern::Class(3)];
+        let check = HttpCheck { statuses, ..check };
+        assert!(check_status(&check, 302).is_ok());
         assert!(check_status(&check, 401).is_ok() && check_status(&check, 200).is_err());
     }
 }

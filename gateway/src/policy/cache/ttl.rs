@@ -1,0 +1,110 @@
+//! The field `ttl` of `cache` policies.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use http::StatusCode;
+use model::StatusPattern;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::base::violations::Violations;
+
+/// The longest duration: a year.
+const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// The statuses of a plain `ttl`, as for `proxy_cache_valid` in nginx.
+const DEFAULT_STATUSES: [StatusCode; 3] = [StatusCode::OK, StatusCode::MOVED_PERMANENTLY, StatusCode::FOUND];
+
+/// How long responses are fresh.
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "must be a duration, or durations by status such as {2xx: 30s, \"404\": 5s}")]
+#[schemars(inline)]
+pub(super) enum Ttl {
+    /// For the statuses 200, 301 and 302.
+    Plain(#[serde(with = "model::duration::Text")] Duration),
+    /// By status, or by class of statuses.
+    ByStatus(BTreeMap<String, String>),
+}
+
+impl Default for Ttl {
+    fn default() -> Self {
+        Self::ByStatus(BTreeMap::new())
+    }
+}
+
+impl Ttl {
+    pub(super) fn is_empty(&self) -> bool {
+        matches!(self, Self::ByStatus(durations) if durations.is_empty())
+    }
+
+    /// Returns the seconds for each status. An exact status overrides its class. A class leaves out
+    /// the errors that one client can cause for all others, such as 400.
+    pub(super) fn compile(&self, path: &str, violations: &mut Violations) -> Vec<(StatusCode, u32)> {
+        let durations = match self {
+            Self::Plain(duration) => {
+                let seconds = seconds(*duration, path.to_owned(), violations);
+                return DEFAULT_STATUSES.map(|status| (status, seconds)).into();
+            }
+            Self::ByStatus(durations) => durations,
+        };
+        let mut ttl = BTreeMap::new();
+        for (status, duration) in durations {
+            let path = format!("{path}.{status}");
+            match (StatusPattern::parse(status), model::duration::parse(duration)) {
+                (Some(StatusPattern::Exact(206 | 304)), _) => {
+                    violations.add(path, "has no effect: such responses are only parts of others".to_owned());
+                }
+                (Some(pattern), Ok(duration)) => {
+                    let seconds = seconds(duration, path, violations);
+                    for status in pattern.statuses().filter_map(|status| StatusCode::from_u16(status).ok()) {
+                        if matches!(pattern, StatusPattern::Exact(_)) {
+                            ttl.insert(status, seconds);
+                        } else if cache::may_have_status(status) {
+                            ttl.entry(status).or_insert(seconds);
+                        }
+                    }
+                }
+                (None, _) => {
+                    violations
+                        .add(path, "is not a status from 200 to 599, or a class such as 2xx".to_owned());
+                }
+                (_, Err(message)) => violations.add(path, message),
+            }
+        }
+        ttl.into_iter().collect()
+    }
+}
+
+/// Converts a duration of the config to seconds. Reports fractions, and more than a year.
+pub(super) fn seconds(duration: Duration, path: String, violations: &mut Violations) -> u32 {
+    if duration.subsec_nanos() != 0 || duration > DURATION_MAX {
+        violations.add(path, "must be whole seconds, and at most 365d".to_owned());
+    }
+    u32::try_from(duration.as_secs()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn compile(json: &str) -> BTreeMap<u16, u32> {
+        let ttl = serde_json::from_str::<Ttl>(json).unwrap().compile("ttl", &mut Violations::default());
+        ttl.into_iter().map(|(status, seconds)| (status.as_u16(), seconds)).collect()
+    }
+
+    #[test]
+    fn a_plain_duration_is_for_the_same_statuses_as_in_nginx() {
+        assert_eq!(compile(r#""1m30s""#), BTreeMap::from([(200, 90), (301, 90), (302, 90)]));
+    }
+
+    #[test]
+    fn an_exact_status_overrides_its_class() {
+        let ttl = compile(r#"{"2xx": "30s", "204": "1s"}"#);
+        assert_eq!((ttl[&200], ttl[&204], ttl.get(&206)), (30, 1, None));
+    }
+
+    #[test]
+    fn a_class_leaves_out_errors_that_one_client_can_cause() {
+        let ttl = compile(r#"{"4xx": "5s", "429": "1s"}"#);
+        assert_eq!([400, 401, 404, 429].map(|status| ttl.get(&status)), [None, None, Some(&5), Some(&1)]);
+    }
+}

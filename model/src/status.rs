@@ -1,0 +1,98 @@
+//! Patterns for HTTP status codes.
+
+use std::{borrow::Cow, fmt, ops::RangeInclusive};
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::Value;
+
+/// A final status such as `404`, or a class of statuses such as `4xx` (RFC 9110, section 15).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StatusPattern {
+    /// One status, from 200 to 599.
+    Exact(u16),
+    /// All statuses with this first digit, from 2 to 5.
+    Class(u16),
+}
+
+impl StatusPattern {
+    /// Parses a status from 200 to 599, or a class from `2xx` to `5xx`.
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.strip_suffix("xx") {
+            Some(digit) => digit.parse().ok().filter(|digit| (2..=5).contains(digit)).map(Self::Class),
+            None => text.parse().ok().filter(|status| (200..=599).contains(status)).map(Self::Exact),
+        }
+    }
+
+    /// Returns the statuses that match.
+    pub fn statuses(self) -> RangeInclusive<u16> {
+        match self {
+            Self::Exact(status) => status..=status,
+            Self::Class(digit) => digit * 100..=digit * 100 + 99,
+        }
+    }
+}
+
+impl fmt::Display for StatusPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exact(status) => write!(f, "{status}"),
+            Self::Class(digit) => write!(f, "{digit}xx"),
+        }
+    }
+}
+
+impl Serialize for StatusPattern {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Exact(status) => to.serialize_u16(*status),
+            Self::Class(_) => to.collect_str(self),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for StatusPattern {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let pattern = match Value::deserialize(from)? {
+            Value::String(text) => Self::parse(&text),
+            Value::Number(number) => Self::parse(&number.to_string()),
+            _ => None,
+        };
+        pattern.ok_or_else(|| de::Error::custom("must be a status from 200 to 599, or a class such as 2xx"))
+    }
+}
+
+impl JsonSchema for StatusPattern {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "StatusPattern".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "type": ["string", "integer"],
+            "pattern": "^[2-5]([0-9][0-9]|xx)$",
+            "minimum": 200,
+            "maximum": 599,
+            "examples": [200, "2xx"],
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_is_a_status_or_a_class() {
+        let read: Vec<StatusPattern> = serde_json::from_str(r#"[200, "404", "5xx"]"#).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), r#"[200,404,"5xx"]"#);
+        assert_eq!((read[1].statuses(), read[2].statuses()), (404..=404, 500..=599));
+        for bad in ["199", "600", "true", r#""1xx""#, r#""6xx""#, r#""40x""#] {
+            assert!(serde_json::from_str::<StatusPattern>(bad).is_err(), "{bad}");
+        }
+    }
+}
