@@ -43,7 +43,7 @@ def idle_memory_mb(node):
 def panics(options):
     origin, nodes = start_origin(), start_cluster()
     leader = find_leader(nodes)
-    policies = {phase: {"type": "fault", "when": {"headers": {"x-drill": {"exact": phase}}},
+    policies = {phase: {"type": "fault", "match": {"headers": {"x-drill": {"exact": phase}}},
                         "panic": {"phase": phase}} for phase in PHASES}
     leader.apply(upstreams={"origin": upstream(origin.port)}, policies=policies,
                  routes={"all": {"upstream": "origin", "policies": PHASES}})

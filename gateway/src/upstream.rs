@@ -84,7 +84,7 @@ impl Timeouts {
     pub(crate) fn new(upstream: &CompiledUpstream, route: &RouteTimeout) -> Self {
         let spec = &upstream.spec.timeout;
         let limit = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
-        let total = limit(route.request.unwrap_or(spec.total));
+        let total = limit(route.request.unwrap_or(spec.request));
         let end_ms = total.map(|total| timer::now_ms().saturating_add(timer::millis(total)));
         Self { attempt: limit(route.attempt.unwrap_or(spec.attempt)), total, end_ms }
     }

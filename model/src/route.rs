@@ -315,7 +315,7 @@ impl Mirror {
 #[serde(default)]
 pub struct RouteTimeout {
     /// Time limit for the whole request with all attempts, instead of the upstream's
-    /// `timeout.total`.
+    /// `timeout.request`.
     #[serde(with = "crate::duration::OptionalText", skip_serializing_if = "Option::is_none")]
     pub request: Option<Duration>,
     /// Time limit for one attempt, instead of the upstream's `timeout.attempt`. The Gateway API

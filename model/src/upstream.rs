@@ -33,7 +33,7 @@ pub use retry::{Backoff, Budget, Retry};
 pub use sticky::{SameSite, Sticky};
 pub use timeout::Timeout;
 pub use tls::{SniFrom, TlsVersion, UpstreamTls};
-pub use token::{ClientMethod, TokenClient, UpstreamToken};
+pub use token::{ClientMethod, ProviderTls, TokenClient, UpstreamToken};
 
 pub(crate) const TARGETS_MAX: usize = 1_000;
 pub(crate) const ATTEMPTS_MAX: u32 = 10;

@@ -192,7 +192,7 @@ impl Node {
             {
                 Err("the node can't use the cluster's config. Its log contains the reason".to_owned())
             }
-            // Until then, policies with `on_isolation: closed` would refuse requests. But the node
+            // Until then, policies with `on_partition: deny` would refuse requests. But the node
             // can also serve clients without the others, so it does not wait for long.
             Some(member)
                 if self.lease.age().is_none() && member.since.elapsed() < FIRST_CONFIRMATION_TIMEOUT =>

@@ -6,7 +6,7 @@ config:
   policies:
     chaos:
       type: fault
-      when: {methods: [GET], headers: {x-chaos: {exact: "on"}}, query: {n: {present: true}}}
+      match: {methods: [GET], headers: {x-chaos: {exact: "on"}}, query: {n: {present: true}}}
       delay: {duration: 1ms}
       abort: {status: 503}
     never: {type: fault, abort: {percent: 0, status: 500}, delay: {percent: 0, duration: 5m}}

@@ -10,7 +10,7 @@ origins:
 config:
   version: 1
   upstreams:
-    request: {targets: [{address: <origin.silent>}], timeout: {total: 200ms}}
+    request: {targets: [{address: <origin.silent>}], timeout: {request: 200ms}}
     backend: {targets: [{address: <origin.silent>}], timeout: {attempt: 100ms}, retry: {attempts: 0}}
     attempts:
       targets: [{address: <origin.silent>}]

@@ -60,7 +60,7 @@ pub(crate) struct UpstreamSpec {
     attempt_timeout: Option<String>,
     /// Time limit for the whole request, with all attempts and the response body.
     #[arg(long, value_name = "TIME")]
-    total_timeout: Option<String>,
+    request_timeout: Option<String>,
     /// Stop using a target after this number of consecutive failures. 0 means never.
     #[arg(long, value_name = "N")]
     eject_after: Option<u32>,
@@ -109,7 +109,7 @@ Examples:
   gwctl upstream add grpc --to https://grpc.internal --protocol http2";
     const SET: &'static str = "\
 Examples:
-  gwctl upstream set orders --retries 2 --total-timeout 10s
+  gwctl upstream set orders --retries 2 --request-timeout 10s
   gwctl upstream set orders --add targets=10.0.1.13:8080
   gwctl upstream set orders --set targets.10.0.1.11:8080.weight=3";
     const COLUMNS: &'static [&'static str] = &["TARGETS", "PROTOCOL", "BALANCE", "HEALTH CHECK"];
@@ -137,7 +137,7 @@ Examples:
         set(&["timeout", "connect"], text(&self.connect_timeout));
         set(&["timeout", "response"], text(&self.response_timeout));
         set(&["timeout", "attempt"], text(&self.attempt_timeout));
-        set(&["timeout", "total"], text(&self.total_timeout));
+        set(&["timeout", "request"], text(&self.request_timeout));
         set(&["health", "passive", "failures"], self.eject_after.map(|failures| json!(failures)));
         set(&["health", "passive", "eject"], text(&self.eject_for));
         set(&["health", "active", "http", "path"], text(&self.health_path));
@@ -347,7 +347,7 @@ mod tests {
     fn options_set_the_fields_of_an_upstream() {
         let spec = built(
             "--to https://a --to https://b:8443 --balance least_requests --protocol auto --http2-streams-max 10 --http2-ping-interval 30s --tls-sni c --retries 1 \
-             --retry-on connect,5xx,429 --hedge-after p95 --hedge-max 1 --attempt-timeout 2s --total-timeout 10s --eject-after 3 --health-path /healthz \
+             --retry-on connect,5xx,429 --hedge-after p95 --hedge-max 1 --attempt-timeout 2s --request-timeout 10s --eject-after 3 --health-path /healthz \
              --health-interval 2s",
         );
         let want = json!({
@@ -358,7 +358,7 @@ mod tests {
             "http2": {"streams_max": 10, "ping_interval": "30s"},
             "retry": {"attempts": 1, "on": ["connect", "5xx", 429]},
             "hedge": {"after": "p95", "max": 1},
-            "timeout": {"attempt": "2s", "total": "10s"},
+            "timeout": {"attempt": "2s", "request": "10s"},
             "health": {"passive": {"failures": 3}, "active": {"http": {"path": "/healthz"}, "interval": "2s"}},
         });
         let spec = spec.unwrap();

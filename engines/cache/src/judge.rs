@@ -104,7 +104,7 @@ reasons! {
     /// It could not be used even once.
     Stale => "stale", "the response is already stale, and has neither an ETag nor Last-Modified";
     /// The body is larger than the policy allows.
-    TooLarge => "too-large", "the body is larger than `max_size`";
+    TooLarge => "too-large", "the body is larger than `max`";
     /// The response has more tags than a purge can find.
     Tags => "tags", "the response has more than 256 tags, or a tag that is malformed or longer than 1 KiB";
     /// The end of the body can't be recognized.

@@ -61,8 +61,8 @@ const GRPC_CODES: [&str; 16] = [
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Only for requests that fit these conditions. By default, for all.
-    #[serde(default)]
-    when: When,
+    #[serde(default, rename = "match")]
+    conditions: Conditions,
     /// Delay the request.
     delay: Option<DelaySpec>,
     /// Answer the request with an error.
@@ -75,7 +75,7 @@ pub(crate) struct Spec {
 #[derive(Deserialize, Default, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(inline)]
-struct When {
+struct Conditions {
     /// The methods, of which the request must have one.
     methods: Vec<String>,
     /// Headers by name, with a condition for their value.
@@ -145,9 +145,9 @@ impl PolicyType for Fault {
         panic::while_compiling(name, context.purpose == Purpose::Check);
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
-        let When { methods, headers, query } = spec.when;
+        let Conditions { methods, headers, query } = spec.conditions;
         let when = Match { methods, headers, query, ..Match::ANY };
-        let when = CompiledMatch::compile(&when, None, false, &format!("{path}.when"), &mut violations);
+        let when = CompiledMatch::compile(&when, None, false, &format!("{path}.match"), &mut violations);
         if spec.delay.is_none() && spec.abort.is_none() && spec.panic.is_none() {
             violations.add(path.clone(), "needs delay, abort or panic".to_owned());
         }
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn only_matching_requests_are_delayed() {
-        let doc = r#"{"type": "fault", "when": {"headers": {"x-chaos": {"exact": "yes"}}}, "delay": {"duration": "2s"},
+        let doc = r#"{"type": "fault", "match": {"headers": {"x-chaos": {"exact": "yes"}}}, "delay": {"duration": "2s"},
             "abort": {"percent": 0, "status": 500}}"#;
         let fault = policy(doc).unwrap();
         for (value, is_delayed) in [("yes", true), ("no", false)] {
@@ -355,8 +355,8 @@ mod tests {
             (r#"{"type": "fault", "abort": {"status": 200}}"#, &["policies.p.abort.status"]),
             (r#"{"type": "fault", "abort": {"grpc": "ok"}}"#, &["policies.p.abort.grpc"]),
             (
-                r#"{"type": "fault", "when": {"methods": ["A B"]}, "delay": {"percent": 101, "duration": "1h"}}"#,
-                &["policies.p.when.methods[0]", "policies.p.delay.percent", "policies.p.delay.duration"],
+                r#"{"type": "fault", "match": {"methods": ["A B"]}, "delay": {"percent": 101, "duration": "1h"}}"#,
+                &["policies.p.match.methods[0]", "policies.p.delay.percent", "policies.p.delay.duration"],
             ),
         ] {
             let found: Vec<String> =

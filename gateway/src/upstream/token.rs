@@ -34,8 +34,11 @@ pub(super) fn compile(
     // Checks of a config have no secrets. References to missing ones are reported elsewhere.
     let secret = context.secrets.get(&token.client.secret).map(|entry| entry.spec.value.0.as_str());
     let client = Credentials::new(&token.client.id, secret.unwrap_or_default(), token.client.method);
-    let source =
-        KeySource { issuer: token.issuer.as_str().into(), url: None, ca: token.ca.as_deref().map(Box::from) };
+    let source = KeySource {
+        issuer: token.issuer.as_str().into(),
+        url: None,
+        ca: token.tls.ca.as_deref().map(Box::from),
+    };
     let known = old.and_then(|old| old.token.as_ref()).filter(|old| old.is_same(&source, &client, &form));
     Ok(Some(known.cloned().unwrap_or_else(|| context.providers.own_token(source, client, form))))
 }
@@ -49,8 +52,8 @@ pub(crate) fn check(
     if let Err(problem) = parse_url(&token.issuer) {
         violations.add(format!("upstreams.{name}.token.issuer"), format!("{:?} {problem}", token.issuer));
     }
-    if let Some(Err(error)) = token.ca.as_deref().map(roots::read_trusted) {
-        violations.add(format!("upstreams.{name}.token.ca"), error);
+    if let Some(Err(error)) = token.tls.ca.as_deref().map(roots::read_trusted) {
+        violations.add(format!("upstreams.{name}.token.tls.ca"), error);
     }
     let mut form = "grant_type=client_credentials".to_owned();
     if !token.scopes.is_empty() {

@@ -65,7 +65,7 @@ async fn a_slow_but_steady_response_body_is_not_cut_off() {
 #[tokio::test]
 async fn the_total_timeout_includes_the_response_body() {
     let (listener, gateway) =
-        gateway_and_listener(json!({"timeout": {"total": "150ms"}, "retry": {"on": ["timeout"]}})).await;
+        gateway_and_listener(json!({"timeout": {"request": "150ms"}, "retry": {"on": ["timeout"]}})).await;
     let mut client = gateway.client().await;
     client.write(GET).await;
     let mut target = request(&listener).await;
@@ -84,7 +84,7 @@ async fn the_total_timeout_includes_the_response_body() {
 async fn timeouts_of_the_route_take_precedence() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = json!([{"address": listener.local_addr().unwrap().to_string()}]);
-    let upstream = json!({"targets": target, "timeout": {"total": "1h"}});
+    let upstream = json!({"targets": target, "timeout": {"request": "1h"}});
     let retries = json!({"targets": target, "timeout": {"attempt": "50ms"}, "retry": {"on": ["timeout"]}});
     let gateway = start(
         settings(),
@@ -119,7 +119,7 @@ async fn a_target_that_causes_total_timeouts_is_ejected() {
     let health = json!({"passive": {"failures": 2, "eject": "1h"}});
     let gateway = start_with_upstream(
         settings(),
-        json!({"targets": targets, "health": health, "timeout": {"total": "100ms"}}),
+        json!({"targets": targets, "health": health, "timeout": {"request": "100ms"}}),
     );
     let mut client = gateway.client().await;
     let mut statuses = Vec::new();

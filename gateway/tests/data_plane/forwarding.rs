@@ -212,7 +212,7 @@ async fn the_status_does_not_depend_on_a_random_backoff() {
                 .await;
         let upstream = json!({
             "targets": [{"address": origin.address.to_string()}],
-            "timeout": {"total": total},
+            "timeout": {"request": total},
             "retry": {"attempts": 3, "on": ["5xx"], "backoff": {"base": "10s", "max": "10s"}}
         });
         let gateway = start_with_upstream(settings(), upstream);

@@ -226,7 +226,7 @@ async fn several_hedges_are_sent_one_after_another() {
 #[tokio::test]
 async fn a_total_timeout_only_counts_against_the_first_target() {
     let (first, second) = (ManualTarget::start().await, ManualTarget::start().await);
-    let spec = json!({"timeout": {"total": "1s"}});
+    let spec = json!({"timeout": {"request": "1s"}});
     let gateway = start_with_targets(&[first.address(), second.address()], spec);
     let response = send_request(&gateway, GET).await;
     let (mut first, mut second) = (first.next_request().await, second.next_request().await);

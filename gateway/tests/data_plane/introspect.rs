@@ -146,7 +146,7 @@ async fn the_provider_is_asked_once_about_each_token() {
 #[tokio::test]
 async fn old_answers_count_while_the_provider_is_down() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
-    let gateway = gateway(&provider, to(&target), json!({"good": "0s", "keep": "1h"}));
+    let gateway = gateway(&provider, to(&target), json!({"ttl": "0s", "stale_if_error": "1h"}));
     assert_eq!(get(&gateway, "/", "good").await, 200);
     provider.is_down.store(true, Relaxed);
     assert_eq!(get(&gateway, "/", "good").await, 200);

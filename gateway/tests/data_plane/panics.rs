@@ -34,7 +34,7 @@ fn drilled(origin: &Origin, mut settings: Settings) -> TestGateway {
         objects.push((
             Kind::Policy,
             phase,
-            json!({"type": "fault", "when": when, "panic": {"phase": phase}}),
+            json!({"type": "fault", "match": when, "panic": {"phase": phase}}),
         ));
     }
     for (route, methods, policy) in [("read", ["GET"], "pages"), ("write", ["POST"], "edit")] {

@@ -52,7 +52,7 @@ async fn each_failure_has_its_reason_in_the_log_and_in_the_metrics() {
         ),
         (
             "late",
-            upstream(silent.local_addr().unwrap(), json!({"timeout": {"total": "100ms"}})),
+            upstream(silent.local_addr().unwrap(), json!({"timeout": {"request": "100ms"}})),
             "request_timeout",
             "504",
         ),

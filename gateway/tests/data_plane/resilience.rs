@@ -169,7 +169,8 @@ async fn a_failure_keeps_the_connection_if_little_of_the_body_is_left() {
     // If the target has received a part of the body, the gateway still reads the rest.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = json!([{"address": listener.local_addr().unwrap().to_string()}]);
-    let gateway = start_with_upstream(settings(), json!({"targets": target, "timeout": {"total": "100ms"}}));
+    let gateway =
+        start_with_upstream(settings(), json!({"targets": target, "timeout": {"request": "100ms"}}));
     let mut client = gateway.client().await;
     for _ in 0..2 {
         client.write("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhel").await;

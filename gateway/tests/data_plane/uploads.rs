@@ -97,7 +97,7 @@ async fn the_limit_of_the_node_applies_to_every_route() {
 #[tokio::test]
 async fn a_delayed_request_delays_no_other() {
     let origin = Origin::with_body("hello").await;
-    let delay = json!({"type": "fault", "when": {"headers": {"x-slow": {"present": true}}}, "delay": {"duration": "5m"}});
+    let delay = json!({"type": "fault", "match": {"headers": {"x-slow": {"present": true}}}, "delay": {"duration": "5m"}});
     let gateway = with_policy(origin.address, delay);
     let mut slow = gateway.client().await;
     slow.write("GET / HTTP/1.1\r\nHost: a\r\nX-Slow: 1\r\n\r\n").await;

@@ -87,7 +87,7 @@ async fn the_service_gets_only_some_headers_and_its_answer_finds_the_caller() {
     let policy = json!({
         "type": "forward-auth", "upstream": "auth", "send": ["authorization"], "take": ["x-user"],
         "consumer": "claims['x-user']", "headers": {"x-label": "<{claims['x-user']}>"},
-        "cache": {"by": ["authorization", "path"], "for": "1h"}
+        "cache": {"by": ["authorization", "path"], "ttl": "1h"}
     });
     let gateway = with_policy(&origin, auth.address, policy);
     gateway.put(&[(Kind::Consumer, "ann", json!({"aliases": ["Ann A."]}))]).await;
@@ -124,7 +124,7 @@ async fn the_service_must_accept_each_method_and_path_that_a_target_can_read() {
     .await;
     let policy = json!({
         "type": "forward-auth", "upstream": "auth", "send": ["authorization"],
-        "cache": {"by": ["authorization", "method", "path"], "for": "1h"}
+        "cache": {"by": ["authorization", "method", "path"], "ttl": "1h"}
     });
     let gateway = with_policy(&origin, auth.address, policy);
     for (target, headers, status, calls) in [

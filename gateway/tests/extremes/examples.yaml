@@ -42,7 +42,7 @@ examples:
     - {targets: [{address: "$ORIGIN"}], protocol: http2, health: {active: {grpc: {}}}}
     - {targets: [{address: "$ORIGIN"}], tls: {ca: $CA}}
     - targets: [{address: "$ORIGIN"}]
-      token: {issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, ca: $CA}
+      token: {issuer: "http://$ORIGIN", client: {id: a1, secret: a1}, tls: {ca: $CA}}
   groups:
     - policies: {limited: {max: 1KiB}}
   routes:
@@ -90,7 +90,7 @@ examples:
       tls: {ca: $CA}
     - {type: any-of, policies: [a1]}
     - {type: forward-auth, upstream: a1}
-    - {type: forward-auth, upstream: a1, send: [a1], cache: {by: [a1], for: 1m}}
+    - {type: forward-auth, upstream: a1, send: [a1], cache: {by: [a1], ttl: 1m}}
     - {type: authorize, allow: [{methods: [GET]}], deny: [{methods: [PUT]}]}
     - {type: body-limit, max: 1MiB}
     - {type: rate-limit, limit: {requests: 2, per: 1s}, refusal: {body: a1, content_type: text/plain}}
@@ -121,4 +121,4 @@ examples:
     - {type: soap, request: {body: "{'a1': body}"}}
     - {type: soap, version: 1.1, request: {xml: {root: a1}}}
     - {type: fault, delay: {duration: 1ms}}
-    - {type: fault, abort: {status: 503}, when: {headers: {a1: {exact: "1"}}, query: {a1: {exact: "1"}}}}
+    - {type: fault, abort: {status: 503}, match: {headers: {a1: {exact: "1"}}, query: {a1: {exact: "1"}}}}

@@ -124,7 +124,7 @@ fn check_timeout(timeout: &Timeout, violations: &mut Violations) {
     for (place, timeout, most) in [
         ("attempt", timeout.attempt, TIMEOUT_MAX),
         ("idle", timeout.idle, TOTAL_MAX),
-        ("total", timeout.total, TOTAL_MAX),
+        ("request", timeout.request, TOTAL_MAX),
     ] {
         if timeout > most {
             let most = crate::duration::format(most);

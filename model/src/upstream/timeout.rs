@@ -25,7 +25,7 @@ pub struct Timeout {
     /// For the whole exchange with all attempts, until the last byte of the response. Then the
     /// client gets status 504, or the response is aborted. 0s means no limit.
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
-    pub total: Duration,
+    pub request: Duration,
     /// How long an unused connection stays open for further requests, at most 1h. Choose less than
     /// the time after which the target itself closes it, for example 4s for Node.js. 0s means that
     /// each request gets a new connection.
@@ -48,7 +48,7 @@ impl Default for Timeout {
             response: Duration::from_secs(15),
             attempt: Duration::ZERO,
             idle: Duration::from_secs(300),
-            total: Duration::ZERO,
+            request: Duration::ZERO,
             keep_alive: Self::KEEP_ALIVE,
         }
     }

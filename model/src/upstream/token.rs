@@ -26,11 +26,26 @@ pub struct UpstreamToken {
     /// Further parameters of the request for a token, such as `resource`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
+    /// TLS settings for connections to the provider.
+    #[serde(default, skip_serializing_if = "ProviderTls::is_default")]
+    pub tls: ProviderTls,
+}
+
+/// TLS settings for connections to an identity provider.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct ProviderTls {
     /// The certificate authorities that may sign the provider's certificate, in PEM format. The default
     /// is the trust store of the node's operating system.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = CA_BYTES_MAX))]
     pub ca: Option<String>,
+}
+
+impl ProviderTls {
+    fn is_default(&self) -> bool {
+        self.ca.is_none()
+    }
 }
 
 /// The gateway as a client of an identity provider.

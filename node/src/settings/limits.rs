@@ -191,7 +191,7 @@ mod tests {
         let invalid = RawSettings {
             http2_stream_window: Some("2MiB".into()),
             http2_connection_window: Some("65MiB".into()),
-            http2_frame_max: Some("1000".into()),
+            http2_frame_max: Some("1kB".into()),
             http2_ping_interval: Some("100ms".into()),
             http2_ping_timeout: Some("soon".into()),
             ..RawSettings::default()
@@ -200,7 +200,7 @@ mod tests {
         for what in [
             "http2_stream_window: is larger than http2_connection_window",
             "http2_connection_window: 65MiB is not 64KiB to 64MiB",
-            "http2_frame_max: \"1000\" is not a size",
+            "http2_frame_max: \"1kB\" is not a size",
             "http2_ping_interval: is not 1s to 1h",
             "http2_ping_timeout: \"soon\"",
         ] {

@@ -38,7 +38,7 @@ pub(crate) async fn keep(
         let is_isolated = lease.age().is_some_and(|age| age > ISOLATED_AFTER);
         match (was_isolated, is_isolated) {
             (false, true) => tracing::warn!(
-                "no majority has answered for {} s: the served config may be old, and policies with on_isolation: closed reject requests",
+                "no majority has answered for {} s: the served config may be old, and policies with on_partition: deny reject requests",
                 ISOLATED_AFTER.as_secs()
             ),
             (true, false) => tracing::info!("a majority answers again"),

@@ -1,5 +1,5 @@
 //! Promise 6: every node that can be reached rejects a revoked key. An isolated node does so too
-//! after its lease has expired, if the policy has `on_isolation: closed`.
+//! after its lease has expired, if the policy has `on_partition: deny`.
 
 use std::{
     net::SocketAddr,
@@ -21,7 +21,7 @@ fn apply_config(cluster: &Cluster, origin: &Origin) -> (String, String) {
         "version": 1,
         "upstreams": {"origin": {"targets": [{"address": origin.address.to_string()}]}},
         "policies": {
-            "closed": {"type": "api-key", "on_isolation": "closed", "isolation_after": "5s"},
+            "closed": {"type": "api-key", "on_partition": "deny", "partition_after": "5s"},
             "open": {"type": "api-key"},
         },
         "consumers": {"ann": {}},

@@ -50,10 +50,9 @@ fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (
 }
 
 #[test]
-fn closed_on_isolation_refuses_all_requests_of_an_isolated_node() {
+fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
     let plan = Plan::empty().install(&config_with_keys()).unwrap();
-    let (closed, key) =
-        (r#"{"type":"api-key","on_isolation":"closed","isolation_after":"1h"}"#, credential(1));
+    let (closed, key) = (r#"{"type":"api-key","on_partition":"deny","partition_after":"1h"}"#, credential(1));
     let isolated = Err((Code::Unavailable, Reason::Isolated));
     assert_eq!(run(&plan, closed, &[("x-api-key", &key)]), isolated);
     // Requests without a key get the same response.
@@ -70,9 +69,9 @@ fn closed_on_isolation_refuses_all_requests_of_an_isolated_node() {
         run_under(&world, &plan, &*built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
     };
     assert_eq!(with_lease(closed), Ok(()));
-    let refused = policy(r#"{"type":"api-key","on_isolation":"closed","isolation_after":"4s"}"#).unwrap_err();
-    assert_eq!(refused[0].path, "policies.p.isolation_after");
-    assert!(policy(r#"{"type":"api-key","on_isolation":"ajar"}"#).is_err());
+    let refused = policy(r#"{"type":"api-key","on_partition":"deny","partition_after":"4s"}"#).unwrap_err();
+    assert_eq!(refused[0].path, "policies.p.partition_after");
+    assert!(policy(r#"{"type":"api-key","on_partition":"ajar"}"#).is_err());
 }
 
 #[test]

@@ -16,10 +16,10 @@ use super::{
 use crate::{base::violations::Violations, message::changes};
 
 const MIB: u64 = 1 << 20;
-/// The largest `max_size`.
+/// The largest `max`.
 const BYTES_MAX: u64 = 1 << 30;
 /// A shorter time would cause needless requests during a normal change of the leader.
-const ISOLATION_AFTER_MIN: Duration = Duration::from_secs(5);
+const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
 /// The most entries of a list.
 const LIST_MAX: usize = 64;
 
@@ -59,18 +59,18 @@ pub(crate) struct Spec {
     #[serde(default)]
     set_cookie: SetCookie,
     /// Larger bodies are not stored. At most 1GiB.
-    #[serde(default = "max_size_default", with = "model::size::Text")]
-    max_size: u64,
+    #[serde(default = "max_default", with = "model::size::Text")]
+    max: u64,
     /// Whether clients may ask for new responses with `Cache-Control`.
     #[serde(default)]
     client_directives: ClientDirectives,
     /// What to do while this node is cut off from the cluster, and does not hear of purges.
     #[serde(default)]
-    on_isolation: OnIsolation,
+    on_partition: OnPartition,
     /// How long a node must be without contact to a majority of the cluster until it counts as cut
     /// off, at least 5s.
-    #[serde(default = "isolation_default", with = "model::duration::Text")]
-    isolation_after: Duration,
+    #[serde(default = "partition_after_default", with = "model::duration::Text")]
+    partition_after: Duration,
     /// Tell clients in `Cache-Status` what the cache has done.
     #[serde(default = "yes")]
     headers: bool,
@@ -178,7 +178,7 @@ enum ClientDirectives {
 #[derive(Deserialize, JsonSchema, Default, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
-enum OnIsolation {
+enum OnPartition {
     /// Use them.
     #[default]
     Serve,
@@ -186,7 +186,7 @@ enum OnIsolation {
     Revalidate,
 }
 
-fn isolation_default() -> Duration {
+fn partition_after_default() -> Duration {
     Duration::from_secs(30)
 }
 
@@ -194,7 +194,7 @@ fn tags_default() -> Vec<String> {
     vec!["cache-groups".to_owned(), "surrogate-key".to_owned()]
 }
 
-fn max_size_default() -> u64 {
+fn max_default() -> u64 {
     8 * MIB
 }
 
@@ -212,11 +212,11 @@ impl Spec {
         if !(0.0..=1.0).contains(&self.heuristic) {
             violations.add(format!("{path}.heuristic"), "must be 0 to 1".to_owned());
         }
-        if self.max_size > BYTES_MAX {
-            violations.add(format!("{path}.max_size"), "may be at most 1GiB".to_owned());
+        if self.max > BYTES_MAX {
+            violations.add(format!("{path}.max"), "may be at most 1GiB".to_owned());
         }
-        if self.isolation_after < ISOLATION_AFTER_MIN {
-            violations.add(format!("{path}.isolation_after"), "must be 5s or more".to_owned());
+        if self.partition_after < PARTITION_AFTER_MIN {
+            violations.add(format!("{path}.partition_after"), "must be 5s or more".to_owned());
         }
         if !self.query.ignore.is_empty() && !self.query.only.is_empty() {
             let message = "excludes only: name the parameters that count, or the others";
@@ -273,9 +273,9 @@ impl Spec {
             owners,
             query: QueryRules { ignore, only, sort },
             tags,
-            bytes_max: self.max_size,
+            bytes_max: self.max,
             honors_clients: self.client_directives == ClientDirectives::Honor,
-            confirmed_within: (self.on_isolation == OnIsolation::Revalidate).then_some(self.isolation_after),
+            confirmed_within: (self.on_partition == OnPartition::Revalidate).then_some(self.partition_after),
             has_status_header: self.headers,
         }
     }
@@ -297,12 +297,12 @@ mod tests {
             (r#""ttl": "soon""#, "ttl"),
             (r#""override": true"#, "override"),
             (r#""heuristic": 1.5"#, "heuristic"),
-            (r#""max_size": "2GiB""#, "max_size"),
+            (r#""max": "2GiB""#, "max"),
             (r#""query": {"ignore": ["a"], "only": ["b"]}"#, "query.ignore"),
             (r#""by": {"header": "a b"}"#, "by"),
             (r#""tags": ["ok", "not ok"]"#, "tags[1]"),
             (r#""stale": {"if_error": "366d"}"#, "stale.if_error"),
-            (r#""isolation_after": "4s""#, "isolation_after"),
+            (r#""partition_after": "4s""#, "partition_after"),
         ] {
             let found = policy(&format!(r#"{{"type": "cache", {fields}}}"#)).unwrap_err();
             let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();

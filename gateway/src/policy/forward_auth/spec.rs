@@ -51,7 +51,7 @@ pub(crate) struct Spec {
 
 /// For which requests an acceptance counts.
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, expecting = "for example {by: [authorization], for: 10s}")]
+#[serde(deny_unknown_fields, expecting = "for example {by: [authorization], ttl: 10s}")]
 #[schemars(inline)]
 struct CacheSpec {
     /// What the service's answer depends on: headers, `method`, `path` and `address`. It counts only for
@@ -59,8 +59,8 @@ struct CacheSpec {
     #[schemars(length(min = 1, max = HEADERS_MAX))]
     by: Vec<String>,
     /// How long an acceptance counts, at most 1h.
-    #[serde(rename = "for", with = "model::duration::Text")]
-    duration: Duration,
+    #[serde(with = "model::duration::Text")]
+    ttl: Duration,
 }
 
 fn root() -> String {
@@ -127,8 +127,8 @@ impl CacheSpec {
         send: Option<&[HeaderName]>,
         violations: &mut Violations,
     ) -> Option<Decisions> {
-        if self.duration.is_zero() || self.duration > CACHED_MAX {
-            violations.add(format!("{path}.for"), "must be 1ms to 1h".to_owned());
+        if self.ttl.is_zero() || self.ttl > CACHED_MAX {
+            violations.add(format!("{path}.ttl"), "must be 1ms to 1h".to_owned());
         }
         if self.by.is_empty() || self.by.len() > HEADERS_MAX {
             violations.add(format!("{path}.by"), format!("needs 1 to {HEADERS_MAX} entries"));
@@ -153,6 +153,6 @@ impl CacheSpec {
                 }
             }
         }
-        (violations.len() == 0).then(|| Decisions::new(by, self.duration))
+        (violations.len() == 0).then(|| Decisions::new(by, self.ttl))
     }
 }

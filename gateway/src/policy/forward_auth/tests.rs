@@ -87,7 +87,7 @@ fn an_acceptance_counts_for_equal_requests_only() {
     let plan = Plan::empty().install(&config(&[])).unwrap();
     let any = policy(r#"{"type": "request-id"}"#).unwrap();
     let policy = compile(
-        r#""send": ["cookie", "x-a"], "cache": {"by": ["cookie", "x-a", "method", "path"], "for": "10s"}"#,
+        r#""send": ["cookie", "x-a"], "cache": {"by": ["cookie", "x-a", "method", "path"], "ttl": "10s"}"#,
     );
     let digest = |headers: &[(&'static str, &'static str)], query: Option<&'static str>| {
         let mut digest = None;
@@ -124,9 +124,9 @@ fn violations_name_their_fields() {
         (r#""timeout": "2m""#, &["timeout"]),
         (r#""hide": true"#, &["hide"]),
         (r#""consumer": "claim.a""#, &["consumer"]),
-        (r#""cache": {"by": ["authorization"], "for": "10s"}"#, &["cache"]),
-        (r#""send": ["cookie"], "cache": {"by": ["path"], "for": "2h"}"#, &["cache.for", "cache.by"]),
-        (r#""send": ["cookie"], "cache": {"by": ["a b"], "for": "1s"}"#, &["cache.by"]),
+        (r#""cache": {"by": ["authorization"], "ttl": "10s"}"#, &["cache"]),
+        (r#""send": ["cookie"], "cache": {"by": ["path"], "ttl": "2h"}"#, &["cache.ttl", "cache.by"]),
+        (r#""send": ["cookie"], "cache": {"by": ["a b"], "ttl": "1s"}"#, &["cache.by"]),
     ] {
         let violations =
             policy(&format!(r#"{{"type": "forward-auth", "upstream": "a", {fields}}}"#)).unwrap_err();

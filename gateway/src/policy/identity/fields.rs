@@ -19,7 +19,7 @@ use crate::{
 /// The most headers for targets.
 const HEADERS_MAX: usize = 64;
 /// A shorter time would refuse requests during a normal change of the leader.
-const ISOLATION_AFTER_MIN: Duration = Duration::from_secs(5);
+const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
 
 /// The fields that policies share if they find out who the caller is.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -43,30 +43,30 @@ pub(crate) struct SharedFields {
     /// What to do while this node is cut off from the cluster, and may miss that access was taken
     /// away.
     #[serde(default)]
-    on_isolation: OnIsolation,
+    on_partition: OnPartition,
     /// How long a node must be without contact to a majority of the cluster until it counts as cut
     /// off, at least 5s.
-    #[serde(default = "isolation_default", with = "model::duration::Text")]
-    isolation_after: Duration,
+    #[serde(default = "partition_after_default", with = "model::duration::Text")]
+    partition_after: Duration,
 }
 
 /// What to do with callers while this node may miss that access was taken away.
 #[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]
-enum OnIsolation {
+enum OnPartition {
     /// Accept the callers that were accepted before.
     #[default]
-    Open,
+    Serve,
     /// Refuse all requests with 503.
-    Closed,
+    Deny,
 }
 
 fn yes() -> bool {
     true
 }
 
-fn isolation_default() -> Duration {
+fn partition_after_default() -> Duration {
     Duration::from_secs(30)
 }
 
@@ -117,8 +117,8 @@ impl SharedFields {
         violations: &mut Violations,
     ) -> Identity {
         let path = format!("policies.{name}");
-        if self.isolation_after < ISOLATION_AFTER_MIN {
-            violations.add(format!("{path}.isolation_after"), "must be 5s or more".to_owned());
+        if self.partition_after < PARTITION_AFTER_MIN {
+            violations.add(format!("{path}.partition_after"), "must be 5s or more".to_owned());
         }
         let headers = templates(&self.headers, &format!("{path}.headers"), violations);
         Identity {
@@ -130,9 +130,9 @@ impl SharedFields {
             headers,
             hides_credential: self.hide,
             is_shadow: self.shadow,
-            confirmed_within: match self.on_isolation {
-                OnIsolation::Open => None,
-                OnIsolation::Closed => Some(self.isolation_after),
+            confirmed_within: match self.on_partition {
+                OnPartition::Serve => None,
+                OnPartition::Deny => Some(self.partition_after),
             },
         }
     }

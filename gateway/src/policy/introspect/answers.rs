@@ -52,10 +52,10 @@ pub(super) enum Known {
 /// How long answers count.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Durations {
-    pub(super) good: Duration,
-    pub(super) bad: Duration,
-    /// How long after `good` an answer counts while the provider can't be reached.
-    pub(super) keep: Duration,
+    pub(super) ttl: Duration,
+    pub(super) negative_ttl: Duration,
+    /// How long after `ttl` an answer counts while the provider can't be reached.
+    pub(super) stale_if_error: Duration,
 }
 
 /// A response that several requests wait for.
@@ -87,8 +87,8 @@ impl Answers {
         let accepted = Cache::builder()
             .max_capacity(BYTES_MAX)
             .weigher(weigh)
-            .time_to_live(durations.good + durations.keep);
-        let refused = Cache::builder().max_capacity(REFUSED_MAX).time_to_live(durations.bad);
+            .time_to_live(durations.ttl + durations.stale_if_error);
+        let refused = Cache::builder().max_capacity(REFUSED_MAX).time_to_live(durations.negative_ttl);
         Self {
             durations,
             accepted: accepted.build_with_hasher(ahash::RandomState::new()),
@@ -100,7 +100,7 @@ impl Answers {
     /// Returns what is known about a token.
     pub(super) fn get(&self, token: &TokenDigest) -> Known {
         match self.accepted.get(token) {
-            Some((since, answer)) if since.elapsed() < self.durations.good => Known::Fresh(answer),
+            Some((since, answer)) if since.elapsed() < self.durations.ttl => Known::Fresh(answer),
             Some((_, answer)) => Known::Stale(answer),
             None => self.refused.get(token).map_or(Known::Nothing, Known::Fresh),
         }
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn refused_tokens_take_no_memory_from_valid_ones() {
         let hour = Duration::from_secs(3_600);
-        let answers = Answers::new(Durations { good: hour, bad: hour, keep: hour });
+        let answers = Answers::new(Durations { ttl: hour, negative_ttl: hour, stale_if_error: hour });
         answers.insert([1; 32], Arc::new(Answer::Refused(Reason::TokenInactive)));
         assert!(matches!(answers.get(&[1; 32]), Known::Fresh(_)));
         assert_eq!(answers.accepted.iter().count(), 0);

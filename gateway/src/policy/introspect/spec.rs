@@ -59,18 +59,22 @@ pub(crate) struct Spec {
 struct CacheSpec {
     /// For a valid token.
     #[serde(with = "model::duration::Text")]
-    good: Duration,
+    ttl: Duration,
     /// For a token that is not valid.
     #[serde(with = "model::duration::Text")]
-    bad: Duration,
+    negative_ttl: Duration,
     /// How much longer the answer for a valid token counts while the provider can't be reached.
     #[serde(with = "model::duration::Text")]
-    keep: Duration,
+    stale_if_error: Duration,
 }
 
 impl Default for CacheSpec {
     fn default() -> Self {
-        Self { good: Duration::from_secs(30), bad: Duration::from_secs(10), keep: Duration::from_secs(300) }
+        Self {
+            ttl: Duration::from_secs(30),
+            negative_ttl: Duration::from_secs(10),
+            stale_if_error: Duration::from_secs(300),
+        }
     }
 }
 
@@ -101,8 +105,10 @@ impl Spec {
                 violations.add(format!("{path}.{field}"), format!("{url:?} {problem}"));
             }
         }
-        let CacheSpec { good, bad, keep } = self.cache;
-        for (field, duration) in [("good", good), ("bad", bad), ("keep", keep)] {
+        let CacheSpec { ttl, negative_ttl, stale_if_error } = self.cache;
+        for (field, duration) in
+            [("ttl", ttl), ("negative_ttl", negative_ttl), ("stale_if_error", stale_if_error)]
+        {
             if duration > CACHE_MAX {
                 violations.add(format!("{path}.cache.{field}"), "may be 24h at most".to_owned());
             }
@@ -123,7 +129,7 @@ impl Spec {
             provider: providers.watch(source),
             client: Client { url: self.url.map(Box::from), credentials },
             providers,
-            answers: Answers::new(Durations { good, bad, keep }),
+            answers: Answers::new(Durations { ttl, negative_ttl, stale_if_error }),
             has_failed: AtomicBool::new(false),
             reports: LogLimit::default(),
         })

@@ -325,7 +325,7 @@ fn violations_name_their_fields() {
         (json!({"tls": {"ca": "x"}}), "policies.p.tls.ca"),
         (json!({"groups": "claim.groups"}), "policies.p.groups"),
         (json!({"headers": {"host": "{claims.a}"}}), "policies.p.headers.host"),
-        (json!({"isolation_after": "4s"}), "policies.p.isolation_after"),
+        (json!({"partition_after": "4s"}), "policies.p.partition_after"),
         (json!({"audience_": ["a"]}), "policies.p.audience_"),
     ] {
         let mut spec = json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"]});

@@ -79,7 +79,7 @@ struct SessionSpec {
     idle: Duration,
     /// People must log in again after this time in any case, from 1m to 365d.
     #[serde(with = "model::duration::Text")]
-    max: Duration,
+    lifetime: Duration,
     /// The claims to store. By default, all.
     #[schemars(length(max = ENTRIES_MAX))]
     claims: Option<Vec<String>>,
@@ -87,7 +87,7 @@ struct SessionSpec {
 
 impl Default for SessionSpec {
     fn default() -> Self {
-        Self { idle: Duration::from_secs(3_600), max: Duration::from_secs(12 * 3_600), claims: None }
+        Self { idle: Duration::from_secs(3_600), lifetime: Duration::from_secs(12 * 3_600), claims: None }
     }
 }
 
@@ -127,12 +127,12 @@ impl Spec {
             let message = "needs openid, and may have 63 other scopes without spaces";
             violations.add(format!("{path}.scopes"), message.to_owned());
         }
-        let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.max.as_secs());
+        let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
         if !(SESSION_S_MIN..=SESSION_IDLE_S_MAX).contains(&idle_s) {
             violations.add(format!("{path}.session.idle"), "must be from 1m to 30d".to_owned());
         }
         if !(SESSION_S_MIN..=SESSION_S_MAX).contains(&max_s) {
-            violations.add(format!("{path}.session.max"), "must be from 1m to 365d".to_owned());
+            violations.add(format!("{path}.session.lifetime"), "must be from 1m to 365d".to_owned());
         }
         if self.session.claims.as_ref().is_some_and(|claims| claims.len() > ENTRIES_MAX) {
             violations.add(format!("{path}.session.claims"), format!("may have {ENTRIES_MAX} names at most"));
@@ -149,7 +149,7 @@ impl Spec {
     ) -> Option<Login> {
         let path = format!("policies.{name}");
         self.check(&path, violations);
-        let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.max.as_secs());
+        let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
         let ca = self.tls.compile(&path, violations);
         let place = format!("{path}.parameters");
         let parameters = encode_parameters(&self.parameters, &RESERVED_PARAMETERS, &place, violations);

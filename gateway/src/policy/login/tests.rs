@@ -144,7 +144,7 @@ fn violations_name_their_fields() {
     let good = r#"{"type": "login", "issuer": "https://a", "client": {"id": "shop", "secret": "s"}}"#;
     assert!(policy(good).is_ok());
     let bad = r#"{"type": "login", "issuer": "a", "client": {"id": "", "secret": "s"}, "scopes": ["email"],
-        "session": {"idle": "31d", "max": "1s"}}"#;
+        "session": {"idle": "31d", "lifetime": "1s"}}"#;
     let violations = policy(bad).unwrap_err();
     let paths: Vec<&str> = violations.iter().map(|violation| &*violation.path).collect();
     assert_eq!(
@@ -153,7 +153,7 @@ fn violations_name_their_fields() {
             "policies.p.issuer",
             "policies.p.scopes",
             "policies.p.session.idle",
-            "policies.p.session.max",
+            "policies.p.session.lifetime",
             "policies.p.client.id"
         ]
     );

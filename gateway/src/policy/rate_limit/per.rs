@@ -41,9 +41,9 @@ pub(super) fn period<'de, D: Deserializer<'de>>(from: D) -> Result<Length, D::Er
     }
 }
 
-/// Returns the schema of both.
-pub(super) fn schema(_: &mut SchemaGenerator) -> Schema {
+/// Returns the schema of a window.
+pub(super) fn window_schema(_: &mut SchemaGenerator) -> Schema {
     let words = WORDS.map(|(word, _)| word).join("|");
-    let pattern = format!("^({words}|month|{})$", model::duration::PATTERN);
-    json_schema!({"type": "string", "pattern": pattern, "examples": ["day", "1d"]})
+    let pattern = format!("^({words}|{})$", model::duration::PATTERN);
+    json_schema!({"type": "string", "pattern": pattern, "examples": ["1s", "minute"]})
 }

@@ -86,7 +86,7 @@ pub(crate) struct Quota {
     requests: u32,
     /// The calendar period: `day` (or `1d`), `week` (or `7d`), or `month`.
     #[serde(deserialize_with = "per::period")]
-    #[schemars(schema_with = "per::schema")]
+    #[schemars(with = "String", extend("enum" = ["day", "week", "month", "1d", "24h", "7d"]))]
     per: Length,
     /// The time zone in which periods begin, as `Europe/Berlin`.
     #[serde(default = "zone_default")]
@@ -125,7 +125,7 @@ pub(crate) struct Rate {
     requests: u32,
     /// The time, from 100ms to 1d, such as `10s` or `minute`.
     #[serde(deserialize_with = "per::window")]
-    #[schemars(schema_with = "per::schema")]
+    #[schemars(schema_with = "per::window_schema")]
     per: Duration,
     /// How many requests may come at once. By default, all of `requests`.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]

@@ -150,7 +150,7 @@ async fn another_client_takes_over_when_the_first_one_leaves() {
 
 #[tokio::test]
 async fn a_large_body_reaches_its_clients_without_being_stored() {
-    let (target, gateway) = Target::start(json!({"max_size": "1MiB"})).await;
+    let (target, gateway) = Target::start(json!({"max": "1MiB"})).await;
     let (clients, mut first) = many(&gateway, &target, 3).await;
     let part = vec![b'x'; 64 * 1024];
     let parts = 64;
