@@ -68,7 +68,7 @@ enum Command {
     /// Groups of consumers, with their own limits.
     #[command(subcommand)]
     Group(Verbs<GroupSpec>),
-    /// Sinks: receivers of traces, log lines and the audit log.
+    /// Sinks: destinations for traces, access logs and the audit log.
     #[command(subcommand)]
     Sink(Verbs<SinkSpec>),
     /// API keys of consumers.
@@ -80,21 +80,21 @@ enum Command {
     /// Secrets that policies and upstreams refer to, such as client secrets of identity providers.
     #[command(subcommand)]
     Secret(secret::Command),
-    /// Refuse tokens before they expire.
+    /// Revocations: refuse access tokens before they expire.
     #[command(subcommand)]
     Revocation(revocation::Command),
     /// The signing keys of token issuers.
     #[command(subcommand)]
     Issuer(issuer::Command),
-    /// Cached responses: purge them, or see what is stored.
+    /// Purge and inspect the response cache.
     #[command(subcommand)]
     Cache(cache::Command),
-    /// What firewalls have found in requests, and exceptions for harmless ones.
+    /// Web application firewall (WAF): findings, and exceptions for false positives.
     #[command(subcommand)]
     Waf(waf::Command),
-    /// Open an object in your editor, as `gwctl edit route orders`.
+    /// Open an object in your editor, for example `gwctl edit route orders`.
     Edit(Edit),
-    /// Apply a configuration document, as a whole or not at all.
+    /// Apply a configuration document atomically.
     Apply(apply::Apply),
     /// Show which changes `apply` would make.
     Plan(plan::Plan),
@@ -107,7 +107,7 @@ Examples:
   gwctl history --route orders
   gwctl history 42")]
     History(history::History),
-    /// Show what is different between two revisions.
+    /// Show the differences between two revisions.
     #[command(before_help = "\
 Examples:
   gwctl diff 41 44
@@ -119,42 +119,42 @@ Examples:
   gwctl revert 42
   gwctl revert 42 --yes -m \"the new target was too slow\"")]
     Revert(undo::Undo),
-    /// Make the whole configuration as it was at a revision.
+    /// Restore the whole configuration of an earlier revision.
     #[command(before_help = "\
 Examples:
   gwctl rollback 41
   gwctl rollback 41 --confirm-within 5m")]
     Rollback(undo::Undo),
-    /// Show who did what: changes, tokens, backups and refused requests.
+    /// Show the audit log: changes, tokens, backups and refused requests.
     #[command(before_help = "\
 Examples:
   gwctl audit --since 7d --by ana
   gwctl audit --refused")]
     Audit(audit::Audit),
-    /// Find out what is wrong with the cluster, and what to do about it.
+    /// Check the cluster for problems, and suggest fixes.
     Doctor(doctor::Doctor),
     /// Keep a change that was made with `--confirm-within`.
     Confirm(undo::ConfirmChange),
     /// Translate a config of Kong, nginx or Traefik to a document for `apply`.
     #[command(subcommand)]
     Import(import::Command),
-    /// Descriptions of APIs, for policies that check or convert requests.
+    /// API schemas (OpenAPI, protobuf), for policies that validate or transcode requests.
     #[command(subcommand)]
     Schema(schema::Command),
-    /// Rules of the firewall, such as the OWASP Core Rule Set.
+    /// WAF rule sets, such as the OWASP Core Rule Set.
     #[command(subcommand)]
     RuleSet(rule_set::Command),
     /// Show the rate limits that are closest to being reached.
     Limits(limits::Limits),
-    /// Show which targets a node uses, and why it does not use others.
+    /// Show the health of upstream targets on a node.
     Targets(targets::Targets),
-    /// Open the web console, with the rights of the current context.
+    /// Open the web console, with the role of the current context.
     Console(console::Console),
     /// Watch routes, consumers, upstreams and nodes live.
     Top(top::Top),
-    /// Show who calls what, what fails, and since when.
+    /// Show traffic statistics: requests, errors and latency.
     Traffic(traffic::Traffic),
-    /// Watch the requests of all nodes as they end.
+    /// Stream completed requests from all nodes.
     Tap(tap::Tap),
     /// Show how much of each quota is used.
     Usage(usage::Usage),
@@ -241,8 +241,8 @@ impl Cli {
     }
 }
 
-/// Ignores empty environment variables. Compose files set a variable to an empty text if it is not
-/// set on the host.
+/// Ignores empty environment variables. Compose files set a variable to an empty string if it is
+/// not set on the host.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     command
         .mut_args(|argument| {

@@ -23,16 +23,16 @@ use tokio_rustls::TlsConnector;
 use self::{addresses::Addresses, context::Context};
 use crate::failure::Failure;
 
-/// The time limit for a connection to one node.
+/// The connect timeout for one node.
 const CONNECT: Duration = Duration::from_secs(3);
-/// The time limit that a node has by default for a change, plus some time for the network.
+/// A node's default timeout for a change, plus a margin for the network.
 const NODE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The maximum length of a socket path in bytes (unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 /// The maximum size of a response in bytes.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
-/// The advice after a request that got no response.
-const MAY_HAVE_ENDED: &str = "If the node has crashed, read its log first: the request may crash others too";
+/// The hint for a request that got no response.
+const CRASH_HINT: &str = "If the node has crashed, read its log first: the request may crash others too";
 
 /// A client for one cluster, or for one node over its local socket.
 pub(crate) struct Client {
@@ -93,7 +93,7 @@ enum Attempt {
 /// A response whose body is read in parts, so that it can have any size.
 pub(crate) struct Download {
     response: Response<Incoming>,
-    /// The time limit for each part.
+    /// The timeout for each chunk.
     timeout: Duration,
 }
 
@@ -136,7 +136,8 @@ impl Client {
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let roots = roots(&context.ca)?;
-        // No protocols are offered (ALPN), so a node shows its own certificate and not `admin_certificate`.
+        // No protocols are offered (ALPN), so a node shows its own certificate and not
+        // `admin_certificate`.
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|error| Failure::refused(error.to_string()))?
@@ -170,7 +171,7 @@ impl Client {
     /// Sends the request and returns the body of a successful response.
     ///
     /// Nodes that cannot be reached or were removed are skipped. A request that was sent but got no
-    /// response goes to no other node, because it may have ended the first one (ADR 0077).
+    /// response goes to no other node, because it may have crashed the first node (ADR 0077).
     pub(crate) async fn send(&self, call: Call) -> Result<Bytes, Failure> {
         self.exchange(call, read_body).await
     }
@@ -217,8 +218,8 @@ impl Client {
         self.request(call, read).await
     }
 
-    /// Sends the request to the first member that accepts a connection. `read` returns the result of
-    /// the response, or an error if it is incomplete.
+    /// Sends the request to the first member that accepts a connection. `read` returns the result
+    /// of the response, or an error if it is incomplete.
     async fn request<T>(
         &self,
         mut call: Call,
@@ -281,10 +282,9 @@ impl Client {
         }
         let mut failure = if sent && write {
             Failure::unknown("it is unknown whether the change was made")
-                .hint(format!("check the current state before you repeat the command. {MAY_HAVE_ENDED}"))
+                .hint(format!("check the current state before you repeat the command. {CRASH_HINT}"))
         } else if sent {
-            Failure::unknown("no response")
-                .hint(format!("the request went to no other node. {MAY_HAVE_ENDED}"))
+            Failure::unknown("no response").hint(format!("the request went to no other node. {CRASH_HINT}"))
         } else {
             hint::unreachable(&reasons, matches!(self.transport, Transport::Socket(_)))
         };
@@ -354,8 +354,8 @@ impl Client {
     }
 }
 
-/// Returns the time limit for the node. It is shorter than `timeout`, so that the user gets the
-/// node's response instead of a timeout.
+/// Returns the server-side timeout. It is shorter than `timeout`, so that the node's error reaches
+/// the user before the client gives up.
 pub(crate) fn node_timeout(timeout: Duration) -> Duration {
     timeout.saturating_sub(Duration::from_secs(2)).max(timeout / 2)
 }

@@ -73,11 +73,11 @@ impl Wait {
     }
 }
 
-/// The option for changes that undo themselves.
+/// The option for changes that are reverted unless they are confirmed.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Confirm {
-    /// Revert the change after this time, unless somebody runs `gwctl confirm`, as `5m`.
-    #[arg(long, value_name = "TIME")]
+    /// Revert the change unless `gwctl confirm` is run within this time, such as `5m`.
+    #[arg(long, value_name = "DURATION")]
     confirm_within: Option<String>,
 }
 

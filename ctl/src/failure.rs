@@ -21,7 +21,7 @@ pub(crate) const TIMEOUT: u8 = 6;
 /// The token is not valid, or its role does not allow the request.
 pub(crate) const AUTH: u8 = 7;
 
-/// The command was successful, and has found something that scripts may look for.
+/// The command succeeded and found something, such as a problem or a pending change.
 pub(crate) const FOUND: u8 = 8;
 
 /// The error of a command.
@@ -79,7 +79,7 @@ impl Failure {
         Self::new(NOT_FOUND, text)
     }
 
-    /// True if the object exists already, or somebody else has changed it. A change that waits for its
+    /// True if the object exists already, or was changed concurrently. A change that waits for its
     /// confirmation has the same exit code, but needs other advice.
     pub(crate) fn is_collision(&self) -> bool {
         self.exit == CONFLICT && self.code != "unconfirmed"

@@ -42,12 +42,12 @@ pub(crate) struct Global {
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub(crate) output: Format,
-    /// Time limit for a response.
-    #[arg(long, global = true, default_value = "30s", value_parser = parse_timeout)]
+    /// Timeout for a response.
+    #[arg(long, global = true, default_value = "30s", value_name = "DURATION", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }
 
-/// Parses a time limit, which must be longer than zero.
+/// Parses a timeout, which must be longer than zero.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     match model::duration::parse(text)? {
         Duration::ZERO => Err("the time limit must be longer than 0 s, for example 30s".to_owned()),
@@ -66,7 +66,8 @@ impl Global {
         }
     }
 
-    /// The name of the context that [`Global::client`] uses. `None` if other options select the cluster.
+    /// The name of the context that [`Global::client`] uses. `None` if other options select the
+    /// cluster.
     pub(crate) fn context_name(&self) -> Option<String> {
         if self.socket.is_some() || !self.address.is_empty() {
             return None;

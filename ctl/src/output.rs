@@ -68,8 +68,8 @@ pub(crate) fn yaml<T: Serialize>(value: &T) -> Result<String, Failure> {
     yaml::to_string(value).map_err(|error| Failure::refused(format!("not YAML: {error}")))
 }
 
-/// Escapes the characters in JSON that could affect a terminal. JSON allows some of them in texts, such as
-/// U+009B, which begins a command for the terminal.
+/// Escapes the characters in JSON that could affect a terminal. JSON allows some of them in texts,
+/// such as U+009B, which begins a command for the terminal.
 pub(crate) fn escape(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for character in json.chars() {
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_strangers_keep_their_value_but_cannot_affect_a_terminal() {
+    fn untrusted_text_keeps_its_value_but_cannot_affect_a_terminal() {
         let value = json!({"path": "/\u{9b}2J\u{202e}\u{7f}\u{1b}"});
         let json = escape(&value.to_string());
         assert!(json.bytes().all(|byte| byte.is_ascii_graphic()), "{json}");

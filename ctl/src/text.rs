@@ -1,6 +1,7 @@
 //! Prepares text for terminals: removes control characters and wraps lines.
 
-/// True for characters that could affect the terminal: control characters and Unicode direction marks.
+/// True for characters that could affect the terminal: control characters and Unicode direction
+/// marks.
 pub(crate) fn affects_terminal(c: char) -> bool {
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -18,8 +19,8 @@ pub(crate) fn sanitize_lines(text: &str) -> String {
 /// The width of a terminal for which texts are wrapped.
 pub(crate) const LINE_WIDTH: usize = 100;
 
-/// Breaks a text at spaces into lines of at most `width` characters. A longer word stays whole, so that
-/// it can be copied.
+/// Breaks a text at spaces into lines of at most `width` characters. A longer word stays whole, so
+/// that it can be copied.
 pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {

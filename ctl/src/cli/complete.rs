@@ -25,7 +25,7 @@ use crate::{
 const VARIABLE: &str = "GWCTL_COMPLETE";
 /// The maximum number of names that are suggested.
 const NAMES_MAX: usize = 100;
-/// The time limit for a request, because the user is waiting for the suggestions.
+/// The timeout for a request, because the user is waiting for the suggestions.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Options that select a cluster.
 const CLUSTER_OPTIONS: [&str; 3] = ["--context", "--socket", "--address"];

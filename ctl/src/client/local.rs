@@ -2,26 +2,26 @@
 
 use std::path::{Path, PathBuf};
 
-/// The data folder of a node that runs as a service.
-const OF_SERVICE: &str = "/var/lib/phalanx";
-/// The data folder of a node that somebody started without settings.
+/// The data directory of a node that runs as a service.
+const SERVICE_DIR: &str = "/var/lib/phalanx";
+/// The default data directory of `gwnode`.
 const DEFAULT: &str = "./phalanx-data";
 
-/// The data folder that the environment names, as in containers.
-fn of_environment() -> Option<PathBuf> {
+/// Returns the data directory from `PHALANX_DATA`, which containers set.
+fn from_environment() -> Option<PathBuf> {
     std::env::var_os("PHALANX_DATA").filter(|data| !data.is_empty()).map(PathBuf::from)
 }
 
-/// Where the data folder of the node on this machine most likely is.
+/// Returns the most likely data directory of the node on this machine.
 pub(crate) fn data() -> PathBuf {
     let exists = |folder: &&str| Path::new(folder).exists();
-    of_environment()
-        .unwrap_or_else(|| [DEFAULT, OF_SERVICE].into_iter().find(exists).unwrap_or(DEFAULT).into())
+    from_environment()
+        .unwrap_or_else(|| [DEFAULT, SERVICE_DIR].into_iter().find(exists).unwrap_or(DEFAULT).into())
 }
 
-/// The admin socket of the node on this machine, if this user can use it. Never looks into the current
-/// folder, because another user could have put a socket there.
+/// Returns the admin socket of the local node, if this user can connect. Never searches the working
+/// directory, because another user could have put a socket there.
 pub(crate) fn socket() -> Option<PathBuf> {
-    let socket = of_environment().unwrap_or_else(|| OF_SERVICE.into()).join("admin.sock");
+    let socket = from_environment().unwrap_or_else(|| SERVICE_DIR.into()).join("admin.sock");
     std::os::unix::net::UnixStream::connect(&socket).is_ok().then_some(socket)
 }

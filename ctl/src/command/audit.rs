@@ -82,7 +82,7 @@ fn describe_refused(report: &RefusalReport, now_ms: u64) -> String {
             attempt.node_id.map(|node| node.to_string()).unwrap_or_default(),
         ]);
     }
-    let silent: String = report.silent.iter().map(|node| format!("node {node}: no answer\n")).collect();
+    let silent: String = report.silent.iter().map(|node| format!("node {node}: no response\n")).collect();
     table.wrapped_text(&[2]) + &silent
 }
 
@@ -122,6 +122,6 @@ NUMBER  TIME    BY   FROM      REQUEST          OBJECTS         REVISION
         };
         let text = describe_refused(&RefusalReport { items: vec![attempt], silent: vec![NodeId(3)] }, 0);
         assert!(text.contains("10.0.0.9  POST /v1/tokens  token invalid  -         2\n"), "{text}");
-        assert!(text.ends_with("node 3: no answer\n"), "{text}");
+        assert!(text.ends_with("node 3: no response\n"), "{text}");
     }
 }

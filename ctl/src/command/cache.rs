@@ -31,7 +31,7 @@ Examples:
     Purge {
         #[command(flatten)]
         names: Names,
-        /// Let clients get the old responses while new ones are fetched.
+        /// Serve the stale responses while they are revalidated.
         #[arg(long)]
         soft: bool,
         #[command(flatten)]
@@ -39,7 +39,7 @@ Examples:
     },
     /// Show what each node has stored for a URL, or why nothing is stored.
     Explain {
-        /// The URL, as `https://api.example/products/42`. All its queries are shown.
+        /// The URL, such as `https://api.example/products/42`. All its queries are shown.
         url: String,
     },
     /// Show how each node uses its cache.
@@ -129,7 +129,7 @@ fn describe(found: &StoredPages) -> String {
         ));
     }
     for node in &found.silent {
-        missing.push_str(&format!("node {node}: no answer\n"));
+        missing.push_str(&format!("node {node}: no response\n"));
     }
     if rows > 0 { table.text() + &missing } else { missing }
 }
@@ -174,7 +174,7 @@ fn summary(report: &CacheReport) -> String {
             evictions.to_string(),
         ]);
     }
-    let silent: String = report.silent.iter().map(|node| format!("node {node}: no answer\n")).collect();
+    let silent: String = report.silent.iter().map(|node| format!("node {node}: no response\n")).collect();
     table.text() + &silent
 }
 
@@ -217,7 +217,7 @@ mod tests {
             "{text}"
         );
         assert!(
-            text.contains("nothing is stored on node 3: ") && text.ends_with("node 4: no answer\n"),
+            text.contains("nothing is stored on node 3: ") && text.ends_with("node 4: no response\n"),
             "{text}"
         );
     }

@@ -49,8 +49,8 @@ pub(crate) fn format_date(seconds: u64) -> String {
 /// The options for a certificate.
 #[derive(Debug, Args)]
 pub(crate) struct CertificateSpec {
-    /// File with the certificate, followed by its intermediate certificates (PEM). Ends the
-    /// renewals of --acme.
+    /// File with the certificate, followed by its intermediate certificates (PEM). Turns off
+    /// --acme.
     #[arg(long, value_name = "FILE")]
     chain: Option<String>,
     /// File with the private key (PEM, not encrypted).
@@ -59,32 +59,32 @@ pub(crate) struct CertificateSpec {
     /// Get the certificate from Let's Encrypt, and renew it in time. Needs --host.
     #[arg(long, conflicts_with_all = ["chain", "key"])]
     acme: bool,
-    /// Directory of another authority that speaks ACME.
+    /// Directory URL of another ACME server.
     #[arg(long, value_name = "URL", requires = "acme")]
     acme_directory: Option<String>,
-    /// Email address to which the authority sends warnings.
+    /// Email address for notices from the CA.
     #[arg(long, value_name = "EMAIL", requires = "acme")]
     acme_contact: Option<String>,
-    /// File with the CA certificate of the authority's server, if that is not a public one.
+    /// File with the root certificate of the ACME server, if it is not publicly trusted.
     #[arg(long, value_name = "FILE", requires = "acme")]
     acme_ca: Option<String>,
-    /// Key id of your account, for authorities that require an external account binding.
+    /// Key id for external account binding (EAB), if the CA requires it.
     #[arg(long, value_name = "ID", requires_all = ["acme", "acme_eab_secret"])]
     acme_eab_id: Option<String>,
     /// Name of the secret with the HMAC key for --acme-eab-id. Store it with `gwctl secret set`.
     #[arg(long, value_name = "NAME", requires = "acme_eab_id")]
     acme_eab_secret: Option<String>,
-    /// Host to use the certificate for, as `api.example` or `*.example`, instead of the hosts that
-    /// it names.
+    /// Host to use the certificate for, such as `api.example` or `*.example`, instead of the hosts
+    /// that it names.
     #[arg(long)]
     host: Vec<String>,
-    /// Use the certificate for clients that name no host, or a host without a certificate.
+    /// Use the certificate for clients without SNI, and for hosts without a certificate.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     default: Option<bool>,
-    /// Oldest version of TLS that clients may use.
+    /// Minimum TLS version.
     #[arg(long, value_name = "1.2|1.3")]
     min_version: Option<String>,
-    /// Ask clients for a certificate from an authority in this file (PEM).
+    /// Require client certificates (mTLS) that a CA in this file (PEM) has signed.
     #[arg(long, value_name = "FILE")]
     client_ca: Option<String>,
     /// Also accept clients without a certificate, so that a policy can require one for some routes.

@@ -29,7 +29,7 @@ pub(crate) fn report_plan(global: &Global, applied: &WriteResult) -> Result<(), 
 
 fn done(applied: &WriteResult) -> String {
     let counts = applied.counts;
-    // The user knows the fields of a new or deleted object.
+    // The fields of a new or deleted object would tell the user nothing new.
     let steps = steps(&applied.steps, counts, |step| step.verb == Verb::Update);
     match applied.changed {
         true if counts.total() > 1 => {

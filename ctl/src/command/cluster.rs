@@ -42,7 +42,7 @@ pub(crate) enum Command {
     Status,
     /// Wait until all members are healthy and have the latest configuration.
     Wait {
-        /// How long to wait, for example 5m. Then the command fails with exit code 6.
+        /// Fail with exit code 6 after this time, such as `5m`.
         #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = model::duration::parse)]
         within: Duration,
     },
@@ -65,15 +65,15 @@ pub(crate) enum Command {
         /// Id of the node, as shown by `cluster status`.
         id: u64,
     },
-    /// Refuse changes to the configuration until `unfreeze`, except those that take access away.
+    /// Refuse changes to the configuration until `unfreeze`, except changes that revoke access.
     Freeze {
         /// Reason that is shown to users whose changes are refused.
         reason: String,
     },
     /// Allow changes to the configuration again.
     Unfreeze,
-    /// Replace the CA and the other secrets that the cluster has created, for example after a disk
-    /// was stolen. This ends login sessions and the access tokens of token issuers.
+    /// Rotate the CA and the cluster's other secrets, for example after a disk was stolen. This
+    /// invalidates login sessions and the access tokens of token issuers.
     RotateSecrets,
     /// Make another node the leader.
     Transfer {
@@ -91,7 +91,7 @@ pub(crate) enum Command {
 /// Selects the node on this machine.
 #[derive(Debug, Args)]
 pub(crate) struct Local {
-    /// Data folder of the node on this machine. It contains the socket `admin.sock` [default:
+    /// Data directory of the node on this machine. It contains the socket `admin.sock` [default:
     /// PHALANX_DATA, or ./phalanx-data, or /var/lib/phalanx]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
@@ -107,7 +107,7 @@ impl Local {
         Client::socket(socket, global.timeout)
     }
 
-    /// Returns the absolute path of the data folder.
+    /// Returns the absolute path of the data directory.
     fn data(&self) -> String {
         let folder = self.folder();
         std::path::absolute(&folder).unwrap_or(folder).display().to_string()
@@ -119,8 +119,8 @@ impl Local {
 pub(crate) enum TokenCommand {
     /// Create a join token, which is shown only once.
     Create {
-        /// How long the token is valid, as `1h`.
-        #[arg(long)]
+        /// How long the token is valid, such as `1h`.
+        #[arg(long, value_name = "DURATION")]
         ttl: Option<String>,
         /// How many nodes can join with the token.
         #[arg(long)]

@@ -1,5 +1,5 @@
-//! `gwctl console`: opens the web console. A small proxy on this machine adds the admin token and checks
-//! the certificates of the nodes, so the browser sees neither.
+//! `gwctl console`: opens the web console. A small proxy on this machine adds the admin token and
+//! checks the certificates of the nodes, so the browser sees neither.
 
 mod owner;
 
@@ -21,19 +21,19 @@ use crate::{
     output,
 };
 
-/// The largest body of a request, in bytes: a config document.
+/// The maximum size of a request body in bytes. It must fit a config document.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// Headers of requests that the nodes get.
-const PASSED_ON: [header::HeaderName; 5] = [
+/// The request headers that are forwarded to the nodes.
+const FORWARDED_HEADERS: [header::HeaderName; 5] = [
     header::ACCEPT_ENCODING,
     header::CONTENT_TYPE,
     header::IF_MATCH,
     header::IF_NONE_MATCH,
-    // By this, the audit log recognises the console.
+    // The audit log recognises the console by this header.
     header::HeaderName::from_static("sec-fetch-site"),
 ];
-/// The pause after a connection could not be accepted, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The backoff after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The only POST request that changes nothing.
 const EXPLAIN: &str = "/v1/explain";
 const SESSION: &str = "/v1/session";
@@ -45,7 +45,7 @@ Examples:
   gwctl console
   gwctl console --read-only")]
 pub(crate) struct Console {
-    /// Use only the rights of a viewer: change nothing, and show no credentials.
+    /// Use the viewer role: change nothing, and show no credentials.
     #[arg(long)]
     read_only: bool,
     /// Only print the address, and open no browser.
@@ -56,13 +56,12 @@ pub(crate) struct Console {
 /// The proxy between a browser and the nodes.
 struct Proxy {
     client: Client,
-    /// The only values of `Host` that requests may have. Otherwise a web page could get here by a name
-    /// that it lets point to this machine.
+    /// The allowed values of `Host`. This prevents DNS rebinding attacks.
     hosts: [String; 2],
-    /// The beginning of all paths. Nobody can guess it.
+    /// The secret, random prefix of all paths.
     prefix: String,
     is_read_only: bool,
-    /// The name of the context, for the head of the page.
+    /// The name of the context, for the page header.
     context: Option<String>,
 }
 
@@ -88,20 +87,20 @@ impl Console {
         output::write(&format!("{address}\n"))?;
         let has_browser = !self.no_browser && open(&address);
         output::note(match has_browser {
-            true => "Ctrl-C ends the console.",
-            false => "Open this address in a browser. Ctrl-C ends the console.",
+            true => "Press Ctrl-C to stop the console.",
+            false => "Open this address in a browser. Press Ctrl-C to stop the console.",
         });
         tokio::task::LocalSet::new().run_until(serve(listener, proxy, has_browser)).await;
         Ok(())
     }
 }
 
-/// Serves connections. If the address was in the command line of a browser, all users of this machine can know
-/// it. Then `checks_user` must be set.
+/// Serves connections. Set `checks_user` if the URL was passed to a browser's command line, where
+/// all local users can read it.
 async fn serve(listener: TcpListener, proxy: Rc<Proxy>, checks_user: bool) {
     loop {
         let Ok((stream, client)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
         let is_allowed =
@@ -174,10 +173,10 @@ impl Proxy {
         }
         let mut call = Call::new(method, target);
         if self.is_read_only {
-            // Some reads show secrets, such as a backup. The node knows which.
+            // Some GET requests return secrets, such as a backup, so the node must check the role.
             call = call.header(header::HeaderName::from_static(ROLE_HEADER), "viewer");
         }
-        for name in PASSED_ON {
+        for name in FORWARDED_HEADERS {
             if let Some(value) = request.headers().get(&name).and_then(|value| value.to_str().ok()) {
                 call = call.header(name.clone(), value);
             }

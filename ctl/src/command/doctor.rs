@@ -1,4 +1,4 @@
-//! `gwctl doctor`: says what is wrong with the cluster, and what to do about it.
+//! `gwctl doctor`: checks the cluster for problems, and suggests fixes.
 
 use clap::Args;
 use http::Method;
@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct Doctor {}
 
 impl Doctor {
-    /// Runs the command. Ends with [`crate::failure::FOUND`] if there is a problem.
+    /// Runs the command. Exits with [`crate::failure::FOUND`] if there is a problem.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let report: ProblemReport = global.client()?.json(Call::new(Method::GET, "/v1/problems")).await?;
         output::print(global.output, &report, |report| describe(report, now_ms()))?;
@@ -38,13 +38,13 @@ fn describe(report: &ProblemReport, now_ms: u64) -> String {
     let mut text = String::new();
     for found in &report.problems {
         let FoundProblem { problem, what, clients, next, since_ms, nodes, .. } = found;
-        let place = match nodes.len() {
+        let reporters = match nodes.len() {
             count if count == report.nodes.len() && count > 1 => "all nodes".to_owned(),
             _ => format!("node {}", list(nodes)),
         };
         let lines = [
             ("", format!("{}: {what}", problem.as_str())),
-            ("  ", format!("Found: {} by {place}", age(*since_ms, now_ms))),
+            ("  ", format!("Found: {} by {reporters}", age(*since_ms, now_ms))),
             ("  ", format!("Clients: {clients}")),
             ("  ", format!("Next: {next}")),
         ];
@@ -53,7 +53,7 @@ fn describe(report: &ProblemReport, now_ms: u64) -> String {
         }
     }
     if !report.silent.is_empty() {
-        text.push_str(&format!("No answer from node {}: gwctl cluster status\n", list(&report.silent)));
+        text.push_str(&format!("No response from node {}: gwctl cluster status\n", list(&report.silent)));
     }
     let is_passed = |kind: &&ProblemKind| !report.problems.iter().any(|found| found.problem == **kind);
     let passed = ProblemKind::ALL.iter().filter(is_passed).count().min(report.checks);
@@ -99,6 +99,6 @@ TargetsOut: 1 of 3 targets of upstream orders is out of use
         report.problems.clear();
         report.silent.push(NodeId(3));
         let text = describe(&report, 0);
-        assert!(text.starts_with("No answer from node 3") && text.ends_with("on 2 of 3 nodes\n"), "{text}");
+        assert!(text.starts_with("No response from node 3") && text.ends_with("on 2 of 3 nodes\n"), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! `gwctl route explain`: shows which route takes a request, why the others do not, and what the
+//! `gwctl route explain`: shows which route matches a request, why the others do not, and what the
 //! policies of the route decide.
 
 use clap::Args;
@@ -32,13 +32,13 @@ Examples:
 pub(crate) struct Explain {
     /// Method of the request.
     method: String,
-    /// URL of the request, as `https://api.example/orders/7`.
+    /// URL of the request, such as `https://api.example/orders/7`.
     url: String,
     /// Header of the request, or @FILE with one header in each line. Repeat it for several.
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// Config document: a file, a folder, or `-` for standard input. The request is explained as if the
-    /// document were applied.
+    /// Config document: a file, a folder, or `-` for standard input. The request is explained as if
+    /// the document were applied.
     #[arg(short, long, value_name = "FILE|DIR|-")]
     file: Option<String>,
 }
@@ -57,8 +57,8 @@ impl Explain {
     }
 }
 
-/// Reads headers in the form `NAME: VALUE`, and files of them in the form `@FILE`. Other users of the
-/// computer can see the command line, but not the content of the file.
+/// Reads headers in the form `NAME: VALUE`, and files of them in the form `@FILE`. Other users of
+/// the computer can see the command line, but not the content of the file.
 pub(super) fn headers(texts: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let mut headers = Vec::with_capacity(texts.len());
     for text in texts {
@@ -128,7 +128,7 @@ fn text(explanation: &Explanation) -> String {
     )
 }
 
-/// Names the headers that policies and targets don't get.
+/// Lists the headers that are removed before policies run.
 fn dropped_headers(names: &[String]) -> String {
     if names.is_empty() {
         return String::new();
@@ -140,7 +140,7 @@ fn dropped_headers(names: &[String]) -> String {
     )
 }
 
-/// What happens to a request for which there is a route.
+/// Describes the outcome of a request that matches a route.
 fn outcome(explanation: &Explanation) -> String {
     let ends =
         |policy: &&ExplainedPolicy| matches!(policy.result, PolicyResult::Refuses | PolicyResult::Answers);

@@ -14,7 +14,7 @@ use crate::{
 /// The options of the command. The format is YAML, unless `-o json` is set.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
-    /// Print the configuration as it was at this revision.
+    /// Print the configuration of this earlier revision.
     #[arg(long, value_name = "REVISION")]
     revision: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! Sets of files that policies name: `gwctl schema` and `gwctl rule-set`.
+//! File sets that policies refer to: `gwctl schema` and `gwctl rule-set`.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -27,9 +27,9 @@ use crate::{
     },
 };
 
-/// The most files in a folder.
+/// The maximum number of files in a folder.
 const FILES_MAX: usize = 10_000;
-/// The most folders in folders.
+/// The maximum nesting depth of folders.
 const DEPTH_MAX: usize = 16;
 
 /// The options of `set`.
@@ -72,7 +72,7 @@ impl Set {
     }
 }
 
-/// Adds a file, or those in a folder that are wanted.
+/// Adds a file, or the wanted files of a folder.
 pub(crate) fn add(
     path: &str,
     is_wanted: fn(&str) -> bool,
@@ -153,7 +153,7 @@ fn table(items: &[Object]) -> String {
 }
 
 impl Delete {
-    /// Deletes a set that no policy names.
+    /// Deletes a set that no policy refers to.
     pub(crate) async fn run(self, global: &Global, kind: Kind) -> Result<(), Failure> {
         delete(global, &global.client()?, (kind, &self.name), None, &self.wait).await
     }

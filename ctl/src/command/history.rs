@@ -1,4 +1,4 @@
-//! `gwctl history` and `gwctl diff`: who changed the config, and what is different since then.
+//! `gwctl history` and `gwctl diff`: list changes of the config, and compare revisions.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,16 +31,16 @@ pub(crate) struct History {
     object: ObjectName,
 }
 
-/// Which events a command lists.
+/// Filters for a list of events.
 #[derive(Debug, Args)]
 pub(crate) struct Range {
-    /// Only the last part of the history, as `1d` or `2h`.
-    #[arg(long, value_name = "TIME")]
+    /// Only events that are newer than this, such as `1d` or `2h`.
+    #[arg(long, value_name = "DURATION")]
     since: Option<String>,
     /// Only events by the owner of this admin token.
     #[arg(long, value_name = "LABEL")]
     by: Option<String>,
-    /// The most events to list.
+    /// Maximum number of events to list.
     #[arg(long, default_value_t = 100, value_name = "NUMBER")]
     limit: usize,
 }
@@ -57,7 +57,7 @@ impl Range {
         query
     }
 
-    /// Returns a line that says so if a list with this number of events may have been cut off.
+    /// Returns a note if a list with this number of events may be truncated.
     pub(crate) fn limit_note(&self, listed: usize) -> String {
         match listed >= self.limit {
             true => format!("These are the newest {listed}. For more, use --limit\n"),
@@ -131,7 +131,7 @@ impl History {
 pub(crate) struct Diff {
     /// First revision.
     from: u64,
-    /// Second revision. By default, the present one.
+    /// Second revision. By default, the current one.
     to: Option<u64>,
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn age(at_ms: u64, now_ms: u64) -> String {
     format!("{} ago", format_span(now_ms.saturating_sub(at_ms) / 1_000))
 }
 
-/// Formats the time of an event: its age in the first hour, and later the time of this machine's time zone.
+/// Formats the time of an event: its age in the first hour, and the local time after that.
 pub(crate) fn when(at_ms: u64, now_ms: u64) -> String {
     if now_ms.saturating_sub(at_ms) < 3_600_000 { age(at_ms, now_ms) } else { time(at_ms / 1_000) }
 }

@@ -16,7 +16,7 @@ use crate::{
     text::sanitize,
 };
 
-/// The formats.
+/// The formats that can be imported.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Import a declarative config of Kong: `kong.yml`, or an export of decK.
@@ -30,7 +30,8 @@ Examples:
         /// Audience of access tokens, which Kong does not check.
         #[arg(long, value_name = "NAME")]
         audience: Option<String>,
-        /// Identity provider whose tokens to accept, if the file has the plugin `jwt` but no credentials.
+        /// Identity provider whose tokens to accept, if the file has the plugin `jwt` but no
+        /// credentials.
         #[arg(long, value_name = "URL")]
         issuer: Option<String>,
     },
@@ -89,7 +90,8 @@ pub(crate) struct Common {
     /// Forward routes that can't be imported to the old gateway, instead of closing them.
     #[arg(long, value_name = "URL")]
     old_gateway: Option<String>,
-    /// Let a path such as `/a` take only whole segments, and not `/ab`. The routes get simpler.
+    /// Match path prefixes by whole segments, so that `/a` does not match `/ab`. This gives simpler
+    /// routes.
     #[arg(long)]
     whole_segments: bool,
 }
@@ -154,7 +156,7 @@ impl Common {
     }
 }
 
-/// Says how many routes were imported, and what the user must know.
+/// Reports the number of imported routes, and the warnings.
 fn summary(file: &str, imported: &Imported, has_old_gateway: bool) -> String {
     let Imported { routes, closed, .. } = imported;
     let mut text = format!("{} of {routes} routes were imported from {file}.\n", routes - closed);

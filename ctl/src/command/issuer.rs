@@ -23,10 +23,10 @@ use crate::{
 /// Commands for token issuers.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// List the signing keys of all token issuers. The cluster replaces them every 30 days.
+    /// List the signing keys of all token issuers. The cluster rotates them every 30 days.
     List,
-    /// Replace the signing key of a token issuer. The new key is used after a day, so that everybody
-    /// who checks tokens knows it by then.
+    /// Rotate the signing key of a token issuer. The new key is used after a day, so that all
+    /// verifiers have fetched it by then.
     Rotate {
         /// Name of the token-issuer policy.
         policy: String,

@@ -1,4 +1,4 @@
-//! `gwctl key`: issues, imports, revokes and lists API keys of consumers.
+//! `gwctl key`: creates, imports, rotates, deletes and lists API keys of consumers.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -27,7 +27,7 @@ use crate::{
 /// Commands for API keys.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Issue a key, which is shown only once.
+    /// Create a key, which is shown only once.
     Create {
         #[command(flatten)]
         owner: Owner,
@@ -54,7 +54,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Issue a new key in place of another one, which expires after some time.
+    /// Replace a key with a new one. The old key expires after the overlap.
     #[command(before_help = "\
 Examples:
   gwctl key rotate k0d8f62a1c0b7e3f5 --overlap 7d")]
@@ -80,8 +80,8 @@ pub(crate) struct Owner {
     /// Label that helps you to recognise the key.
     #[arg(long, default_value = "")]
     label: String,
-    /// How long the key is valid, as `30d`. By default, it never expires.
-    #[arg(long)]
+    /// How long the key is valid, such as `30d`. By default, it never expires.
+    #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
 }
 
@@ -162,7 +162,7 @@ impl Command {
     }
 }
 
-/// Shows a new key, which nobody can read again.
+/// Prints a new key. It can't be retrieved later.
 fn show(global: &Global, issued: &NewKey) -> Result<(), Failure> {
     output::print(global.output, issued, |issued| {
         format!("id:  {}\nkey: {}\nThe key is only shown once.\n", issued.id, sanitize(&issued.key))

@@ -128,7 +128,8 @@ impl<S: Spec> Verbs<S> {
     }
 }
 
-/// Deletes an object, and reports it. With `if_match`, only if this revision was the last to change it.
+/// Deletes an object, and reports it. With `if_match`, only if this revision was the last to change
+/// it.
 pub(crate) async fn delete(
     global: &Global,
     client: &Client,
@@ -159,8 +160,8 @@ pub(crate) async fn list(client: &Client, kind: Kind) -> Result<Vec<api::Object>
     Ok(list_with(client, kind, "").await?.0)
 }
 
-/// Fetches all objects of a kind with this addition to the query. Also returns the nodes whose part is
-/// missing.
+/// Fetches all objects of a kind with this addition to the query. Also returns the nodes that did
+/// not respond.
 pub(crate) async fn list_with(
     client: &Client,
     kind: Kind,

@@ -16,7 +16,7 @@ pub(crate) struct Plan {
     /// Delete all objects that are not in the document, except keys and certificates.
     #[arg(long)]
     prune: bool,
-    /// End with code 8 if there is something to change.
+    /// Exit with code 8 if there is something to change.
     #[arg(long)]
     exit_code: bool,
 }

@@ -9,7 +9,7 @@ use crate::{command::object::Spec, failure::Failure, input::field, output::diff}
 /// The options for a policy. `--set FIELD=VALUE` changes the settings of the policy type.
 #[derive(Debug, Args)]
 pub(crate) struct PolicySpec {
-    /// Type of the policy, as `api-key` or `rate-limit`.
+    /// Type of the policy, such as `api-key` or `rate-limit`.
     #[arg(long = "type", value_name = "TYPE")]
     kind: Option<String>,
 }

@@ -35,7 +35,7 @@ Examples:
         issuer: String,
         #[command(flatten)]
         tokens: Tokens,
-        /// How long the revocation lasts, as `12h`: at least as long as the tokens are valid.
+        /// Time until the revocation expires, such as `12h`. It must outlast the tokens.
         #[arg(long, value_name = "DURATION", default_value = "30d")]
         ttl: String,
         #[command(flatten)]

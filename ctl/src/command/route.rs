@@ -24,7 +24,7 @@ use crate::{
 pub(crate) enum Command {
     #[command(flatten)]
     Object(Verbs<RouteSpec>),
-    /// Show which route takes a request, and why the others don't.
+    /// Show which route matches a request, and why the others don't.
     #[command(before_help = explain::EXAMPLES)]
     Explain(Explain),
     /// Show what a route sends to targets for a request, and what the client gets.
@@ -47,11 +47,11 @@ impl Command {
 /// `--redirect` and `--respond`.
 #[derive(Debug, Args)]
 pub(crate) struct RouteSpec {
-    /// Host of the requests, as `api.example` or `*.example`. Without it, the route takes all
-    /// hosts.
+    /// Host of the requests, such as `api.example` or `*.example`. Without it, the route matches
+    /// all hosts.
     #[arg(long)]
     host: Vec<String>,
-    /// Path prefix of the requests: `/orders` also takes `/orders/7`.
+    /// Path prefix of the requests: `/orders` also matches `/orders/7`.
     #[arg(long, group = "paths", value_name = "PREFIX")]
     path: Option<String>,
     /// Exact path of the requests.
@@ -60,10 +60,10 @@ pub(crate) struct RouteSpec {
     /// Regular expression for the whole path.
     #[arg(long, group = "paths")]
     regex: Option<String>,
-    /// Path in which `{name}` stands for any one segment, as `/users/{id}`.
+    /// Path in which `{name}` stands for any one segment, such as `/users/{id}`.
     #[arg(long, group = "paths")]
     template: Option<String>,
-    /// Method of the requests. Without it, the route takes all methods.
+    /// Method of the requests. Without it, the route matches all methods.
     #[arg(long)]
     method: Vec<String>,
     /// Header that requests must have, with this value.
@@ -79,8 +79,8 @@ pub(crate) struct RouteSpec {
     /// Forward the path exactly as the client sent it, for GitLab, npm registries and S3 stores.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     raw_path: Option<bool>,
-    /// Write the requests to the access log: `on`, `off`, or an expression that selects some of them,
-    /// such as `status >= 500`. By default, each node decides.
+    /// Write the requests to the access log: `on`, `off`, or an expression that selects some of
+    /// them, such as `status >= 500`. By default, each node decides.
     #[arg(long, value_name = "on|off|EXPRESSION", value_parser = access_log)]
     access_log: Option<Value>,
     /// Label by which `gwctl traffic --by label:NAME` groups routes.
@@ -105,7 +105,7 @@ pub(crate) struct RouteSpec {
     /// Status of the redirect; 302 by default.
     #[arg(long, value_name = "STATUS")]
     redirect_status: Option<u16>,
-    /// Answer with this status and body instead of forwarding the request.
+    /// Respond with this status and body instead of forwarding the request.
     #[arg(long, group = "action", value_name = "STATUS[:BODY]")]
     respond: Option<String>,
     /// Replace the path prefix of --path by this prefix before forwarding.
@@ -179,7 +179,7 @@ Examples:
         if self.to.is_empty() {
             return Ok(false);
         }
-        UpstreamSpec::of_targets(&self.to, self.protocol).change("", upstream)?;
+        UpstreamSpec::from_targets(&self.to, self.protocol).change("", upstream)?;
         Ok(true)
     }
 

@@ -1,4 +1,4 @@
-//! `gwctl rule-set`: rules of the firewall.
+//! `gwctl rule-set`: WAF rule sets.
 
 use std::collections::BTreeMap;
 
@@ -16,8 +16,8 @@ const SKIPPED: &str = "skipped.conf";
 pub(crate) enum Command {
     /// Store rules for policies of the type `waf`, or replace them. All nodes get them.
     ///
-    /// A release of the OWASP Core Rule Set can be stored as downloaded. Add plugins and rules of your own
-    /// with further options `-f`.
+    /// A release of the OWASP Core Rule Set can be stored as downloaded. Repeat `-f` to add plugins
+    /// and custom rules.
     #[command(before_help = "\
 Examples:
   gwctl rule-set set crs -f coreruleset-4.25.0.tar.gz
@@ -27,7 +27,7 @@ Examples:
     Set(SetRules),
     /// List all rule sets.
     List,
-    /// Delete a rule set that no policy names.
+    /// Delete a rule set that no policy refers to.
     Delete(files::Delete),
 }
 
@@ -88,14 +88,14 @@ fn collect(paths: &[String]) -> Result<BTreeMap<String, String>, Failure> {
     Ok(files)
 }
 
-/// True for rules in a folder, and for the lists of words to which they refer. The folders of CRS have
-/// other files, too.
+/// True for rules in a folder, and for the lists of words to which they refer. The folders of CRS
+/// have other files, too.
 fn is_rules(name: &str) -> bool {
     let is_own = !name.contains('/') && (name.ends_with(".conf") || name.ends_with(".data"));
     is_own || Files::name_of(name).is_some()
 }
 
-/// Switches off all rules that are not supported, and describes them.
+/// Disables all rules that are not supported, and describes them.
 fn skip(texts: &mut BTreeMap<String, String>) -> Result<Vec<Problem>, Failure> {
     let mut files = Files::default();
     texts.iter().for_each(|(name, text)| files.insert(name.clone(), text.clone()));

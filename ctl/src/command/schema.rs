@@ -19,7 +19,7 @@ Examples:
     Set(files::Set),
     /// List all descriptions of APIs.
     List,
-    /// Delete a description that no policy names.
+    /// Delete a description that no policy refers to.
     Delete(files::Delete),
     /// Print the JSON Schema of the configuration document, with which editors complete and check
     /// it.

@@ -21,7 +21,7 @@ use crate::{
 /// Commands for secrets.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Store a secret, or replace it. Nobody can read it back.
+    /// Store or replace a secret. Its value can't be read back.
     #[command(before_help = "\
 Examples:
   gwctl secret set idp-shop < client-secret.txt

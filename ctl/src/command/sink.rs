@@ -15,7 +15,7 @@ pub(crate) struct SinkSpec {
     /// Upstream of the receiver.
     #[arg(long)]
     upstream: Option<String>,
-    /// Send traces of this many percent of all requests, and of all errors.
+    /// Percentage of requests to trace. Errors are always traced.
     #[arg(long, value_name = "PERCENT")]
     traces: Option<f64>,
     /// Send log lines, of all requests or only of those for which an expression is true.
@@ -30,10 +30,10 @@ pub(crate) struct SinkSpec {
     /// Send the audit log.
     #[arg(long)]
     audit: bool,
-    /// Memory of each node for data that waits. The default is 16MiB.
+    /// Size of each node's memory buffer for unsent data. The default is 16MiB.
     #[arg(long, value_name = "SIZE")]
     buffer: Option<String>,
-    /// Disk space of each node for data that waits, as 1GiB. Such data is also sent after a restart.
+    /// Size of each node's disk buffer for unsent data, such as 1GiB. It survives a restart.
     #[arg(long, value_name = "SIZE")]
     spool: Option<String>,
 }

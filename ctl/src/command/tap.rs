@@ -1,4 +1,4 @@
-//! `gwctl tap`: shows the requests of all nodes as they end.
+//! `gwctl tap`: streams completed requests from all nodes.
 
 use std::io::{ErrorKind, Write};
 
@@ -37,7 +37,8 @@ Examples:
   gwctl tap --when \"route=='orders' && status>=500\" --headers --body 4KiB
   gwctl tap --when 'duration_ms>500' --for 10m -o json")]
 pub(crate) struct Tap {
-    /// Show only requests for which this expression is true. It can use the fields of the access log.
+    /// Show only requests for which this expression is true. It can use the fields of the access
+    /// log.
     #[arg(long, value_name = "EXPRESSION")]
     when: Option<String>,
     /// Show only requests of this route.
@@ -47,19 +48,20 @@ pub(crate) struct Tap {
     #[arg(long, value_name = "NAME")]
     consumer: Option<Name>,
     /// How long to watch, at most 10m.
-    #[arg(long = "for", value_name = "TIME", default_value = "1m")]
+    #[arg(long = "for", value_name = "DURATION", default_value = "1m")]
     duration: String,
-    /// Show headers, without credentials. Needs the role operator, and is noted in the audit log.
+    /// Show headers, without credentials. Needs the operator role, and is recorded in the audit
+    /// log.
     #[arg(long)]
     headers: bool,
-    /// Show this much of each body that is text, at most 64KiB. Needs the role operator, and is noted in the
-    /// audit log.
+    /// Show this many bytes of each text body, at most 64KiB. Needs the operator role, and is
+    /// recorded in the audit log.
     #[arg(long, value_name = "SIZE")]
     body: Option<String>,
 }
 
 impl Tap {
-    /// The objects that the options name.
+    /// The objects that the options refer to.
     fn objects(&self) -> impl Iterator<Item = (Kind, &Name)> {
         let objects = [(Kind::Route, &self.route), (Kind::Consumer, &self.consumer)];
         objects.into_iter().filter_map(|(kind, name)| Some((kind, name.as_ref()?)))
@@ -81,7 +83,7 @@ impl Tap {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        // With a mistyped name, the tap would only stay silent.
+        // Check the names first: with a typo, the tap would silently show nothing.
         for (kind, name) in self.objects() {
             let _: Value =
                 client.json(Call::new(Method::GET, format!("/v1/{}/{name}", kind.plural()))).await?;
@@ -91,13 +93,13 @@ impl Tap {
             path.extend(value.iter().map(|value| format!("&{name}={}", encode(value))));
         }
         let mut download = client.download(&path).await?;
-        output::note(&format!("Watching all nodes for {}. Ctrl-C ends it.", self.duration));
+        output::note(&format!("Watching all nodes for {}. Press Ctrl-C to stop.", self.duration));
         if global.output == Format::Table {
             output::write(&row(["TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
         }
         let (mut pending, mut count) = (Vec::new(), 0_u64);
         let explain =
-            |failure: Failure| failure.hint("try again. A tap also ends when its admin token is deleted");
+            |failure: Failure| failure.hint("try again. A tap also stops when its admin token is deleted");
         while let Some(part) = download.next().await.map_err(explain)? {
             pending.extend_from_slice(&part);
             let end = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
@@ -121,7 +123,7 @@ impl Tap {
     }
 }
 
-/// Prints a request. Returns false if the reader has left, as `head` does.
+/// Prints a request. Returns false if the pipe was closed, for example by `head`.
 fn print(request: &TappedRequest, format: Format) -> Result<bool, Failure> {
     let text = match format {
         Format::Table => describe(request, TimeZone::system()),

@@ -1,4 +1,4 @@
-//! `gwctl targets`: shows which targets a node uses, and why it does not use the others.
+//! `gwctl targets`: shows the health of upstream targets on a node.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn format_health(health: &TargetHealthReport) -> String {
     }
     let (out, targets) = (health.out, health.targets);
     let omitted_rows = omitted_rows(targets.saturating_sub(health.items.len()));
-    format!("{}{omitted_rows}{out} of {targets} targets are out of use on this node\n", table.text())
+    format!("{}{omitted_rows}{out} of {targets} targets are unavailable on this node\n", table.text())
 }
 
 fn row(item: &TargetHealth) -> [String; 5] {
@@ -112,7 +112,7 @@ mod tests {
         let text = format_health(&TargetHealthReport { targets: 2, out: 1, items: vec![item] });
         assert!(text.contains("ejected for 10s  unhealthy according to nodes 1 and 3; healthy according to node 2  there was no"), "{text}");
         assert!(
-            text.ends_with("1 more are not shown\n1 of 2 targets are out of use on this node\n"),
+            text.ends_with("1 more are not shown\n1 of 2 targets are unavailable on this node\n"),
             "{text}"
         );
     }

@@ -31,7 +31,7 @@ use crate::{
 pub(crate) enum Command {
     #[command(flatten)]
     Object(Verbs<TcpRouteSpec>),
-    /// Show which TCP route takes a connection, and why the others don't.
+    /// Show which TCP route matches a connection, and why the others don't.
     Explain(Explain),
 }
 
@@ -52,8 +52,8 @@ pub(crate) struct TcpRouteSpec {
     /// default).
     #[arg(long, value_name = "NAME")]
     listener: Vec<String>,
-    /// Host that clients request in TLS, as `db.example` or `*.example`. By default, the route
-    /// takes all connections that no other route takes.
+    /// TLS server name (SNI) of the connections, such as `db.example` or `*.example`. By default,
+    /// the route matches all connections that no other route matches.
     #[arg(long)]
     host: Vec<String>,
     /// Forward to this target. Repeat it for several. Creates or changes the upstream that has the
@@ -64,7 +64,7 @@ pub(crate) struct TcpRouteSpec {
     /// db:90 --upstream db2:10`.
     #[arg(long, group = "where", value_name = "NAME[:WEIGHT]")]
     upstream: Vec<String>,
-    /// Close a connection if no byte was sent in either direction for this time, as `1h`. `0s`
+    /// Close a connection if no byte was sent in either direction for this time, such as `1h`. `0s`
     /// means never.
     #[arg(long, value_name = "DURATION")]
     idle_timeout: Option<String>,
@@ -137,7 +137,7 @@ Examples:
 /// The options of `explain`.
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
-    /// Host that the client requests in TLS. Leave it out for a client that sends no server name.
+    /// TLS server name (SNI). Omit it for a client that sends none.
     host: Option<String>,
     /// Listener that accepts the connection.
     #[arg(long, value_name = "NAME", default_value = model::tcp_route::PROXY_TLS)]

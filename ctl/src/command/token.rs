@@ -72,8 +72,8 @@ pub(crate) enum Command {
         /// Name of the owner, for the audit log.
         #[arg(long)]
         label: String,
-        /// How long the token is valid, as `30d`. By default, it never expires.
-        #[arg(long)]
+        /// How long the token is valid, such as `30d`. By default, it never expires.
+        #[arg(long, value_name = "DURATION")]
         ttl: Option<String>,
     },
     /// List tokens, without their secrets.

@@ -1,4 +1,4 @@
-//! `gwctl top`: the traffic of the last seconds, live in a terminal.
+//! `gwctl top`: shows live traffic statistics in a terminal.
 
 mod draw;
 mod load;
@@ -19,7 +19,7 @@ use self::{
 };
 use crate::{client::Client, failure::Failure, global::Global, output};
 
-/// The pause between an answer and the next request.
+/// The refresh interval.
 const REFRESH: Duration = Duration::from_secs(2);
 
 /// The options of the command.
@@ -33,13 +33,13 @@ pub(crate) struct Top {
     /// View to begin with. The keys 1 to 4 switch between the views.
     #[arg(value_enum, default_value_t)]
     view: View,
-    /// Print the numbers once, for a script.
+    /// Print the statistics once, for a script.
     #[arg(long)]
     once: bool,
 }
 
 impl Top {
-    /// Runs the command until the user ends it.
+    /// Runs the command until the user quits.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let (client, scope) = (global.client()?, Scope::all(self.view));
         // Fails before the screen is taken over if no node can be reached.
@@ -57,7 +57,7 @@ impl Top {
     }
 }
 
-/// Draws the screen after each key and each answer. Keys also work while a request waits.
+/// Redraws the screen after each key and each response. Keys also work while a request is pending.
 async fn watch(client: &Client, mut state: State) -> std::io::Result<()> {
     let mut screen = Screen::open()?;
     let mut due = Instant::now() + REFRESH;

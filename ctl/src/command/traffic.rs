@@ -1,4 +1,4 @@
-//! `gwctl traffic`: who calls what, what fails, and since when.
+//! `gwctl traffic`: statistics of requests, errors and latency.
 
 pub(crate) mod format;
 
@@ -29,7 +29,7 @@ Examples:
   gwctl traffic --unused 90d")]
 pub(crate) struct Traffic {
     /// Group requests by `route`, `consumer`, `route,consumer`, `target`, `node`, `status`, `code`,
-    /// `label:NAME`, `label:NAME,consumer`, `address` of the client, or `path` if no route takes it.
+    /// `label:NAME`, `label:NAME,consumer`, `address` of the client, or `path` if no route matches.
     #[arg(long, default_value = "route", conflicts_with_all = ["compare", "unused"])]
     by: String,
     /// Count only requests of this route.
@@ -42,9 +42,9 @@ pub(crate) struct Traffic {
     #[arg(long, value_name = "ID", conflicts_with_all = ["compare", "unused"])]
     node: Option<u64>,
     /// Count only requests that are newer than this, such as `1h` or `90d`.
-    #[arg(long, default_value = "5m", value_name = "TIME", conflicts_with_all = ["compare", "unused"])]
+    #[arg(long, default_value = "5m", value_name = "DURATION", conflicts_with_all = ["compare", "unused"])]
     since: String,
-    /// Count the requests from this time on, as `2026-12-24T14:00`.
+    /// Count the requests from this time on, such as `2026-12-24T14:00`.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused", "since"])]
     from: Option<i64>,
     /// Count the requests before this time.
@@ -53,15 +53,15 @@ pub(crate) struct Traffic {
     /// Number of rows to show, the busiest first.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
     limit: usize,
-    /// Show what has become worse after this revision, by the 10 minutes before and after it.
+    /// Compare the 10 minutes before and after this revision, and show regressions.
     #[arg(long, value_name = "REVISION")]
     compare: Option<u64>,
     /// Show the routes without a request in this time.
-    #[arg(long, value_name = "TIME", conflicts_with = "compare")]
+    #[arg(long, value_name = "DURATION", conflicts_with = "compare")]
     unused: Option<String>,
 }
 
-/// Reads a time with an offset, or one of this machine's time zone. Returns the seconds since 1970.
+/// Parses a local time, or a time with an offset. Returns seconds since the Unix epoch.
 fn parse_time(text: &str) -> Result<i64, String> {
     let local = || text.parse::<DateTime>()?.to_zoned(TimeZone::system()).map(|time| time.timestamp());
     let time = text.parse::<Timestamp>().or_else(|_| local());
@@ -80,10 +80,10 @@ impl Traffic {
             return output::print(global.output, &compared, format::comparison);
         }
         if let Some(since) = &self.unused {
-            let asked_s = model::duration::parse(since).map_err(Failure::usage)?.as_secs();
+            let period_s = model::duration::parse(since).map_err(Failure::usage)?.as_secs();
             let call = Call::new(Method::GET, format!("/v1/traffic/unused?since={}", encode(since)));
             let unused: UnusedRoutes = client.json(call).await?;
-            return output::print(global.output, &unused, |unused| format::unused(unused, asked_s));
+            return output::print(global.output, &unused, |unused| format::unused(unused, period_s));
         }
         let mut report: TrafficReport = client.json(Call::new(Method::GET, self.path())).await?;
         if report.by == "node" && global.output == Format::Table {

@@ -27,7 +27,7 @@ Examples:
 pub(crate) struct Try {
     /// Method of the request.
     method: String,
-    /// URL of the request, as `https://api.example/orders/7`.
+    /// URL of the request, such as `https://api.example/orders/7`.
     url: String,
     /// Header of the request, or @FILE with one header in each line. Repeat it for several.
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]
@@ -35,7 +35,7 @@ pub(crate) struct Try {
     /// Body of the request, or @FILE.
     #[arg(short, long, value_name = "TEXT")]
     data: Option<String>,
-    /// File with a response to use instead of asking the target: a body, or a whole response as
+    /// File with a response to use instead of calling the target: a body, or a whole response as
     /// `curl -i` prints it. For one step of a composition: STEP=FILE.
     #[arg(long, value_name = "FILE")]
     response: Vec<String>,
@@ -76,7 +76,7 @@ impl Try {
 /// Reads `FILE` or `STEP=FILE`.
 fn response(argument: &str) -> Result<(String, TrialResponse), Failure> {
     let (step, path) = match argument.split_once('=') {
-        // The name of a file may also contain the sign.
+        // A file name may also contain `=`.
         Some((step, path)) if !step.contains(['/', '.']) && !Path::new(argument).exists() => (step, path),
         _ => ("", argument),
     };
@@ -114,7 +114,7 @@ fn text(trial: &Trial) -> String {
         text.push_str("\nProblems:\n");
         trial.problems.iter().for_each(|problem| text.push_str(&format!("  {}\n", sanitize(problem))));
     }
-    // Without the response of a target, nobody knows what the client would get.
+    // Without a response from the target, the client's response is unknown.
     if trial.calls.iter().all(|call| call.source != TrialSource::NotSent) {
         text.push_str("\nThe client gets:\n");
         text.push_str(&message(&trial.response));

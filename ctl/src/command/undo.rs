@@ -25,7 +25,7 @@ use crate::{
 pub(crate) struct Undo {
     /// Revision, as `gwctl history` shows it.
     revision: u64,
-    /// Make the change without asking.
+    /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -72,7 +72,7 @@ impl Undo {
 /// Shows the changes, and asks whether they should be made.
 fn is_wanted(global: &Global, planned: &WriteResult, verb: &str) -> Result<bool, Failure> {
     if global.output != Format::Table || !std::io::stdin().is_terminal() {
-        return Err(Failure::usage("nobody can be asked whether the change should be made").hint("add --yes"));
+        return Err(Failure::usage("can't ask for confirmation without a terminal").hint("add --yes"));
     }
     report_plan(global, planned)?;
     output::write(&format!("{verb}? [y/N] "))?;
@@ -89,7 +89,7 @@ fn is_yes(answer: &str) -> bool {
 /// The options of `gwctl confirm`.
 #[derive(Debug, Args)]
 pub(crate) struct ConfirmChange {
-    /// Revision that stays. By default, the one that waits for a confirmation.
+    /// Revision to keep. By default, the unconfirmed revision.
     revision: Option<u64>,
 }
 

@@ -9,8 +9,8 @@ use crate::{command::object::Spec, failure::Failure, input::field, output::table
 /// The most common options for an upstream. Other fields can be set with `--set` or a file.
 #[derive(Debug, Default, Args)]
 pub(crate) struct UpstreamSpec {
-    /// Server to send requests to, as `http://10.0.1.11:8080` or `https://orders.internal`. Repeat
-    /// it for several.
+    /// Server to send requests to, such as `http://10.0.1.11:8080` or `https://orders.internal`.
+    /// Repeat it for several.
     #[arg(long, value_name = "URL")]
     to: Vec<String>,
     /// How to choose a target for each request.
@@ -28,7 +28,7 @@ pub(crate) struct UpstreamSpec {
     http2_streams_max: Option<u32>,
     /// Send a PING frame on HTTP/2 connections with open requests after this time of silence, to
     /// detect dead targets.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "DURATION")]
     http2_ping_interval: Option<String>,
     /// Server name for TLS, if it differs from the address. Targets must have a certificate for it.
     #[arg(long, value_name = "NAME")]
@@ -39,45 +39,45 @@ pub(crate) struct UpstreamSpec {
     /// Maximum number of retries of a failed request.
     #[arg(long, value_name = "N")]
     retries: Option<u32>,
-    /// Failures that are retried, as `connect,reset,timeout,gateway_error,429`.
+    /// Failures that are retried, such as `connect,reset,timeout,gateway_error,429`.
     #[arg(long, value_name = "CONDITIONS", value_delimiter = ',')]
     retry_on: Vec<String>,
-    /// Also send a request to another target if there is no response after this time, as `50ms` or
-    /// `p95` (a percentile).
-    #[arg(long, value_name = "TIME")]
+    /// Also send a request to another target if there is no response after this time, such as
+    /// `50ms` or `p95` (a percentile).
+    #[arg(long, value_name = "DURATION")]
     hedge_after: Option<String>,
     /// Maximum number of other targets for --hedge-after.
     #[arg(long, value_name = "N")]
     hedge_max: Option<u32>,
-    /// Time limit for connecting to a target.
-    #[arg(long, value_name = "TIME")]
+    /// Timeout for connecting to a target.
+    #[arg(long, value_name = "DURATION")]
     connect_timeout: Option<String>,
-    /// Time limit for the response headers, after the request was sent.
-    #[arg(long, value_name = "TIME")]
+    /// Timeout for the response headers, after the request was sent.
+    #[arg(long, value_name = "DURATION")]
     response_timeout: Option<String>,
-    /// Time limit for one attempt, up to the response headers.
-    #[arg(long, value_name = "TIME")]
+    /// Timeout for one attempt, up to the response headers.
+    #[arg(long, value_name = "DURATION")]
     attempt_timeout: Option<String>,
-    /// Time limit for the whole request, with all attempts and the response body.
-    #[arg(long, value_name = "TIME")]
+    /// Timeout for the whole request, with all attempts and the response body.
+    #[arg(long, value_name = "DURATION")]
     request_timeout: Option<String>,
-    /// Stop using a target after this number of consecutive failures. 0 means never.
+    /// Eject a target after this number of consecutive failures. 0 means never.
     #[arg(long, value_name = "N")]
     eject_after: Option<u32>,
-    /// Time for which such a target is not used.
-    #[arg(long, value_name = "TIME")]
+    /// How long a target stays ejected.
+    #[arg(long, value_name = "DURATION")]
     eject_for: Option<String>,
-    /// Check targets with GET requests for this path, as `/healthz`.
+    /// Check targets with GET requests for this path, such as `/healthz`.
     #[arg(long, value_name = "PATH")]
     health_path: Option<String>,
     /// Time between two checks of a target.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "DURATION")]
     health_interval: Option<String>,
 }
 
 impl UpstreamSpec {
     /// Creates the options for these targets and their protocol.
-    pub(crate) fn of_targets(to: &[String], protocol: Option<Protocol>) -> Self {
+    pub(crate) fn from_targets(to: &[String], protocol: Option<Protocol>) -> Self {
         Self { to: to.to_vec(), protocol, ..Self::default() }
     }
 }

@@ -1,4 +1,4 @@
-//! `gwctl waf`: explains what firewalls have found, and suggests exceptions.
+//! `gwctl waf`: explains WAF findings, and suggests exceptions.
 
 use clap::Subcommand;
 use http::Method;
@@ -94,7 +94,7 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
             }
         }
     }
-    let (sizes, exceptions): (Vec<_>, Vec<_>) = exceptions.iter().partition(|one| is_about_size(one));
+    let (sizes, exceptions): (Vec<_>, Vec<_>) = exceptions.iter().partition(|one| hit_inspection_limit(one));
     let mut advice: Vec<String> = sizes.into_iter().map(format_exception).collect();
     if !exceptions.is_empty() {
         let exceptions: Vec<String> = exceptions.into_iter().map(format_exception).collect();
@@ -108,15 +108,15 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
     )
 }
 
-/// True if the request was too large or too slow to inspect. Other fields of the policy than
-/// `except` let such requests pass.
-fn is_about_size(exception: &SuggestedException) -> bool {
+/// True if the request was too large or too slow to inspect. `except` can't allow such requests;
+/// other fields of the policy do.
+fn hit_inspection_limit(exception: &SuggestedException) -> bool {
     exception.rules.contains(&waf::TOO_LARGE_RULE)
 }
 
 /// Formats an exception in the syntax of a policy.
 fn format_exception(exception: &SuggestedException) -> String {
-    if is_about_size(exception) {
+    if hit_inspection_limit(exception) {
         let is_large = exception.target == "REQUEST_BODY_LENGTH";
         return if is_large { "a larger `max`, or `larger: pass`" } else { "a larger `max`" }.to_owned();
     }
@@ -129,7 +129,7 @@ fn format_exception(exception: &SuggestedException) -> String {
 }
 
 fn list(suggested: &SuggestedExceptions) -> String {
-    let silent: String = suggested.silent.iter().map(|node| format!("node {node}: no answer\n")).collect();
+    let silent: String = suggested.silent.iter().map(|node| format!("node {node}: no response\n")).collect();
     if suggested.items.is_empty() {
         return format!("no firewall has found anything lately\n{silent}");
     }

@@ -126,8 +126,8 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
     not_empty(items, path)
 }
 
-/// Fails if the last value of a list was removed. A route without hosts takes all hosts, and a
-/// route without policies admits everybody. Users who remove a single value rarely want that.
+/// Fails if the last value of a list was removed. A route without hosts matches all hosts, and a
+/// route without policies admits all clients. Users who remove a single value rarely want that.
 fn not_empty(items: &[Value], list: &str) -> Result<(), Failure> {
     match items.is_empty() {
         true => Err(Failure::usage(format!("this is the last value of {list}"))

@@ -11,7 +11,7 @@ use super::{parse, read};
 use crate::failure::Failure;
 
 /// The file name extensions of documents, in upper or lower case.
-const ENDINGS: [&str; 3] = ["yaml", "yml", "json"];
+const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 /// The maximum nesting depth of folders. It stops symbolic links that lead to a parent folder.
 const DEPTH_MAX: usize = 16;
 
@@ -75,9 +75,9 @@ fn list(
         let has_ending = |ending: &&str| name.strip_suffix(*ending).is_some_and(|stem| stem.ends_with('.'));
         if path.is_dir() {
             list(&path, depth + 1, files, problems)?;
-        } else if ENDINGS.iter().any(has_ending) {
+        } else if EXTENSIONS.iter().any(has_ending) {
             files.push(path.display().to_string());
-        } else if ENDINGS.iter().any(|ending| name.contains(&format!(".{ending}"))) {
+        } else if EXTENSIONS.iter().any(|ending| name.contains(&format!(".{ending}"))) {
             problems.push(format!(
                 "{}: is this a document? Rename it to end with .yaml, .yml or .json, or to begin with a dot if not",
                 path.display()

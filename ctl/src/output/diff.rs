@@ -117,7 +117,8 @@ fn compare_lists<'a>(path: &str, old: &'a [Value], new: &'a [Value], changes: &m
     if let (Some(olds), Some(news)) = (names(old), names(new))
         && (olds.len(), news.len()) == (old.len(), new.len())
     {
-        // An item that has only got another name at its place, such as a target with a new address.
+        // An item at the same index whose identifier has changed, such as a target with a new
+        // address.
         let is_renamed = |(old, new): (&'a Value, &'a Value)| {
             name(old).is_some_and(|old| !news.contains(old))
                 && name(new).is_some_and(|new| !olds.contains(new))
@@ -126,11 +127,11 @@ fn compare_lists<'a>(path: &str, old: &'a [Value], new: &'a [Value], changes: &m
             |(old, new): (&'a Value, &'a Value)| name(old) == name(new) || is_renamed((old, new));
         if old.len() == new.len() && old.iter().zip(new).all(is_in_place) {
             for (at, (old, new)) in old.iter().zip(new).enumerate() {
-                let place = match name(old).filter(|_| !is_renamed((old, new))) {
+                let key = match name(old).filter(|_| !is_renamed((old, new))) {
                     Some(name) => name.to_owned(),
                     None => at.to_string(),
                 };
-                compare_items(&format!("{path}[{place}]"), Some(old), Some(new), changes);
+                compare_items(&format!("{path}[{key}]"), Some(old), Some(new), changes);
             }
             return;
         }

@@ -29,7 +29,7 @@ pub(crate) fn omitted_rows(rows: usize) -> String {
     if rows == 0 { String::new() } else { format!("{rows} more are not shown\n") }
 }
 
-/// A column is not made narrower than this.
+/// The minimum width of a wrapped column.
 const WRAPPED_WIDTH_MIN: usize = 16;
 
 /// A table with headings. Each column is as wide as its widest cell.

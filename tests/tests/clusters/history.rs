@@ -53,7 +53,7 @@ fn a_change_can_be_found_and_undone_with_gwctl() {
 
     // The answer to a conflict names the later changes.
     gwctl.fails(&format!("apply -f {file} --base {first}"), 4, "(upstream orders); revision");
-    // Nobody can be asked here.
+    // Without a terminal, gwctl can't ask for confirmation.
     gwctl.fails(&format!("revert {}", first + 1), 2, "add --yes");
     gwctl.must(&format!("revert {} --yes", first + 1));
     let orders = gwctl.json("upstream get orders");

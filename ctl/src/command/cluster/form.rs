@@ -47,13 +47,13 @@ pub(crate) struct Join {
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
     /// How long to wait until the node is a voter.
-    #[arg(long, default_value = "2m", value_parser = model::duration::parse)]
+    #[arg(long, default_value = "2m", value_name = "DURATION", value_parser = model::duration::parse)]
     within: Duration,
 }
 
 /// Returns the command with which another node can join. The new node probably uses the same path
-/// for its data folder as this node (`data`). `echo` is built into the shell, so the token does not
-/// appear in the process list.
+/// for its data directory as this node (`data`). `echo` is built into the shell, so the token does
+/// not appear in the process list.
 pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
     format!(
         "On a new machine, start gwnode, and then run as the same user:\n\n\
@@ -145,7 +145,7 @@ impl Join {
         members::learn(&client, &status).await;
         output::print(global.output, &status, |status| {
             let result = match joined.was_member {
-                true => "was already a member. To join a restored cluster, it needs an empty data folder",
+                true => "was already a member. To join a restored cluster, it needs an empty data directory",
                 false => "joined",
             };
             format!("Node {} {result}.\n{}\n", joined.node_id, status::summary(status))

@@ -1,4 +1,4 @@
-//! `gwctl cluster rotate-secrets`: replaces the secrets that the cluster has created.
+//! `gwctl cluster rotate-secrets`: rotates the secrets that the cluster has created.
 
 use std::fmt::Write as _;
 
@@ -17,7 +17,7 @@ use crate::{
     text::{sanitize, sanitize_lines},
 };
 
-/// Replaces the secrets, and updates the CA certificate in this user's contexts.
+/// Rotates the secrets, and updates the CA certificate in this user's contexts.
 pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let path = path()?;
     let mut contexts = Contexts::load(&path)?;

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 
 const ROOT: &str = "0";
 
-/// True if the connection from `client` belongs to root, or to the user who listens at `server`. Also true if
-/// the system does not tell: only Linux does.
+/// True if the connection from `client` belongs to root, or to the user who listens at `server`.
+/// Also true on systems other than Linux, which don't report the owner.
 pub(super) fn is_same_user(server: SocketAddr, client: SocketAddr) -> bool {
     match std::fs::read_to_string("/proc/net/tcp") {
         Ok(table) => is_same_user_in(&table, server, client),
-        // Other errors, such as a lack of file descriptors, can be the work of another user.
+        // Other errors, such as a lack of file descriptors, can be provoked by another user.
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }
 }

@@ -9,8 +9,8 @@ use std::{
 const FOLDERS: [&str; 4] =
     ["/etc/nginx", "/usr/local/nginx/conf", "/usr/local/openresty/nginx/conf", "/usr/local/etc/nginx"];
 
-/// Returns the files for an `include`, each with its name and text. `config` is the main file. Only the
-/// last part of the pattern may contain `*`.
+/// Returns the files for an `include`, each with its name and text. `config` is the main file. Only
+/// the last part of the pattern may contain `*`.
 pub(super) fn included(config: &str, pattern: &str) -> Vec<(String, String)> {
     let base = Path::new(config).parent().unwrap_or(Path::new(""));
     let here = |path: &Path| {
@@ -27,14 +27,14 @@ fn read(pattern: &Path, here: &dyn Fn(&Path) -> Option<PathBuf>) -> Vec<(String,
     let (Some(folder), Some(text)) = (pattern.parent(), pattern.to_str()) else { return Vec::new() };
     let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| {
-        // Without the `./` that a pattern does not have.
+        // Strip `./`, because patterns don't have it.
         pattern.with_file_name(entry.file_name())
     });
     let mut paths: Vec<PathBuf> =
         entries.filter(|path| path.to_str().is_some_and(|path| import::matches(text, path))).collect();
     paths.sort();
     let read = paths.into_iter().filter_map(|path| {
-        // A link to `/etc/nginx/sites-available` leads nowhere in a copy.
+        // A link to `/etc/nginx/sites-available` is broken in a copy.
         let linked = || read_file(&here(&fs::read_link(&path).ok()?)?);
         let text = read_file(&path).or_else(linked)?;
         Some((path.display().to_string(), text))

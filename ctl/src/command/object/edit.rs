@@ -19,7 +19,7 @@ use crate::{
 /// `gwctl edit KIND NAME`, which is the same as `gwctl KIND edit NAME`.
 #[derive(Debug, Args)]
 pub(crate) struct Edit {
-    /// Kind of the object, as `route` or `upstream`.
+    /// Kind of the object, such as `route` or `upstream`.
     #[arg(value_parser = kind)]
     kind: Kind,
     /// Name of the object.

@@ -19,15 +19,16 @@ use crate::{
 /// The options of `list`.
 #[derive(Debug, Args)]
 pub(crate) struct List {
-    /// Show only objects that contain all these words. A word can name a field, as `host:api`,
+    /// Show only objects that contain all these words. A word can name a field, such as `host:api`,
     /// `upstream=orders` or `errors>1`.
     #[arg(short = 'q', long, value_name = "WORDS")]
     filter: Option<String>,
-    /// Sort by this field, as `host`. With `-`, the largest comes first, as `-errors`.
+    /// Sort by this field, such as `host`. A leading `-` sorts in descending order, such as
+    /// `-errors`.
     #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
     sort: Option<String>,
-    /// For routes and consumers: add the traffic of this time until now, as `1h`.
-    #[arg(long, value_name = "TIME")]
+    /// For routes and consumers: add traffic statistics for this recent period, such as `1h`.
+    #[arg(long, value_name = "DURATION")]
     traffic: Option<String>,
 }
 
@@ -53,7 +54,7 @@ impl List {
         })?;
         omitted_rows(omitted).lines().for_each(output::note);
         for node in silent {
-            output::note(&format!("node {node}: no answer, so its requests are missing here"));
+            output::note(&format!("node {node}: no response, so its requests are missing here"));
         }
         Ok(())
     }

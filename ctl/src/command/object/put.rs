@@ -17,7 +17,7 @@ use crate::{
     input::{self, field},
 };
 
-/// How often a change is repeated if another user has changed the object at the same time.
+/// The maximum number of attempts if another user has changed the object at the same time.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The options of `add` and `set`.
@@ -46,13 +46,14 @@ pub(crate) struct Put<S: Spec> {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Any field, by its path")]
 struct Fields {
-    /// Set a field, as `timeout.request=5s` or `targets[0].weight=2`. The value is JSON or text.
+    /// Set a field, such as `timeout.request=5s` or `targets[0].weight=2`. The value is JSON or
+    /// text.
     #[arg(long, value_name = "FIELD=VALUE")]
     set: Vec<String>,
-    /// Add a value to a list, as `policies=keys`.
+    /// Add a value to a list, such as `policies=keys`.
     #[arg(long, value_name = "FIELD=VALUE")]
     add: Vec<String>,
-    /// Remove a field, as `timeout`, or one value of a list, as `policies=keys`.
+    /// Remove a field, such as `timeout`, or one value of a list, such as `policies=keys`.
     #[arg(long, value_name = "FIELD[=VALUE]")]
     remove: Vec<String>,
 }

@@ -21,8 +21,8 @@ use crate::{
 };
 
 /// A row with this share of errors needs attention.
-const ERRORS_MARKED: f64 = 0.01;
-/// The most lines about problems above the table.
+const ERROR_THRESHOLD: f64 = 0.01;
+/// The maximum number of problems shown above the table.
 const WARNINGS_MAX: usize = 4;
 const BOLD: Style = Style::new().add_modifier(Modifier::BOLD);
 const SELECTED: Style = Style::new().add_modifier(Modifier::REVERSED);
@@ -69,7 +69,7 @@ fn rate(per_s: f64) -> String {
     if per_s < 10.0 { format!("{per_s:.1}") } else { count(per_s.round() as u64) }
 }
 
-/// The numbers of the whole cluster in one line.
+/// Formats the cluster's totals in one line.
 fn summary(snapshot: &Snapshot) -> String {
     let Snapshot { healthy_nodes, nodes, revision, .. } = snapshot;
     let mut parts = vec![
@@ -86,7 +86,7 @@ fn summary(snapshot: &Snapshot) -> String {
 fn warnings(snapshot: &Snapshot) -> Vec<String> {
     let quorum = (!snapshot.quorum).then(|| "no quorum: the config can't be changed".to_owned());
     let silent =
-        snapshot.silent.iter().map(|node| format!("node {node}: no answer, so its requests are missing"));
+        snapshot.silent.iter().map(|node| format!("node {node}: no response, so its requests are missing"));
     let worse = snapshot.worse.iter().map(|route| worse_route(route).trim_end().to_owned());
     quorum.into_iter().chain(silent).chain(worse).collect()
 }
@@ -190,7 +190,7 @@ fn table(frame: &mut Frame<'_>, area: Rect, state: &mut State) {
     head.insert(3, Line::default());
     head.push(Line::raw(note_heading(&state.scope)));
     let lines = rows.iter().map(|row| {
-        let is_bad = row.is_out || row.errors.is_some_and(|errors| errors >= ERRORS_MARKED);
+        let is_bad = row.is_out || row.errors.is_some_and(|errors| errors >= ERROR_THRESHOLD);
         let mut cells = vec![Line::raw(if is_bad { "!" } else { "" }), Line::raw(sanitize(&row.name))];
         cells
             .extend(columns.iter().map(|column| right((column.cell)(row).unwrap_or_else(|| "-".to_owned()))));

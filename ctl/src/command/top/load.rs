@@ -1,4 +1,4 @@
-//! Asks the admin API for the content of the screen.
+//! Fetches the content of the screen from the admin API.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ use crate::{
     output,
 };
 
-/// The time limit for an answer. Until it ends, old numbers look as if they were new.
+/// The request timeout. It is short, because stale statistics look current until it expires.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What the rows are.
+/// The kind of object that the table lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub(super) enum View {
     #[default]
@@ -37,7 +37,7 @@ impl View {
     /// All views, in the order of their keys.
     pub(super) const ALL: [Self; 4] = [Self::Routes, Self::Consumers, Self::Upstreams, Self::Nodes];
 
-    /// The name of one row, as `route`.
+    /// The name of one row, such as `route`.
     pub(super) fn singular(self) -> &'static str {
         match self {
             Self::Routes => "route",
@@ -86,7 +86,7 @@ pub(super) enum Request {
     Change(Revision),
 }
 
-/// The answer to a [`Request`].
+/// The result of a [`Request`].
 #[derive(Debug)]
 pub(super) enum Loaded {
     Snapshot(Snapshot),
@@ -98,7 +98,7 @@ pub(super) enum Loaded {
 pub(super) struct Snapshot {
     pub(super) nodes: usize,
     pub(super) healthy_nodes: usize,
-    /// Nodes whose requests are missing, because they did not answer.
+    /// Nodes whose requests are missing, because they did not respond.
     pub(super) silent: Vec<NodeId>,
     pub(super) quorum: bool,
     pub(super) revision: Revision,
@@ -127,7 +127,7 @@ pub(super) struct Row {
     pub(super) average_ms: Option<f64>,
     /// For a route: its busiest consumer. For a target or a node: its state.
     pub(super) note: String,
-    /// True for a target that is out of use, and for a node that is not healthy.
+    /// True for a target or node that is not healthy.
     pub(super) is_out: bool,
 }
 
@@ -187,7 +187,7 @@ fn share(part: Option<u64>, all: u64) -> Option<f64> {
     part.filter(|_| all > 0).map(|part| part as f64 / all as f64)
 }
 
-/// Puts the answers together. Targets and nodes have a row even if they have no requests.
+/// Combines the responses. Targets and nodes have a row even if they have no requests.
 pub(super) fn combine(
     view: View,
     status: &ClusterStatus,

@@ -1,4 +1,4 @@
-//! What the screen shows, and how keys and answers change it.
+//! The state of the screen, and how keys and responses change it.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -13,12 +13,12 @@ use super::load::{Loaded, Request, Row, Scope, Snapshot, View};
 use crate::failure::Failure;
 
 /// Rows keep their order for this time, so that people can read them.
-const ORDER_KEPT: Duration = Duration::from_secs(5);
+const RESORT_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of earlier rates in the small chart of a row.
 pub(super) const TREND_LENGTH: usize = 6;
 /// The number of rows or lines that Page Up and Page Down move.
 const PAGE: isize = 10;
-/// The longest filter, in bytes.
+/// The maximum length of the filter in bytes.
 const FILTER_BYTES_MAX: usize = 60;
 
 /// The column by which rows are sorted.
@@ -30,7 +30,7 @@ pub(super) enum Sort {
     Name,
 }
 
-/// A text that covers the table.
+/// An overlay that covers the table.
 #[derive(Debug)]
 pub(super) struct Overlay {
     /// `None` for the help.
@@ -68,11 +68,11 @@ q              quit";
 pub(super) struct State {
     pub(super) context: Option<String>,
     pub(super) scope: Scope,
-    /// The last answer. Its rows are in the order of the screen.
+    /// The last snapshot. Its rows are in the order of the screen.
     pub(super) snapshot: Snapshot,
     /// False until the rows of the scope have arrived.
     pub(super) has_rows: bool,
-    /// Why the last request has failed.
+    /// The error of the last request.
     pub(super) failure: Option<String>,
     /// The last rates of each row, the oldest first.
     pub(super) trends: HashMap<String, VecDeque<f64>>,
@@ -122,7 +122,7 @@ impl State {
         }
     }
 
-    /// Takes the answer to [`State::request`]. After a failure, the old numbers stay.
+    /// Stores the result of [`State::request`]. After an error, the old statistics are kept.
     pub(super) fn show(&mut self, loaded: Result<Loaded, Failure>, now: Instant) {
         match (loaded, &mut self.overlay) {
             (Ok(Loaded::Snapshot(snapshot)), _) => self.show_snapshot(snapshot, now),
@@ -146,7 +146,7 @@ impl State {
             self.trends.insert(row.name.clone(), trend);
         }
         self.sort_rows();
-        if self.sorted_at.is_some_and(|at| now.duration_since(at) < ORDER_KEPT) {
+        if self.sorted_at.is_some_and(|at| now.duration_since(at) < RESORT_INTERVAL) {
             let places: HashMap<&str, usize> =
                 old.rows.iter().enumerate().map(|(place, row)| (row.name.as_str(), place)).collect();
             self.snapshot
@@ -166,13 +166,13 @@ impl State {
             Sort::Name => 0.0,
         };
         self.snapshot.rows.sort_by(|one, other| {
-            // Targets that are out of use have no requests, and must not end up below the screen.
+            // Unhealthy targets have no requests, but must stay visible at the top.
             let by_state = other.is_out.cmp(&one.is_out);
             by_state.then(size(other).total_cmp(&size(one))).then_with(|| one.name.cmp(&other.name))
         });
     }
 
-    /// The rows that fit the filter.
+    /// The rows that match the filter.
     pub(super) fn rows(&self) -> Vec<&Row> {
         let filter = self.filter.to_lowercase();
         let fits =

@@ -1,4 +1,4 @@
-//! Takes over the terminal, and gives it back at the end, after a signal and after a panic.
+//! Puts the terminal into raw mode, and restores it on exit, after a signal and after a panic.
 
 use std::{
     io::{self, Stdout, Write},
@@ -21,10 +21,10 @@ use tokio::{
     sync::mpsc,
 };
 
-/// The most keys that wait.
+/// The maximum number of queued key presses.
 const KEYS_MAX: usize = 64;
 
-/// Something that has happened in the terminal.
+/// An input event from the terminal.
 pub(super) enum Input {
     Key(Key),
     Resized,
@@ -84,7 +84,7 @@ impl Drop for Screen {
 }
 
 fn restore(raw: &RawTerminal<Stdout>) {
-    // A terminal that is gone needs no repair.
+    // Ignore errors: a closed terminal needs no reset.
     let _ = write!(io::stdout(), "{ToMainScreen}{}", cursor::Show).and_then(|()| io::stdout().flush());
     let _ = raw.suspend_raw_mode();
 }

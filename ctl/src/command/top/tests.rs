@@ -14,7 +14,7 @@ use super::{
 };
 use crate::failure::Failure;
 
-/// A cluster with a node that is down, a target that is out of use, and these requests in 10 s.
+/// A cluster with a node that is down, an ejected target, and these requests in 10 s.
 fn snapshot(view: View, rows: &[(&str, u64, u64)]) -> Snapshot {
     let member = |id: u64, role: &str, health: &str| json!({"id": id, "name": "gw", "address": "", "admin": "", "role": role, "health": health, "installed": 42});
     let members = [member(1, "leader", "healthy"), member(2, "voter", "healthy"), member(3, "voter", "down")];
@@ -74,7 +74,7 @@ fn routes_fit_into_a_small_terminal_and_need_no_colours() {
     let expected = [
         "prod 2 of 3 nodes revision 42 1,240/s 2.7 % errors p99 18 ms",
         "[1 routes] 2 consumers 3 upstreams 4 nodes",
-        "! node 3: no answer, so its requests are missing",
+        "! node 3: no response, so its requests are missing",
         "! orders: errors rose from 0.1 % to 4.1 %, 40s after revision 41",
         "ROUTE *REQUESTS/S ERRORS P50 P99 BUSIEST CONSUMER",
         ">! orders 812 ▇ 4.1 % 4.0 ms 18 ms acme (50 %)",
@@ -165,7 +165,7 @@ fn old_and_paused_numbers_are_marked() {
     assert!(lines[1].ends_with("PAUSED") && !state.wants_answer(), "{lines:?}");
     assert_eq!(lines[2], "! these numbers are old: no node can be reached");
     assert!(lines[6].contains("orders 812"), "{lines:?}");
-    // Another view needs its first rows even in a pause.
+    // Another view needs its first rows even while paused.
     type_keys(&mut state, "4");
     assert!(state.wants_answer());
 }

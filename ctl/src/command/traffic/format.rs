@@ -1,4 +1,4 @@
-//! Formats the answers of `gwctl traffic` for people.
+//! Formats the reports of `gwctl traffic` as text.
 
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
@@ -55,7 +55,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// Formats a time of this machine's time zone: without the date if it is today.
+/// Formats a local time. Omits the date if it is today.
 pub(crate) fn time(at_s: u64) -> String {
     let Ok(at) =
         i64::try_from(at_s).map_err(|_| ()).and_then(|at| Timestamp::from_second(at).map_err(|_| ()))
@@ -70,12 +70,12 @@ pub(crate) fn time(at_s: u64) -> String {
 fn silent(nodes: &[NodeId]) -> String {
     nodes
         .iter()
-        .map(|node| format!("node {node}: no answer, so its newest requests are missing here\n"))
+        .map(|node| format!("node {node}: no response, so its newest requests are missing here\n"))
         .collect()
 }
 
-/// Formats the report: a line about all requests, a line for each route that has become worse, and a
-/// table.
+/// Formats the report: a line about all requests, a line for each route that has become worse, and
+/// a table.
 pub(super) fn report(report: &TrafficReport) -> String {
     let TrafficReport { from_s, to_s, total, nodes, .. } = report;
     let seconds = to_s.saturating_sub(*from_s).max(1);
@@ -229,7 +229,8 @@ pub(super) fn comparison(compared: &TrafficComparison) -> String {
     text + &silent(&compared.silent)
 }
 
-/// True if the share of errors has risen by more than 10 points. With few requests, that can be chance.
+/// True if the share of errors has risen by more than 10 points. With few requests, that can be
+/// chance.
 fn is_doubtful(ComparedRoute { before, after, .. }: &ComparedRoute) -> bool {
     let errors = |side: &ComparedSide| side.errors as f64 / side.requests.max(1) as f64;
     errors(after) > errors(before) + 0.1
@@ -255,8 +256,8 @@ fn compared_row(compared: &ComparedRoute) -> [String; 8] {
     ]
 }
 
-/// Lists unused routes. `asked_s` is the length of the time in the question.
-pub(super) fn unused(unused: &UnusedRoutes, asked_s: u64) -> String {
+/// Lists unused routes. `period_s` is the length of the requested period.
+pub(super) fn unused(unused: &UnusedRoutes, period_s: u64) -> String {
     let mut text = match unused.routes.len() {
         0 => "every route was used".to_owned(),
         1 => "1 route was not used".to_owned(),
@@ -264,7 +265,7 @@ pub(super) fn unused(unused: &UnusedRoutes, asked_s: u64) -> String {
     };
     text.push_str(&format!(" since {}\n", time(unused.from_s)));
     let known_s = now_s().saturating_sub(unused.from_s);
-    if known_s < asked_s - asked_s / 10 {
+    if known_s < period_s - period_s / 10 {
         text.push_str(&format!("Careful: the nodes have numbers of only {}\n", format_span(known_s)));
     }
     unused.routes.iter().for_each(|route| text.push_str(&format!("{route}\n")));
@@ -321,11 +322,9 @@ mod tests {
         assert!(lines[1].starts_with("orders: errors rose from 0.1 % to 4.1 % at "), "{text}");
         assert!(lines[1].ends_with(", 40s after revision 42 by ana (\"new target\")"), "{text}");
         assert!(lines[4].contains("243,600") && lines[4].ends_with("3.0 MiB  acme (61.0 %)"), "{text}");
-        assert!(
-            text.ends_with(
-                "2 more are not shown\nnode 3: no answer, so its newest requests are missing here\n"
-            )
-        );
+        assert!(text.ends_with(
+            "2 more are not shown\nnode 3: no response, so its newest requests are missing here\n"
+        ));
         assert!(lines.iter().all(|line| line.len() <= 100), "{text}");
     }
 
