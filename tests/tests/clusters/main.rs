@@ -30,6 +30,7 @@ mod layers;
 mod limits;
 mod logins;
 mod monitoring;
+mod names;
 mod objects;
 mod panics;
 mod partitions;
