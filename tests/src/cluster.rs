@@ -15,7 +15,7 @@ use crate::{
     Admin, Origin,
     invariant::{Restored, State},
     links::Links,
-    member::is_leader,
+    member::{Member, is_leader},
     node::Node,
     until,
 };
@@ -95,6 +95,16 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Returns the nodes in the order in which they joined.
+    pub fn members(&self) -> Vec<Member> {
+        let member = |(index, node): (usize, &Node)| Member {
+            name: format!("node{}", index + 1),
+            admin: node.admin.clone(),
+            proxy: node.proxy,
+        };
+        self.nodes.iter().enumerate().map(member).collect()
+    }
+
     /// Forms a cluster with `count` nodes, and waits until all of them are voters.
     pub fn form(count: usize) -> Self {
         Self::form_by(count, None, Vec::new())

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 
-use crate::{Admin, Cluster};
+use crate::Admin;
 
 /// The addresses of a node.
 #[derive(Clone)]
@@ -37,16 +37,4 @@ pub fn installed(status: &Value) -> Option<u64> {
 /// Returns true if the node with this status is the leader.
 pub fn is_leader(status: &Value) -> bool {
     status["leader"].is_u64() && status["leader"] == status["node_id"]
-}
-
-impl Cluster {
-    /// Returns the nodes in the order in which they joined.
-    pub fn members(&self) -> Vec<Member> {
-        let member = |(index, node): (usize, &crate::Node)| Member {
-            name: format!("node{}", index + 1),
-            admin: node.admin.clone(),
-            proxy: node.proxy,
-        };
-        self.nodes.iter().enumerate().map(member).collect()
-    }
 }

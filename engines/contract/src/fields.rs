@@ -1,12 +1,12 @@
 //! The fields of a form or a query as a value. Brackets in names make objects and lists, as in
 //! `address[city]=Rome`, `tags[]=new` and `items[0][price]=7`.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use jsonschema::paths::LocationSegment;
 use serde_json::{Map, Value};
 
-use crate::{Violation, expected, shape::Shape};
+use crate::{Violation, expected, shape::Shape, table::decode};
 
 /// The most brackets in a name, and in all names together.
 const LEVELS_MAX: usize = 16;
@@ -82,7 +82,7 @@ fn collect<'t>(
 impl Field<'_> {
     fn value(self, shape: Option<&Shape>, place: &str) -> Result<Value, Violation> {
         let plain = |shape: Option<&Shape>, text: &str| {
-            let text = crate::parameter::form_decode(text);
+            let text = form_decode(text);
             shape.map_or_else(|| Value::from(&*text), |shape| shape.value(&text))
         };
         let list = shape.filter(|shape| shape.is_list);
@@ -126,4 +126,9 @@ impl Field<'_> {
 
 fn violation(place: &str, expected: &str) -> Violation {
     Violation { place: place.to_owned(), expected: expected.to_owned() }
+}
+
+/// Decodes a name or a value of a query or a form.
+pub(crate) fn form_decode(text: &str) -> Cow<'_, str> {
+    if text.contains('+') { Cow::Owned(decode(&text.replace('+', " ")).into_owned()) } else { decode(text) }
 }

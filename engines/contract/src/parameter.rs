@@ -6,7 +6,14 @@ use expression::Spelling;
 use http::HeaderMap;
 use serde_json::{Map, Value};
 
-use crate::{Violation, budget::Meter, fields, shape::Shape, table::decode, validators::Values};
+use crate::{
+    Violation,
+    budget::Meter,
+    fields::{self, form_decode},
+    shape::Shape,
+    table::decode,
+    validators::Values,
+};
 
 /// A parameter of an operation.
 #[derive(Debug)]
@@ -74,11 +81,6 @@ pub(crate) fn pairs(query: &str) -> Vec<(Cow<'_, str>, &str)> {
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
         .map(|(name, value)| (form_decode(name), value))
         .collect()
-}
-
-/// Decodes a name or a value of a query or a form.
-pub(crate) fn form_decode(text: &str) -> Cow<'_, str> {
-    if text.contains('+') { Cow::Owned(decode(&text.replace('+', " ")).into_owned()) } else { decode(text) }
 }
 
 impl Parameter {

@@ -12,22 +12,11 @@ use serde_json::{Map, Value};
 use crate::{
     cursor::{Cursor, Metered},
     references,
-    tree::{Item, Tree},
+    tree::{Item, Mark, Tree},
 };
 
 /// The keyword. Its value is a list of names.
 pub(crate) const KEYWORD: &str = "phalanx:names";
-
-/// What the schemas of an object have said about a name in it. The highest mark counts.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Mark {
-    #[default]
-    Unknown,
-    /// A schema has another spelling of the name.
-    Variant,
-    /// A schema has exactly this name.
-    Declared,
-}
 
 /// Adds the keyword to a schema that names members, and allows others.
 pub(crate) fn add_keyword(schema: &mut Map<String, Value>) {

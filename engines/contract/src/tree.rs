@@ -9,10 +9,21 @@ use std::{cell::Cell, fmt};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
-use crate::{budget::Meter, json_size::JsonSize, spelling::Mark};
+use crate::{budget::Meter, json_size::JsonSize};
 
 /// A list or object with this many items in it is large: the validator may cache its result.
 const LARGE_ITEMS: u32 = 16;
+
+/// How a member name relates to the schemas of its object. The highest mark wins.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Mark {
+    #[default]
+    Unknown,
+    /// A schema has another spelling of the name.
+    Variant,
+    /// A schema has exactly this name.
+    Declared,
+}
 
 /// A value or the name of a member. The content of a list or object follows it, up to the index `end`.
 #[derive(Debug)]

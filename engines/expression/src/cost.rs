@@ -1,6 +1,6 @@
 //! The cost of a run, which limits its time and memory.
 
-use crate::{Facts, Failure};
+use crate::Failure;
 
 /// The most that a run may cost, in units of about 0.2 µs or 64 bytes.
 ///
@@ -44,16 +44,24 @@ impl CostLimit for &mut u64 {
     }
 }
 
-/// What remains of the cost that a run may have. It is counted in ticks of about 25 ns, because
+/// The caller of a run. It can cancel the run, and refuse memory.
+pub(crate) trait Supervisor {
+    /// See [`Facts::is_cancelled`](crate::Facts::is_cancelled).
+    fn is_cancelled(&self) -> bool;
+    /// See [`Facts::reserve`](crate::Facts::reserve).
+    fn reserve(&self, bytes: usize) -> bool;
+}
+
+/// The remaining budget of a run. It is counted in ticks of about 25 ns, because
 /// most steps of a run are much shorter than a unit of 0.2 µs.
 pub(crate) struct Cost<'f> {
     /// What remains until the run next asks whether it is cancelled.
     ticks: u64,
     /// What remains after that.
     rest: u64,
-    /// The memory that [`Facts::reserve`] does not know of yet.
+    /// Memory that is counted, but not yet reserved with the supervisor.
     unreserved_bytes: usize,
-    facts: Option<&'f dyn Facts>,
+    supervisor: Option<&'f dyn Supervisor>,
 }
 
 const TICKS_PER_UNIT: u64 = 8;
@@ -66,24 +74,24 @@ impl<'f> Cost<'f> {
     /// Does work within a limit.
     pub(crate) fn limit<T>(
         mut limit: impl CostLimit,
-        facts: &'f dyn Facts,
+        supervisor: &'f dyn Supervisor,
         work: impl FnOnce(&mut Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let mut cost = Self::new(limit.units(), facts);
+        let mut cost = Self::new(limit.units(), supervisor);
         let result = work(&mut cost);
         limit.set_left(cost.ticks.saturating_add(cost.rest) / TICKS_PER_UNIT);
         result
     }
 
-    fn new(units: u64, facts: &'f dyn Facts) -> Self {
+    fn new(units: u64, supervisor: &'f dyn Supervisor) -> Self {
         let all = units.saturating_mul(TICKS_PER_UNIT);
         let ticks = all.min(TICKS_BETWEEN_CHECKS);
-        Self { ticks, rest: all - ticks, unreserved_bytes: 0, facts: Some(facts) }
+        Self { ticks, rest: all - ticks, unreserved_bytes: 0, supervisor: Some(supervisor) }
     }
 
     /// Returns a cost without a limit, for callers that have checked the size of the values.
     pub(crate) fn unlimited() -> Self {
-        Self { ticks: u64::MAX, rest: 0, unreserved_bytes: 0, facts: None }
+        Self { ticks: u64::MAX, rest: 0, unreserved_bytes: 0, supervisor: None }
     }
 
     /// Counts this number of ticks. Fails if fewer of them remain. Call this before the work.
@@ -104,7 +112,7 @@ impl<'f> Cost<'f> {
         let remaining = self.ticks.saturating_add(self.rest).checked_sub(ticks);
         (self.ticks, self.rest) = (0, 0);
         let remaining = remaining.ok_or_else(Failure::cost)?;
-        if self.facts.is_some_and(Facts::is_cancelled) {
+        if self.supervisor.is_some_and(Supervisor::is_cancelled) {
             return Err(Failure::cancelled());
         }
         self.ticks = remaining.min(TICKS_BETWEEN_CHECKS);
@@ -131,7 +139,7 @@ impl<'f> Cost<'f> {
     #[cold]
     fn reserve(&mut self) -> Result<(), Failure> {
         let bytes = std::mem::take(&mut self.unreserved_bytes);
-        if self.facts.is_none_or(|facts| facts.reserve(bytes)) {
+        if self.supervisor.is_none_or(|supervisor| supervisor.reserve(bytes)) {
             return Ok(());
         }
         (self.ticks, self.rest) = (0, 0);

@@ -104,7 +104,7 @@ impl Edit {
         facts: &dyn Facts,
         cost_max: impl CostLimit,
     ) -> Result<Vec<u8>, Failure> {
-        Cost::limit(cost_max, facts, |cost| self.apply_within(document, None, facts, cost))
+        Cost::limit(cost_max, &facts, |cost| self.apply_within(document, None, facts, cost))
     }
 
     /// Like [`apply`](Self::apply), for a document from a client. Also removes the members that a target
@@ -120,7 +120,7 @@ impl Edit {
         facts: &dyn Facts,
         cost_max: impl CostLimit,
     ) -> Result<Vec<u8>, Failure> {
-        Cost::limit(cost_max, facts, |cost| self.apply_within(document, Some(spelling), facts, cost))
+        Cost::limit(cost_max, &facts, |cost| self.apply_within(document, Some(spelling), facts, cost))
     }
 
     fn apply_within(

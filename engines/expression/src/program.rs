@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use smallvec::SmallVec;
 
 use crate::{
-    Absence, AbsenceEffect, Failure, Name, Problem, Scope, Value, absence,
+    Absence, AbsenceEffect, Facts, Failure, Name, Problem, Scope, Value, absence,
     code::Code,
     compile::{Place, compile, is_words, quotes_for},
     cost::{Cost, CostLimit},
@@ -13,47 +13,6 @@ use crate::{
     syntax::{Mistake, parse},
     value::Kind,
 };
-
-/// Provides the values that an expression reads. A running expression asks for a value when it
-/// needs it, possibly more than once.
-pub trait Facts {
-    /// Returns the value of a name that was added with [`Scope::value`], such as `body` or
-    /// `request.method`, or `None` if the name has no value now. Then `has(…)` is false, and other
-    /// uses fail.
-    fn value(&self, name: &Name) -> Option<Value>;
-
-    /// Returns one entry of a name that was added with [`Scope::lookup`], such as the header
-    /// `accept` of `request.headers`, or `None` if it is missing.
-    ///
-    /// # Errors
-    ///
-    /// If the entry is there, but can't be read. Then `has(…)` and `orValue(…)` fail too.
-    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
-        let _ = (name, key);
-        Ok(None)
-    }
-
-    /// Returns about how many bytes [`entry`](Self::entry) goes through to find an entry, as of a long
-    /// query. A run counts the time for them.
-    fn search_size(&self, name: &Name) -> usize {
-        let _ = name;
-        0
-    }
-
-    /// Returns true if nobody needs the result any more, because the client has left or a deadline has
-    /// passed. A long run asks about each millisecond, and then fails with
-    /// [`Reason::Cancelled`](crate::Reason::Cancelled).
-    fn is_cancelled(&self) -> bool {
-        false
-    }
-
-    /// Reserves memory for the results of a run, in steps of at least 64 KiB. If this returns `false`,
-    /// the run fails with [`Reason::Cost`](crate::Reason::Cost).
-    fn reserve(&self, bytes: usize) -> bool {
-        let _ = bytes;
-        true
-    }
-}
 
 /// A compiled expression. It can be run any number of times, by several threads at once. Cloning it
 /// is cheap.
@@ -125,7 +84,7 @@ impl Program {
     ///
     /// If a member is missing, a value has the wrong type, or the run reaches `cost_max`.
     pub fn run(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<Value, Failure> {
-        Cost::limit(cost_max, facts, |cost| self.run_within(facts, cost))
+        Cost::limit(cost_max, &facts, |cost| self.run_within(facts, cost))
     }
 
     /// Evaluates the expression as a part of a larger run.
@@ -147,7 +106,7 @@ impl Program {
     ///
     /// As for [`run`](Self::run).
     pub fn run_json(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<Vec<u8>, Failure> {
-        Cost::limit(cost_max, facts, |cost| {
+        Cost::limit(cost_max, &facts, |cost| {
             let mut json = Vec::new();
             let mut run = Run { facts, names: &self.0.names, cost, variables: SmallVec::new() };
             run.write(&self.0.code, &mut json).map_err(|failure| self.explain(failure))?;
@@ -161,7 +120,7 @@ impl Program {
     ///
     /// As for [`run`](Self::run), or if the result is not a boolean.
     pub fn run_condition(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<bool, Failure> {
-        let value = Cost::limit(cost_max, facts, |cost| self.evaluate(facts, cost))?;
+        let value = Cost::limit(cost_max, &facts, |cost| self.evaluate(facts, cost))?;
         value.as_bool().ok_or_else(|| {
             let message = format!("the condition is {}, not true or false", value.describe());
             self.explain(Failure::invalid(message))

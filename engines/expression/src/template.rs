@@ -200,7 +200,7 @@ impl Template {
         report: &mut dyn FnMut(Range<usize>, &'t Program),
         part: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
-        Cost::limit(cost_max, facts, |cost| {
+        Cost::limit(cost_max, &facts, |cost| {
             let mut text = String::new();
             for one in &self.parts {
                 match one {

@@ -290,3 +290,16 @@ impl<V: Into<Value>> FromIterator<V> for Value {
         Self(Kind::List(Arc::new(elements.into_iter().map(Into::into).collect())))
     }
 }
+
+impl View<'_> {
+    /// Returns the value, which keeps the document alive.
+    #[inline]
+    pub(crate) fn to_value(self) -> Value {
+        Value(match self.first_byte() {
+            b'n' => Kind::Null,
+            b't' => Kind::True,
+            b'f' => Kind::False,
+            _ => Kind::Json(self.index, self.document.clone()),
+        })
+    }
+}

@@ -3,6 +3,8 @@
 //! Worker threads update the counters without a lock. [`crate::GaugePusher`] sets how many requests
 //! this node may have in flight, depending on the other nodes.
 
+pub(crate) mod pusher;
+
 use std::{
     num::NonZeroU64,
     sync::{
@@ -16,10 +18,8 @@ use std::{
 
 use crossbeam_queue::ArrayQueue;
 
-use crate::{
-    Scope,
-    gauge_pusher::{FIRST_DIVISOR, GaugePusher},
-};
+use self::pusher::{FIRST_DIVISOR, GaugePusher};
+use crate::Scope;
 
 /// How often a lookup is repeated while another thread claims or frees the slot.
 const TRIES_MAX: usize = 64;

@@ -18,10 +18,8 @@
 //! contains the arithmetic alone.
 
 mod gauge;
-mod gauge_pusher;
 mod gradient;
 mod limiter;
-mod pusher;
 mod record;
 mod rule;
 mod share;
@@ -33,11 +31,11 @@ mod time;
 mod usage;
 pub mod wire;
 
+pub use gauge::pusher::{GaugePusher, GaugeRecord};
 pub use gauge::{Acquired, ConcurrencyLimit, GaugeUsage, Gauges, Permit};
-pub use gauge_pusher::{GaugePusher, GaugeRecord};
 pub use gradient::{Bounds, Gradient};
+pub use limiter::pusher::{Pusher, ReplicatedUsage, WindowTotals};
 pub use limiter::{Decision, Limiter, Settings};
-pub use pusher::{Pusher, ReplicatedUsage, WindowTotals};
 pub use record::Record;
 pub use rule::{Rule, Scope};
 pub use usage::{PeerCount, PeriodUsage, Usage};

@@ -1,5 +1,7 @@
 //! Decides whether a request is admitted. Holds the counters of all keys of this node.
 
+pub(crate) mod pusher;
+
 use std::{
     num::NonZeroU64,
     sync::{

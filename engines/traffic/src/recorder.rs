@@ -3,27 +3,14 @@
 //! Adding a request to its sums touches a dozen places in memory. Between two system calls, few of these
 //! are in the CPU cache. Recording only appends to a list, and a whole list is added up in one loop.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
 use crate::{
     Counts, Record,
+    epoch::{ByKind, Epoch},
     names::{NONE_ID, NameList, Names, OTHERS_ID},
 };
 
 /// The number of requests or attempts at which a batch is full. Such a batch has 128 KiB.
 const BATCH_RECORDS_MAX: usize = 2_048;
-
-/// The time in which the ids of a [`Recorder`] stay valid. It ends when there is no room for new names.
-/// No two recorders have the same epoch.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub struct Epoch(u64);
-
-impl Epoch {
-    fn next() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
-        Self(NEXT.fetch_add(1, Ordering::Relaxed))
-    }
-}
 
 /// A request that was sent to a target.
 #[derive(Debug, Clone, Copy)]
@@ -40,15 +27,6 @@ pub struct Batch {
     epoch: Epoch,
     names: ByKind<NameList>,
     records: Records,
-}
-
-/// One value for each kind of name.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct ByKind<T> {
-    routes: T,
-    consumers: T,
-    targets: T,
-    codes: T,
 }
 
 #[derive(Debug, Default)]
@@ -158,26 +136,6 @@ impl Recorder {
             earlier.merge(&other);
         }
         self.records.earlier = Some(earlier);
-    }
-}
-
-/// For each id of one epoch, the id of the same name in one [`Counts`]. It is filled as ids are used, since
-/// most names of an epoch may no longer get requests.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct IdMap(Vec<u32>);
-
-impl IdMap {
-    const UNUSED: u32 = u32::MAX;
-
-    fn translate(&mut self, id: u32, from: &NameList, to: &mut Names) -> u32 {
-        let at = id as usize;
-        if let Some(translated) = self.0.get(at).filter(|translated| **translated != Self::UNUSED) {
-            return *translated;
-        }
-        let Some(name) = from.get(id) else { return NONE_ID };
-        self.0.resize(self.0.len().max(at + 1), Self::UNUSED);
-        self.0[at] = to.id(name);
-        self.0[at]
     }
 }
 

@@ -1,5 +1,6 @@
 //! The sums of a minute, an hour or a day, as nodes store and send them (docs/adr/0045).
 
+mod add;
 mod build;
 mod columns;
 mod sampled;

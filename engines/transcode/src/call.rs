@@ -1,10 +1,11 @@
 //! Turns a request into gRPC messages.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use crate::{
+    InvalidRequest,
     binding::{Binding, Body},
-    budget::{Budget, Exceeded, Output, VALUE_WORK},
+    budget::{Budget, Output, VALUE_WORK},
     frame,
     from_json::{Encoder, NONE, Parameters, Source, Tokens, shorten},
     reply::{Format, Reply},
@@ -17,32 +18,6 @@ pub struct Call {
     pub(crate) binding: Arc<Binding>,
     /// The values of the variables in the path.
     values: Vec<String>,
-}
-
-/// Why a request can't be converted. It is displayed as a sentence for the client.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum InvalidRequest {
-    /// The request doesn't fit its method.
-    Content(String),
-    /// The conversion has reached a limit.
-    Exceeded(Exceeded),
-}
-
-impl fmt::Display for InvalidRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Content(sentence) => f.write_str(sentence),
-            Self::Exceeded(limit) => write!(f, "The request can't be converted: {limit}."),
-        }
-    }
-}
-
-impl std::error::Error for InvalidRequest {}
-
-impl From<Exceeded> for InvalidRequest {
-    fn from(limit: Exceeded) -> Self {
-        Self::Exceeded(limit)
-    }
 }
 
 /// How requests are read.

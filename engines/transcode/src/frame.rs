@@ -3,8 +3,8 @@
 use prost_reflect::bytes::{Buf, BytesMut};
 
 use crate::{
+    InvalidReply,
     budget::{Exceeded, Output},
-    reply::InvalidReply,
 };
 
 /// The length of the flag and of the length.

@@ -15,6 +15,7 @@
 mod binding;
 mod budget;
 mod call;
+mod error;
 mod frame;
 mod from_json;
 #[doc(hidden)]
@@ -31,7 +32,8 @@ mod wire;
 
 pub use binding::Address;
 pub use budget::{Budget, Exceeded};
-pub use call::{Call, InvalidRequest, Options, UnknownQuery};
-pub use reply::{Format, InvalidReply, Reply};
+pub use call::{Call, Options, UnknownQuery};
+pub use error::{InvalidReply, InvalidRequest};
+pub use reply::{Format, Reply};
 pub use schema::{Match, Schema};
 pub use status::Status;

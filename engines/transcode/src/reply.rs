@@ -1,10 +1,11 @@
 //! Turns the messages of a gRPC response into JSON.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use crate::{
+    InvalidReply,
     binding::Binding,
-    budget::{Budget, Exceeded, Output},
+    budget::{Budget, Output},
     frame::Frames,
     to_json::Decoder,
     wire,
@@ -25,43 +26,6 @@ pub enum Format {
     /// An event for each message (`text/event-stream`).
     Events,
 }
-
-/// Why the response of a service can't be converted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InvalidReply {
-    /// The bytes are not gRPC messages, or the messages are compressed.
-    Frame,
-    /// A message has more bytes than allowed.
-    TooLarge,
-    /// A message doesn't fit its type in the schema.
-    Message,
-    /// The response has no message, or more than one although it is not a stream.
-    Count,
-    /// The conversion of a message has reached a limit.
-    Exceeded(Exceeded),
-}
-
-impl From<Exceeded> for InvalidReply {
-    fn from(limit: Exceeded) -> Self {
-        Self::Exceeded(limit)
-    }
-}
-
-impl fmt::Display for InvalidReply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Frame => "the response is not gRPC, or is compressed",
-            Self::TooLarge => "a message of the response is too large",
-            Self::Message => "a message of the response doesn't fit the schema",
-            Self::Count => "the response has the wrong number of messages",
-            Self::Exceeded(limit) => {
-                return write!(f, "a message of the response can't be converted: {limit}");
-            }
-        })
-    }
-}
-
-impl std::error::Error for InvalidReply {}
 
 /// Converts the response of a [`Call`](crate::Call), part by part.
 #[derive(Debug)]

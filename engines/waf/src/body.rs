@@ -16,7 +16,6 @@ use crate::{
 
 /// The deepest nesting of JSON and XML.
 const DEPTH_MAX: usize = 128;
-pub(crate) const TOO_MANY: Unclear = Unclear::Malformed("its body has more than 20,000 values");
 const TOO_DEEP: Unclear = Unclear::Malformed("its body is nested more than 128 levels deep");
 
 impl Request {

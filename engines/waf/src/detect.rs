@@ -3,6 +3,7 @@
 use std::{mem::take, ops::Range};
 
 use crate::{
+    built_in::{Rule, SCRIPT, SQL, UNCLEAR},
     conversion::Conversion,
     escapes::{decode_again, decode_path},
     exception::Exception,
@@ -23,30 +24,6 @@ const VALUE_MAX: usize = 100;
 /// The time for looking at a value, and for each of its bytes, in nanoseconds.
 const VALUE_COST: usize = 20;
 const BYTE_COST: usize = 1;
-
-/// A rule that works without a rule set. It has the same id and tag as in CRS or ModSecurity, so
-/// that exceptions remain valid when a rule set is added.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rule {
-    /// Its number in exceptions.
-    pub id: u32,
-    /// Its tag in exceptions.
-    pub tag: &'static str,
-}
-
-/// Finds SQL injection.
-const SQL: Rule = Rule { id: 942_100, tag: "attack-sqli" };
-/// Finds cross-site scripting.
-const SCRIPT: Rule = Rule { id: 941_100, tag: "attack-xss" };
-/// Finds requests that applications may read in different ways.
-const UNCLEAR: Rule = Rule { id: 200_002, tag: "attack-protocol" };
-
-/// The rule in findings about requests that are too large or too slow to be inspected. It has no
-/// exceptions.
-pub const TOO_LARGE_RULE: u32 = 200_008;
-
-/// All rules that work without a rule set.
-pub const RULES: [Rule; 3] = [SQL, SCRIPT, UNCLEAR];
 
 /// Something suspicious in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Exceptions, which keep rules from looking at a value.
 
 use crate::{
-    detect::{RULES, Rule},
+    built_in::{RULES, Rule},
     target::{Target, Variable},
 };
 

@@ -2,12 +2,26 @@
 
 use std::{ops::Range, sync::Arc};
 
-use crate::request::Field;
-
 /// The size from which the buffer gets room for the longest names at once, in bytes.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// The room that it then gets, in bytes. Unused room takes no memory, but outgrown buffers do.
 const ROOM_BYTES: usize = 2 << 20;
+
+/// A named value: an argument, a header or a cookie. Both are decoded, and may hold any bytes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Field {
+    /// The name.
+    pub name: Vec<u8>,
+    /// The value.
+    pub value: Vec<u8>,
+}
+
+impl Field {
+    /// Returns the name and the value.
+    pub(crate) fn parts(&self) -> (&[u8], &[u8]) {
+        (&self.name, &self.value)
+    }
+}
 
 /// A list of names and values. It needs 8 bytes for each field besides the text, since a body can
 /// have 20,000 fields.

@@ -6,6 +6,7 @@
 
 mod arguments;
 mod body;
+mod built_in;
 mod byte_table;
 mod conversion;
 mod detect;
@@ -23,9 +24,8 @@ mod unclear;
 mod work;
 
 pub use arguments::ARGUMENTS_MAX;
-pub use detect::{
-    CRITICAL, Detection, FINDINGS_MAX, Finding, RULES, Rule, TOO_LARGE_RULE, unclear_body, unclear_head,
-};
+pub use built_in::{RULES, Rule, TOO_LARGE_RULE};
+pub use detect::{CRITICAL, Detection, FINDINGS_MAX, Finding, unclear_body, unclear_head};
 pub use exception::Exception;
 pub use head::Head;
 pub use html::find_script;

@@ -1,23 +1,7 @@
 //! What is inspected of a request.
 
-pub use crate::fields::Fields;
+pub use crate::fields::{Field, Fields};
 use crate::unclear::Unclear;
-
-/// A named value: an argument, a header or a cookie. Both are decoded, and may hold any bytes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Field {
-    /// The name.
-    pub name: Vec<u8>,
-    /// The value.
-    pub value: Vec<u8>,
-}
-
-impl Field {
-    /// Returns the name and the value.
-    pub(crate) fn parts(&self) -> (&[u8], &[u8]) {
-        (&self.name, &self.value)
-    }
-}
 
 /// A request, with everything that rules can ask for.
 #[derive(Debug, Clone, Default)]

@@ -78,7 +78,7 @@ impl Experiment {
     /// Fails if `disks` is set and this machine can't mount simulated disks.
     pub fn start(platform: Platform, nodes: usize, disks: bool, seed: u64) -> io::Result<Self> {
         let disks = disks.then(|| Disks::mount(nodes)).transpose()?;
-        let nodes = platform.form(nodes, disks.as_ref(), seed);
+        let nodes = platform.form(nodes, disks.as_ref().map(Disks::paths).unwrap_or_default(), seed);
         let origin = nodes.route_to_origin();
         let targets = Targets::start(2, nodes.host());
         route_to_breakable(nodes.admin(0), &targets);

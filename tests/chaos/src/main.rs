@@ -261,7 +261,7 @@ fn check(history: &History) -> bool {
 /// Records a history, and checks it. Returns true if it is consistent.
 fn record(cluster: ClusterOptions, operations: usize, seed: u64, keep: &Path) -> bool {
     let began = Instant::now();
-    let mut nodes = cluster.platform().form(cluster.nodes.into(), None, seed);
+    let mut nodes = cluster.platform().form(cluster.nodes.into(), Vec::new(), seed);
     let recording = Recording::start(&nodes.members(), "r", seed, &Pace::BUSY);
     random_faults::inject(&mut *nodes, &recording, &mut Dice::new(seed, u64::MAX), operations);
     recording.wait_for_writes(20);

@@ -10,6 +10,7 @@ mod processes;
 use std::{
     net::{IpAddr, SocketAddr},
     path::Path,
+    path::PathBuf,
     time::Instant,
 };
 
@@ -19,10 +20,7 @@ use phalanx_tests::{
     member, until,
 };
 
-use crate::{
-    compose::{Compose, NetworkMode, NodeOptions, Options},
-    disks::Disks,
-};
+use crate::compose::{Compose, NetworkMode, NodeOptions, Options};
 
 /// How nodes are run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,10 +32,9 @@ pub enum Platform {
 }
 
 impl Platform {
-    /// Forms a cluster, with its data on these disks if there are any. `seed` decides which packets
+    /// Forms a cluster, with its data in these folders if there are any. `seed` decides which packets
     /// are lost and delayed on bad links.
-    pub fn form(self, nodes: usize, disks: Option<&Disks>, seed: u64) -> Box<dyn Nodes> {
-        let folders = disks.map(Disks::paths).unwrap_or_default();
+    pub fn form(self, nodes: usize, folders: Vec<PathBuf>, seed: u64) -> Box<dyn Nodes> {
         match self {
             Self::Processes => Box::new(Cluster::form_linked_in(nodes, folders, seed)),
             Self::Containers(network) => {

@@ -49,7 +49,7 @@ pub fn lose_all(
     disk_mode: DiskMode,
 ) -> io::Result<Outages> {
     let disks = Disks::mount(nodes)?;
-    let mut nodes = platform.form(nodes, Some(&disks), seed);
+    let mut nodes = platform.form(nodes, disks.paths(), seed);
     let _origin = nodes.route_to_origin();
     let recording = Recording::start(&nodes.members(), "r", seed, &Pace::BUSY);
     let mut outages = Outages { history: History::default(), proxying: Vec::new(), writing: Vec::new() };

@@ -49,7 +49,7 @@ pub struct SoakResult {
 
 /// Runs a cluster for this many minutes, and prints its resource usage each minute.
 pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> SoakResult {
-    let nodes = platform.form(nodes, None, seed);
+    let nodes = platform.form(nodes, Vec::new(), seed);
     let origin = nodes.route_to_origin();
     let began = Instant::now();
     let mut traffic = Traffic::new(began);

@@ -5,7 +5,6 @@ use std::{borrow::Cow, fmt, sync::Arc};
 use bytes::Bytes;
 
 use super::{ESCAPED, InvalidJson, RawText, Token, decode, position, scan};
-use crate::value::{Kind, Value};
 
 /// A checked JSON document with the places of its values.
 pub(crate) struct Document {
@@ -30,9 +29,9 @@ impl Document {
 /// A value in a document.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'d> {
-    document: &'d Arc<Document>,
+    pub(crate) document: &'d Arc<Document>,
     /// The index of its first token.
-    index: u32,
+    pub(crate) index: u32,
 }
 
 impl<'d> View<'d> {
@@ -119,17 +118,6 @@ impl<'d> View<'d> {
         // The scanner has checked the encoding and the quotes.
         let inner = std::str::from_utf8(raw.get(1..raw.len() - 1).unwrap_or_default()).unwrap_or_default();
         if self.token().info & ESCAPED == 0 { Cow::Borrowed(inner) } else { decode(inner).into() }
-    }
-
-    /// Returns the value, which keeps the document alive.
-    #[inline]
-    pub(crate) fn to_value(self) -> Value {
-        Value(match self.first_byte() {
-            b'n' => Kind::Null,
-            b't' => Kind::True,
-            b'f' => Kind::False,
-            _ => Kind::Json(self.index, self.document.clone()),
-        })
     }
 
     /// Returns the elements of a list, or the names and values of an object in turn.

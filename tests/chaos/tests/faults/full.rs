@@ -17,7 +17,7 @@ fn test_broken_disks(
     is_broken: impl Fn(&Disk) -> bool,
 ) {
     let disks = Disks::mount(3).expect("disks are mounted");
-    let mut nodes = Platform::Processes.form(3, Some(&disks), 1);
+    let mut nodes = Platform::Processes.form(3, disks.paths(), 1);
     let _origin = nodes.route_to_origin();
     let recording = Recording::start(&nodes.members(), "r", 1, &Pace::STEADY);
     for role in ["follower", "leader"] {

@@ -12,7 +12,7 @@ use phalanx_tests::{
 #[ignore = "needs FUSE: run `cargo xtask test`"]
 fn slow_syncs_cause_no_elections_and_no_failed_requests() {
     let disks = Disks::mount(3).expect("disks are mounted");
-    let nodes = Platform::Processes.form(3, Some(&disks), 1);
+    let nodes = Platform::Processes.form(3, disks.paths(), 1);
     let _origin = nodes.route_to_origin();
     let load = Load::start(&nodes.proxies(), 2, 300, "/load");
     let recording = Recording::start(&nodes.members(), "r", 1, &Pace::BUSY);

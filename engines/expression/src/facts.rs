@@ -1,0 +1,54 @@
+//! The interface through which an expression reads its inputs.
+
+use crate::{Failure, Name, Value, cost::Supervisor};
+
+/// Provides the values that an expression reads. A running expression asks for a value when it
+/// needs it, possibly more than once.
+pub trait Facts {
+    /// Returns the value of a name that was added with [`Scope::value`](crate::Scope::value), such as `body` or
+    /// `request.method`, or `None` if the name has no value now. Then `has(…)` is false, and other
+    /// uses fail.
+    fn value(&self, name: &Name) -> Option<Value>;
+
+    /// Returns one entry of a name that was added with [`Scope::lookup`](crate::Scope::lookup), such as the header
+    /// `accept` of `request.headers`, or `None` if it is missing.
+    ///
+    /// # Errors
+    ///
+    /// If the entry is there, but can't be read. Then `has(…)` and `orValue(…)` fail too.
+    fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
+        let _ = (name, key);
+        Ok(None)
+    }
+
+    /// Returns about how many bytes [`entry`](Self::entry) goes through to find an entry, as of a long
+    /// query. A run counts the time for them.
+    fn search_size(&self, name: &Name) -> usize {
+        let _ = name;
+        0
+    }
+
+    /// Returns true if nobody needs the result any more, because the client has left or a deadline has
+    /// passed. A long run asks about each millisecond, and then fails with
+    /// [`Reason::Cancelled`](crate::Reason::Cancelled).
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+
+    /// Reserves memory for the results of a run, in steps of at least 64 KiB. If this returns `false`,
+    /// the run fails with [`Reason::Cost`](crate::Reason::Cost).
+    fn reserve(&self, bytes: usize) -> bool {
+        let _ = bytes;
+        true
+    }
+}
+
+impl Supervisor for &dyn Facts {
+    fn is_cancelled(&self) -> bool {
+        Facts::is_cancelled(*self)
+    }
+
+    fn reserve(&self, bytes: usize) -> bool {
+        Facts::reserve(*self, bytes)
+    }
+}

@@ -1,0 +1,46 @@
+//! Translates a recorder's ids, which are valid for one epoch, to the ids of the sums.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::names::{NONE_ID, NameList, Names};
+
+/// The time in which the ids of a [`Recorder`](crate::Recorder) stay valid. It ends when there is no room for new names.
+/// No two recorders have the same epoch.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Epoch(u64);
+
+impl Epoch {
+    pub(crate) fn next() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
+
+/// One value for each kind of name.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ByKind<T> {
+    pub(crate) routes: T,
+    pub(crate) consumers: T,
+    pub(crate) targets: T,
+    pub(crate) codes: T,
+}
+
+/// For each id of one epoch, the id of the same name in one [`Counts`](crate::Counts). It is filled as ids are used, since
+/// most names of an epoch may no longer get requests.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct IdMap(Vec<u32>);
+
+impl IdMap {
+    const UNUSED: u32 = u32::MAX;
+
+    pub(crate) fn translate(&mut self, id: u32, from: &NameList, to: &mut Names) -> u32 {
+        let at = id as usize;
+        if let Some(translated) = self.0.get(at).filter(|translated| **translated != Self::UNUSED) {
+            return *translated;
+        }
+        let Some(name) = from.get(id) else { return NONE_ID };
+        self.0.resize(self.0.len().max(at + 1), Self::UNUSED);
+        self.0[at] = to.id(name);
+        self.0[at]
+    }
+}

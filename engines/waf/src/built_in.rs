@@ -1,0 +1,27 @@
+//! The built-in rules, which need no rule set.
+
+/// A rule that works without a rule set. It has the same id and tag as in CRS or ModSecurity, so
+/// that exceptions remain valid when a rule set is added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rule {
+    /// Its number in exceptions.
+    pub id: u32,
+    /// Its tag in exceptions.
+    pub tag: &'static str,
+}
+
+/// Finds SQL injection.
+pub(crate) const SQL: Rule = Rule { id: 942_100, tag: "attack-sqli" };
+
+/// Finds cross-site scripting.
+pub(crate) const SCRIPT: Rule = Rule { id: 941_100, tag: "attack-xss" };
+
+/// Finds requests that applications may read in different ways.
+pub(crate) const UNCLEAR: Rule = Rule { id: 200_002, tag: "attack-protocol" };
+
+/// The rule in findings about requests that are too large or too slow to be inspected. It has no
+/// exceptions.
+pub const TOO_LARGE_RULE: u32 = 200_008;
+
+/// All rules that work without a rule set.
+pub const RULES: [Rule; 3] = [SQL, SCRIPT, UNCLEAR];
