@@ -60,10 +60,10 @@ def long_steps():
 
 def slow_bodies(crs):
     """Yields bodies that are expensive to inspect, with their names and types."""
-    dice, length = random.Random(1), scaled(255 * 1024)
+    rng, length = random.Random(1), scaled(255 * 1024)
 
     def mixed(parts):
-        return json.dumps("".join(dice.choices(parts, k=length)))[:length].rstrip("\\")
+        return json.dumps("".join(rng.choices(parts, k=length)))[:length].rstrip("\\")
 
     # Words of the rules in a random order lead their automata into ever new states.
     for path in sorted(crs.glob("rules/REQUEST-9[34][1-4]*.conf")):
@@ -79,7 +79,7 @@ def slow_bodies(crs):
     yield "an attack with a long name", JSON, json.dumps({"/" * scaled(250_000): "<script>;cat /etc/passwd' or 1=1--"})
     yield "one expression of SQL", JSON, json.dumps("\"'" + "/" * scaled(250_000) + "#")
     yield "7,000 matches in a chain", JSON, json.dumps(["runtimejava."] * scaled(7_000))
-    name = "".join(dice.choices([".", ".1", ".1a", ".a"], k=scaled(65_000)))
+    name = "".join(rng.choices([".", ".1", ".1a", ".a"], k=scaled(65_000)))
     name += "etc/apach" * scaled(14_000) + "/etc/passwd"
     yield "a long name that has an exception", JSON, json.dumps({name: dict.fromkeys("abcd", 1)})
     yield "a form with many comments of HTML", FORM, "a=1<" + "<!" * scaled(130_000) + "%2541#'\""
@@ -91,9 +91,9 @@ def slow_bodies(crs):
 def harmless_bodies():
     """Yields large bodies that must pass, with their names."""
     # With the seed 1, the file contains a phrase of rule 932160 by chance.
-    dice = random.Random(2)
-    yield "a file in base64", json.dumps(base64.b64encode(dice.randbytes(scaled(190_000))).decode())
-    words = ("".join(dice.choices("абвгдежзиклмнопрстуя", k=dice.randint(2, 9))) + dice.choice(["", "", ",", "."])
+    rng = random.Random(2)
+    yield "a file in base64", json.dumps(base64.b64encode(rng.randbytes(scaled(190_000))).decode())
+    words = ("".join(rng.choices("абвгдежзиклмнопрстуя", k=rng.randint(2, 9))) + rng.choice(["", "", ",", "."])
              for _ in range(scaled(20_000)))
     yield "a text in Cyrillic letters", json.dumps(" ".join(words), ensure_ascii=False).encode()
     yield "2,900 items of an order", order(scaled(2_900))

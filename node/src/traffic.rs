@@ -266,7 +266,7 @@ mod tests {
         traffic.current().counts.count(&Record::default());
         let since = |traffic: &Traffic, start_s: u64| {
             let (counts, from_s) = traffic.sum(&(FIRST_S + start_s..FIRST_S + 640), Parts::default());
-            (counts.totals().figures.tally.requests, from_s.unwrap() - FIRST_S)
+            (counts.totals().stats.tally.requests, from_s.unwrap() - FIRST_S)
         };
         assert_eq!(since(&traffic, 0), (64, 0));
         assert_eq!(since(&traffic, 95), (58, 60));

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 
 use crate::{
     Admin, Member,
-    dice::Dice,
     history::{Action, Condition, Operation, Outcome, Values},
     http::{self, Answer},
     invariant::{KeyCheck, RevokedKey},
     member::installed,
+    rng::Rng,
     until,
 };
 
@@ -83,11 +83,11 @@ impl Keys {
     pub fn start(members: &[Member], began: Instant, seed: u64) -> Self {
         let (members, stop) = (Mutex::new(members.to_vec()), AtomicBool::new(false));
         let shared = Arc::new(Shared { began, members, stop });
-        let (worker, mut dice) = (shared.clone(), Dice::new(seed, CLIENT.into()));
+        let (worker, mut rng) = (shared.clone(), Rng::new(seed, CLIENT.into()));
         let thread = thread::spawn(move || {
             let (mut recording, mut keys) = (KeyRecording::default(), Vec::new());
             while !worker.stop.load(Ordering::Relaxed) {
-                if let Some((revoked, key)) = worker.issue_and_revoke(&mut dice, &mut recording.operations) {
+                if let Some((revoked, key)) = worker.issue_and_revoke(&mut rng, &mut recording.operations) {
                     recording.revoked.push(revoked);
                     keys.push(key);
                 }
@@ -135,18 +135,18 @@ impl Shared {
     /// or `None` if the key was not issued or its revocation was not acknowledged.
     fn issue_and_revoke(
         &self,
-        dice: &mut Dice,
+        rng: &mut Rng,
         operations: &mut Vec<Operation>,
     ) -> Option<(RevokedKey, String)> {
         let members = self.members().clone();
-        let issued = self.change(dice, "POST", "/v1/keys", &json!({"consumer": "ann"}), 1, operations)?;
+        let issued = self.change(rng, "POST", "/v1/keys", &json!({"consumer": "ann"}), 1, operations)?;
         let body = issued.answer.json();
         let (id, key) = (body["id"].as_str()?, body["key"].as_str()?.to_owned());
         let mut checks: Vec<KeyCheck> =
             members.iter().filter_map(|member| self.check_key(member, &key)).collect();
         let target = format!("/v1/keys/{id}");
         let AcknowledgedChange { revision, .. } =
-            self.change(dice, "DELETE", &target, &Value::Null, TRIES, operations)?;
+            self.change(rng, "DELETE", &target, &Value::Null, TRIES, operations)?;
         let (revoked_at, revoked_us) = (Instant::now(), self.now_us());
         // In parallel, so that a paused node does not delay the others.
         let after: Vec<Vec<KeyCheck>> = thread::scope(|scope| {
@@ -163,7 +163,7 @@ impl Shared {
     /// `None` if no response acknowledges the change.
     fn change(
         &self,
-        dice: &mut Dice,
+        rng: &mut Rng,
         method: &str,
         target: &str,
         body: &Value,
@@ -175,7 +175,7 @@ impl Shared {
         let target = format!("{target}?timeout={}", TIMEOUT.0);
         let (mut node, mut first, mut acknowledged) = (String::new(), None, None);
         for _ in 0..tries {
-            let member = dice.choose(&self.members()).clone();
+            let member = rng.choose(&self.members()).clone();
             let admin = member.admin.within(TIMEOUT.1);
             let answer = admin.ask_with(method, &target, &[("idempotency-key", &key)], body);
             node = member.name;

@@ -6,7 +6,7 @@ mod scenario;
 mod world;
 
 pub use self::{
-    measure::{Deviation, FEW, LIMITS, Runs, Trouble, Windows, measure, measure_trouble},
+    measure::{Deviation, Disruption, FEW, LIMITS, Runs, Windows, measure, measure_disruption},
     scenario::{Arrival, Scenario},
     world::{Fault, Net, World, run},
 };

@@ -24,7 +24,7 @@ use std::{
 
 pub use self::quality::NetworkQuality;
 use self::sender::NodeEnd;
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// The link from one node to another, as `[from, to]`. Each direction is a link of its own.
 pub type Link = [usize; 2];
@@ -52,7 +52,7 @@ struct State {
     /// The quality of all other links.
     default_quality: NetworkQuality,
     quality: BTreeMap<(Protocol, Link), NetworkQuality>,
-    dice: Dice,
+    rng: Rng,
     closed: bool,
 }
 
@@ -81,7 +81,7 @@ impl Links {
             cut: BTreeSet::new(),
             default_quality: NetworkQuality::default(),
             quality: BTreeMap::new(),
-            dice: Dice::new(seed, 0),
+            rng: Rng::new(seed, 0),
             closed: false,
         };
         Self { shared: Arc::new(Shared { state: Mutex::new(state), healed: Condvar::new() }) }

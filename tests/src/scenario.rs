@@ -33,7 +33,7 @@ pub struct Scenario {
 #[serde(deny_unknown_fields, default)]
 struct Behaviour {
     #[serde(rename = "is")]
-    manner: Manner,
+    availability: Availability,
     /// The status of its response. The default is 200.
     status: Option<u16>,
     headers: BTreeMap<String, Values>,
@@ -43,7 +43,7 @@ struct Behaviour {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Manner {
+enum Availability {
     /// It responds.
     #[default]
     Alive,
@@ -110,7 +110,7 @@ struct Expect {
     /// The code of a problem document.
     problem: Option<String>,
     /// The requests that origins received, in order of the attempts.
-    seen: Option<Vec<Seen>>,
+    seen: Option<Vec<ExpectedRequest>>,
     /// The number of requests that each origin received.
     shares: Option<BTreeMap<String, Share>>,
 }
@@ -145,7 +145,7 @@ impl std::fmt::Debug for Share {
 /// A request that an origin received.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Seen {
+struct ExpectedRequest {
     origin: String,
     method: Option<String>,
     target: Option<String>,

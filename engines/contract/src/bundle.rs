@@ -6,8 +6,8 @@ use std::collections::{HashMap, HashSet};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    allowance::{Allowance, VALUE_BYTES, value_bytes},
     document::Document,
+    memory::{MemoryBudget, VALUE_BYTES, value_bytes},
 };
 
 /// Whether schemas are for requests or for responses. Some members belong only to one direction.
@@ -74,7 +74,7 @@ pub(crate) struct Bundle<'d> {
     document: &'d Document,
     pub(crate) direction: Direction,
     /// Limits the copies of schemas, parameters and responses that several operations refer to.
-    pub(crate) allowance: Allowance,
+    pub(crate) memory: MemoryBudget,
     /// The numbers of all references. The schema with the number 7 is at `#/$defs/7`.
     numbers: HashMap<String, usize>,
     /// The references in the order of their numbers.
@@ -87,7 +87,7 @@ impl<'d> Bundle<'d> {
         Self {
             document,
             direction,
-            allowance: Allowance::default(),
+            memory: MemoryBudget::default(),
             numbers: HashMap::new(),
             references: Vec::new(),
             problems: Vec::new(),
@@ -96,7 +96,7 @@ impl<'d> Bundle<'d> {
 
     /// Converts a schema.
     pub(crate) fn convert(&mut self, schema: &Value) -> Value {
-        let is_allowed = self.allowance.spend(0) && self.allowance.spend(value_bytes(schema));
+        let is_allowed = self.memory.spend(0) && self.memory.spend(value_bytes(schema));
         if is_allowed { self.convert_part(schema, schema) } else { Value::Bool(true) }
     }
 
@@ -175,7 +175,7 @@ impl<'d> Bundle<'d> {
     /// True if a schema, or a part of its `allOf`, says that a member belongs only to the other direction.
     fn is_excluded(&self, schema: &Value, member: &str, depth: usize) -> bool {
         // This needs no memory, but parts that refer to each other multiply the time.
-        if !self.allowance.spend(VALUE_BYTES) {
+        if !self.memory.spend(VALUE_BYTES) {
             return false;
         }
         let other = if self.direction == Direction::Request { "readOnly" } else { "writeOnly" };
@@ -184,7 +184,7 @@ impl<'d> Bundle<'d> {
         let parts = schema.get("allOf").and_then(Value::as_array).filter(|_| depth > 0).into_iter().flatten();
         property.is_some_and(|own| is_marked(own) || self.document.follow(own).is_ok_and(is_marked))
             || parts
-                .take_while(|_| self.allowance.spend(VALUE_BYTES))
+                .take_while(|_| self.memory.spend(VALUE_BYTES))
                 .filter_map(|part| self.document.follow(part).ok())
                 .any(|part| self.is_excluded(part, member, depth - 1))
     }

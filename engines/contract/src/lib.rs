@@ -20,7 +20,6 @@
 //! Each check has limits that are linear in the size of the message, and a [`Budget`] of its caller.
 //! This crate has no clock and does no IO.
 
-mod allowance;
 mod body;
 mod budget;
 mod bundle;
@@ -29,6 +28,7 @@ mod document;
 mod expected;
 mod fields;
 mod json_size;
+mod memory;
 mod operation;
 mod parameter;
 mod references;

@@ -5,13 +5,13 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
-use crate::allowance::{Allowance, OBJECT_BYTES, VALUE_BYTES};
+use crate::memory::{MemoryBudget, OBJECT_BYTES, VALUE_BYTES};
 
 /// Reads a document. Both parsers refuse more than 128 levels.
 pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
     let is_json = text.trim_ascii_start().starts_with(b"{");
-    let allowance = Allowance::default();
-    let reader = Reader { allowance: &allowance, allows_repeats: is_json };
+    let memory = MemoryBudget::default();
+    let reader = Reader { memory: &memory, allows_repeats: is_json };
     let value = if is_json {
         let mut json = serde_json::Deserializer::from_slice(text);
         let value = reader.deserialize(&mut json).and_then(|value| json.end().map(|()| value));
@@ -24,7 +24,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Value, String> {
         value.iter_mut().for_each(merge);
         value
     };
-    allowance.check().and(value)
+    memory.check().and(value)
 }
 
 /// Replaces the merge keys of YAML (`<<: *name`) by the members that they name.
@@ -51,14 +51,14 @@ fn merge(value: &mut Value) {
 /// Builds a value. Real documents have whole numbers with more than 64 bits, which [`Value`] refuses.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
-    allowance: &'a Allowance,
+    memory: &'a MemoryBudget,
     /// True if the last of two members with the same name counts. Otherwise they are an error.
     allows_repeats: bool,
 }
 
 impl Reader<'_> {
     fn spend<E: Error>(self, bytes: usize) -> Result<(), E> {
-        if self.allowance.spend(bytes) { Ok(()) } else { Err(E::custom("the document is too large")) }
+        if self.memory.spend(bytes) { Ok(()) } else { Err(E::custom("the document is too large")) }
     }
 }
 

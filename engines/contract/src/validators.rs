@@ -10,11 +10,12 @@ use serde_json::{Number, Value};
 
 use crate::{
     VIOLATIONS_MAX, Violation,
-    allowance::{Allowance, OBJECT_BYTES, value_bytes},
     budget::{Meter, attempt},
     bundle::{Bundle, Direction},
     cursor::{Check, ERRORS_BYTES_MAX, Metered},
-    expected, references,
+    expected,
+    memory::{MemoryBudget, OBJECT_BYTES, value_bytes},
+    references,
     spelling::{self, Names},
     tree::Tree,
 };
@@ -165,10 +166,10 @@ impl Drop for Validators {
 impl Size {
     /// Measures a schema. For requests, it adds the keyword that finds other spellings of names.
     fn prepare(schema: &mut Value, direction: Direction) -> Result<Self, String> {
-        let (mut size, allowance) = (Self::default(), Allowance::default());
+        let (mut size, memory) = (Self::default(), MemoryBudget::default());
         size.add(schema, direction, 0);
-        allowance.spend(size.allowance_bytes);
-        allowance.check().map(|()| size)
+        memory.spend(size.allowance_bytes);
+        memory.check().map(|()| size)
     }
 
     /// Adds a schema or a list of schemas, whose path has this length. The validator keeps each path.

@@ -2,7 +2,7 @@
 
 use crate::{
     Name,
-    code::{Code, Loop, Purpose},
+    code::{Code, Loop, LoopKind},
     syntax::Relation,
     value::Operation,
 };
@@ -34,7 +34,7 @@ const ACCEPT_NULL: [&str; 5] = ["dyn", "optional.of", "optional.ofNonZeroValue",
 
 /// What is known about a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum Presence {
     Value,
     Null,
     /// An optional value without content, as that of `a.?b`.
@@ -56,7 +56,7 @@ pub(crate) fn effect(
     let found = check.value(code);
     AbsenceEffect {
         fails: found.is_err(),
-        is_null: matches!(found, Ok(Found::Null | Found::Nothing)),
+        is_null: matches!(found, Ok(Presence::Null | Presence::Nothing)),
         asks: check.asks,
     }
 }
@@ -64,7 +64,7 @@ pub(crate) fn effect(
 struct Check<'c> {
     names: &'c [Name],
     absence: &'c dyn Fn(&Name) -> Option<Absence>,
-    variables: Vec<Found>,
+    variables: Vec<Presence>,
     /// True if a part so far has asked whether a value is there.
     asks: bool,
     /// True in code that only runs after such a question. Its author has thought of absent values.
@@ -72,13 +72,13 @@ struct Check<'c> {
 }
 
 impl Check<'_> {
-    fn value(&mut self, code: &Code) -> Result<Found, Fails> {
+    fn value(&mut self, code: &Code) -> Result<Presence, Fails> {
         Ok(match code {
-            Code::Constant(_) => Found::Value,
+            Code::Constant(_) => Presence::Value,
             Code::Fact(index, _) => match self.absence(*index) {
-                None => Found::Value,
-                Some(Absence::Null) => Found::Null,
-                Some(Absence::NullElements) => Found::NullElements,
+                None => Presence::Value,
+                Some(Absence::Null) => Presence::Null,
+                Some(Absence::NullElements) => Presence::NullElements,
                 Some(Absence::Missing) => return Err(Fails),
             },
             Code::Entry(index, key, _) => {
@@ -86,33 +86,33 @@ impl Check<'_> {
                 if self.absence(*index).is_some() {
                     return Err(Fails);
                 }
-                Found::Value
+                Presence::Value
             }
             Code::Variable(index) if !self.knows => self.variables[*index],
-            Code::Variable(_) => Found::Value,
+            Code::Variable(_) => Presence::Value,
             Code::Member(of, ..) => match self.value(of)? {
-                Found::Null => return Err(Fails),
-                Found::Nothing => Found::Nothing,
-                _ => Found::Value,
+                Presence::Null => return Err(Fails),
+                Presence::Nothing => Presence::Nothing,
+                _ => Presence::Value,
             },
             Code::Index(parts, _) => {
                 self.value(&parts.1)?;
                 match self.value(&parts.0)? {
-                    Found::Null => return Err(Fails),
-                    Found::NullElements => Found::Null,
+                    Presence::Null => return Err(Fails),
+                    Presence::NullElements => Presence::Null,
                     found => found,
                 }
             }
             Code::Optional(member) => {
                 if self.ask(member)? {
-                    Found::Nothing
+                    Presence::Nothing
                 } else {
-                    Found::Value
+                    Presence::Value
                 }
             }
             Code::Has(member) => {
                 self.asks |= self.ask(member)?;
-                Found::Value
+                Presence::Value
             }
             Code::Not(operand, _) | Code::Negative(operand, _) => self.present(operand)?,
             Code::Matches(parts, _) => self.present(&parts.0)?,
@@ -123,13 +123,13 @@ impl Check<'_> {
                 let asks = self.question(&parts.0)?;
                 let yes = self.knowing(asks, &parts.1)?;
                 let no = self.knowing(asks, &parts.2)?;
-                if yes == Found::Value { no } else { yes }
+                if yes == Presence::Value { no } else { yes }
             }
             Code::List(elements, _) => {
-                let mut found = Found::Value;
+                let mut found = Presence::Value;
                 for (element, is_optional) in elements {
-                    if self.value(element)? == Found::Null && !is_optional {
-                        found = Found::NullElements;
+                    if self.value(element)? == Presence::Null && !is_optional {
+                        found = Presence::NullElements;
                     }
                 }
                 found
@@ -139,11 +139,11 @@ impl Check<'_> {
                     self.present(key)?;
                     self.value(value)?;
                 }
-                Found::Value
+                Presence::Value
             }
             Code::Call(function, arguments, _) => {
                 for (index, argument) in arguments.iter().enumerate() {
-                    let is_null = self.value(argument)? == Found::Null;
+                    let is_null = self.value(argument)? == Presence::Null;
                     let needs_value = index == 0 || function.name == "merge";
                     if is_null && needs_value && !ACCEPT_NULL.contains(&function.name) {
                         return Err(Fails);
@@ -152,7 +152,7 @@ impl Check<'_> {
                 if function.name == "hasValue" {
                     self.asks = true;
                 }
-                Found::Value
+                Presence::Value
             }
             Code::Loop(repeat) => self.repeat(repeat)?,
             Code::Bind(parts) => {
@@ -161,7 +161,7 @@ impl Check<'_> {
             }
             Code::BindOptional(parts, ..) => {
                 let found = self.value(&parts.0)?;
-                self.within(&[Found::Value], |check| check.value(&parts.1))?;
+                self.within(&[Presence::Value], |check| check.value(&parts.1))?;
                 found
             }
         })
@@ -172,8 +172,8 @@ impl Check<'_> {
     }
 
     /// Checks code whose value must not be null.
-    fn present(&mut self, code: &Code) -> Result<Found, Fails> {
-        if self.value(code)? == Found::Null { Err(Fails) } else { Ok(Found::Value) }
+    fn present(&mut self, code: &Code) -> Result<Presence, Fails> {
+        if self.value(code)? == Presence::Null { Err(Fails) } else { Ok(Presence::Value) }
     }
 
     /// Checks the operand of `has` or `.?`, which may be missing. Returns true if it is.
@@ -189,7 +189,7 @@ impl Check<'_> {
                 self.value(&parts.1)?;
                 self.ask(&parts.0)
             }
-            _ => Ok(self.value(member)? != Found::Value),
+            _ => Ok(self.value(member)? != Presence::Value),
         }
     }
 
@@ -203,7 +203,7 @@ impl Check<'_> {
     }
 
     /// Checks code that runs after a condition, which may have asked for absent values.
-    fn knowing(&mut self, asks: bool, code: &Code) -> Result<Found, Fails> {
+    fn knowing(&mut self, asks: bool, code: &Code) -> Result<Presence, Fails> {
         let before = self.knows;
         self.knows |= asks;
         let found = self.value(code);
@@ -213,7 +213,7 @@ impl Check<'_> {
 
     /// Checks the parts of `&&` or `||`. A part that fails does not count if another one decides, so
     /// their order has no meaning.
-    fn decide(&mut self, parts: &[Code]) -> Result<Found, Fails> {
+    fn decide(&mut self, parts: &[Code]) -> Result<Presence, Fails> {
         let (mut asks, mut fails) = (false, false);
         for part in parts {
             match self.question(part) {
@@ -221,45 +221,45 @@ impl Check<'_> {
                 Err(Fails) => fails = true,
             }
         }
-        if fails && !asks { Err(Fails) } else { Ok(Found::Value) }
+        if fails && !asks { Err(Fails) } else { Ok(Presence::Value) }
     }
 
-    fn chain(&mut self, first: &Code, rest: &[(Operation, Code)]) -> Result<Found, Fails> {
+    fn chain(&mut self, first: &Code, rest: &[(Operation, Code)]) -> Result<Presence, Fails> {
         let mut sum = self.value(first)?;
         for (_, code) in rest {
             let found = self.value(code)?;
-            if sum == Found::Null || found == Found::Null {
+            if sum == Presence::Null || found == Presence::Null {
                 return Err(Fails);
             }
-            if found != Found::Value {
+            if found != Presence::Value {
                 sum = found;
             }
         }
         Ok(sum)
     }
 
-    fn compare(&mut self, relation: Relation, left: &Code, right: &Code) -> Result<Found, Fails> {
+    fn compare(&mut self, relation: Relation, left: &Code, right: &Code) -> Result<Presence, Fails> {
         let (left_found, right_found) = (self.value(left)?, self.value(right)?);
         let is_null = |code: &Code| matches!(code, Code::Constant(value) if value.is_null());
         match relation {
             Relation::Equal | Relation::NotEqual => {
-                self.asks |= (is_null(left) && right_found == Found::Null)
-                    || (is_null(right) && left_found == Found::Null);
+                self.asks |= (is_null(left) && right_found == Presence::Null)
+                    || (is_null(right) && left_found == Presence::Null);
             }
-            Relation::In if right_found != Found::Null => {}
-            _ if left_found == Found::Null || right_found == Found::Null => return Err(Fails),
+            Relation::In if right_found != Presence::Null => {}
+            _ if left_found == Presence::Null || right_found == Presence::Null => return Err(Fails),
             _ => {}
         }
-        Ok(Found::Value)
+        Ok(Presence::Value)
     }
 
-    fn repeat(&mut self, repeat: &Loop) -> Result<Found, Fails> {
+    fn repeat(&mut self, repeat: &Loop) -> Result<Presence, Fails> {
         let over = self.value(&repeat.over)?;
-        if over == Found::Null {
+        if over == Presence::Null {
             return Err(Fails);
         }
-        let element = if over == Found::NullElements { Found::Null } else { Found::Value };
-        let both = [Found::Value, element];
+        let element = if over == Presence::NullElements { Presence::Null } else { Presence::Value };
+        let both = [Presence::Value, element];
         let variables = if repeat.has_pairs { &both[..] } else { &both[1..] };
         self.within(variables, |check| {
             let mut asks = false;
@@ -269,25 +269,25 @@ impl Check<'_> {
             let before = check.knows;
             check.knows |= asks;
             let (result, asked) = match repeat.purpose {
-                Purpose::Map | Purpose::Values | Purpose::Entries => (check.value(&repeat.result), false),
+                LoopKind::Map | LoopKind::Values | LoopKind::Entries => (check.value(&repeat.result), false),
                 _ => match check.question(&repeat.result) {
-                    Ok(asked) => (Ok(Found::Value), asked),
+                    Ok(asked) => (Ok(Presence::Value), asked),
                     Err(fails) => (Err(fails), false),
                 },
             };
             check.knows = before;
             let has_nulls = match repeat.purpose {
-                Purpose::Map => result? == Found::Null,
-                Purpose::Filter | Purpose::SortBy => {
+                LoopKind::Map => result? == Presence::Null,
+                LoopKind::Filter | LoopKind::SortBy => {
                     result?;
-                    element == Found::Null && !asked
+                    element == Presence::Null && !asked
                 }
                 _ => {
                     result?;
                     false
                 }
             };
-            Ok(if has_nulls { Found::NullElements } else { Found::Value })
+            Ok(if has_nulls { Presence::NullElements } else { Presence::Value })
         })
     }
 
@@ -295,9 +295,9 @@ impl Check<'_> {
     /// about other values.
     fn within(
         &mut self,
-        variables: &[Found],
-        check: impl FnOnce(&mut Self) -> Result<Found, Fails>,
-    ) -> Result<Found, Fails> {
+        variables: &[Presence],
+        check: impl FnOnce(&mut Self) -> Result<Presence, Fails>,
+    ) -> Result<Presence, Fails> {
         let (before, asks) = (self.variables.len(), self.asks);
         self.variables.extend(variables);
         let found = check(self);

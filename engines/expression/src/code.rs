@@ -44,7 +44,7 @@ pub(crate) enum Code {
 /// A macro that evaluates code for each element of a list or member of an object.
 #[derive(Debug)]
 pub(crate) struct Loop {
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: LoopKind,
     pub(crate) over: Code,
     /// True if the loop has two variables: index and element, or key and value.
     pub(crate) has_pairs: bool,
@@ -56,7 +56,7 @@ pub(crate) struct Loop {
 
 /// What a loop does with the results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum LoopKind {
     All,
     Exists,
     ExistsOne,

@@ -13,12 +13,12 @@ use crate::{
     code::Code,
     cost::Cost,
     failure::Span,
-    syntax::{Element, Form, Mistake, Relation, Tree},
+    syntax::{Element, Form, Relation, SourceError, Tree},
 };
 
 /// Where an expression stands in the config. Hints depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Embedding {
     /// It is the whole value of a field.
     Field,
     /// It stands in braces within a text.
@@ -29,24 +29,24 @@ pub(crate) enum Place {
 pub(crate) fn compile(
     tree: &Tree,
     text: &str,
-    place: Place,
+    embedding: Embedding,
     scope: &Scope,
-) -> Result<(Code, Vec<Name>), Vec<Mistake>> {
-    let (names, variables, mistakes) = (Vec::new(), Vec::new(), Vec::new());
-    let mut compiler = Compiler { text, place, scope, names, variables, loops: 0, mistakes };
+) -> Result<(Code, Vec<Name>), Vec<SourceError>> {
+    let (names, variables, errors) = (Vec::new(), Vec::new(), Vec::new());
+    let mut compiler = Compiler { text, embedding, scope, names, variables, loops: 0, errors };
     let code = compiler.code(tree);
-    if compiler.mistakes.is_empty() {
+    if compiler.errors.is_empty() {
         return Ok((code, compiler.names));
     }
-    compiler.mistakes.sort_by_key(|mistake| mistake.offset);
+    compiler.errors.sort_by_key(|error| error.offset);
     // Both names in `blue-pen` are unknown, but that is one mistake.
-    compiler.mistakes.dedup_by(|a, b| a.message == b.message);
-    Err(compiler.mistakes)
+    compiler.errors.dedup_by(|a, b| a.message == b.message);
+    Err(compiler.errors)
 }
 
 struct Compiler<'c> {
     text: &'c str,
-    place: Place,
+    embedding: Embedding,
     scope: &'c Scope,
     /// The names that the expression reads.
     names: Vec<Name>,
@@ -54,13 +54,13 @@ struct Compiler<'c> {
     variables: Vec<&'c str>,
     /// The number of loops around the current part.
     loops: usize,
-    mistakes: Vec<Mistake>,
+    errors: Vec<SourceError>,
 }
 
 impl<'c> Compiler<'c> {
     /// Notes a mistake. The returned code is never run.
     fn wrong(&mut self, at: Span, message: impl Into<String>) -> Code {
-        self.mistakes.push(Mistake::new(at.start.into(), message));
+        self.errors.push(SourceError::new(at.start.into(), message));
         Code::Constant(Value::null())
     }
 

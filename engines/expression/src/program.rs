@@ -7,10 +7,10 @@ use smallvec::SmallVec;
 use crate::{
     Absence, AbsenceEffect, Facts, Failure, Name, Problem, Scope, Value, absence,
     code::Code,
-    compile::{Place, compile, is_words, quotes_for},
+    compile::{Embedding, compile, is_words, quotes_for},
     cost::{Cost, CostLimit},
     run::Run,
-    syntax::{Mistake, parse},
+    syntax::{SourceError, parse},
     value::Kind,
 };
 
@@ -39,19 +39,18 @@ impl Program {
     ///
     /// All mistakes that were found, at least one, in the order of their columns.
     pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
-        Self::compile_at(Place::Field, text, scope)
+        Self::compile_at(Embedding::Field, text, scope)
     }
 
     /// Compiles an expression, with hints for its place in the config.
-    pub(crate) fn compile_at(place: Place, text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
-        let problem = |mistake: Mistake| mistake.into_problem(text);
+    pub(crate) fn compile_at(embedding: Embedding, text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
+        let problem = |error: SourceError| error.into_problem(text);
         let compiled = parse(text)
-            .map_err(|mistake| {
-                vec![if place == Place::Field { explain(mistake, text, scope) } else { mistake }]
+            .map_err(|error| {
+                vec![if embedding == Embedding::Field { explain(error, text, scope) } else { error }]
             })
-            .and_then(|tree| compile(&tree, text, place, scope));
-        let (code, names) =
-            compiled.map_err(|mistakes| mistakes.into_iter().map(problem).collect::<Vec<_>>())?;
+            .and_then(|tree| compile(&tree, text, embedding, scope));
+        let (code, names) = compiled.map_err(|errors| errors.into_iter().map(problem).collect::<Vec<_>>())?;
         Ok(Self(Arc::new(Compiled { text: text.into(), code, names })))
     }
 
@@ -140,17 +139,17 @@ impl Program {
 }
 
 /// Adds what the author of a text that is no expression probably meant.
-fn explain(mistake: Mistake, text: &str, scope: &Scope) -> Mistake {
+fn explain(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     let trimmed = text.trim();
     let inner = trimmed.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
     if inner.is_some_and(|inner| parse(inner).is_ok()) {
-        return Mistake::new(0, "this field is an expression: leave out the braces");
+        return SourceError::new(0, "this field is an expression: leave out the braces");
     }
     let is_known = scope.names().iter().any(|name| trimmed.starts_with(name.root()));
     if is_words(trimmed) && !is_known {
-        return Mistake::new(0, quotes_for(trimmed));
+        return SourceError::new(0, quotes_for(trimmed));
     }
-    mistake
+    error
 }
 
 #[cfg(test)]

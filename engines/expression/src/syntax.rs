@@ -11,13 +11,13 @@ use crate::{Problem, Value, failure::Span, value::Operation};
 
 /// A mistake at a position in the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mistake {
+pub(crate) struct SourceError {
     /// The position of the first wrong byte.
     pub(crate) offset: usize,
     pub(crate) message: String,
 }
 
-impl Mistake {
+impl SourceError {
     pub(crate) fn new(offset: usize, message: impl Into<String>) -> Self {
         Self { offset, message: message.into() }
     }

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use crate::{
     Facts, Failure, Name, Problem, Program, Scope, TEXT_MAX, Value,
-    compile::Place,
+    compile::Embedding,
     cost::{Cost, CostLimit},
-    syntax::{Mistake, end_in_braces},
+    syntax::{SourceError, end_in_braces},
 };
 
 /// Text with expressions in braces, such as `/users/{body.id}`. A literal brace is written twice. So
@@ -33,7 +33,7 @@ impl Template {
     ///
     /// All mistakes that were found, at least one. Columns count from the start of the template.
     pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
-        let problem = |offset, message: &str| vec![Mistake::new(offset, message).into_problem(text)];
+        let problem = |offset, message: &str| vec![SourceError::new(offset, message).into_problem(text)];
         if text.len() > TEXT_MAX {
             return Err(problem(0, "a text with expressions may have at most 4 KiB"));
         }
@@ -52,12 +52,12 @@ impl Template {
             if sign == "}" {
                 return Err(problem(brace, "no expression begins before this brace; write `}}` for a brace"));
             }
-            let end = end_in_braces(&text[at..])
-                .map_err(|mistake| problem(at + mistake.offset, &mistake.message))?;
+            let end =
+                end_in_braces(&text[at..]).map_err(|error| problem(at + error.offset, &error.message))?;
             if !literal.is_empty() {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into()));
             }
-            match Program::compile_at(Place::Braces, &text[at..at + end], scope) {
+            match Program::compile_at(Embedding::Braces, &text[at..at + end], scope) {
                 Ok(program) => parts.push(Part::Value(program)),
                 Err(inner) => {
                     let before = text[..at].chars().count();
@@ -158,14 +158,15 @@ impl Template {
         part: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
         let mut places = Vec::new();
-        let mut report = |place, program| places.push((place, program));
+        let mut report = |embedding, program| places.push((embedding, program));
         let path = self.fill(facts, cost_max, &mut encode_segment, &mut report, part)?;
         let bytes = path.as_bytes();
-        for (place, program) in places {
+        for (embedding, program) in places {
             // Only the nearest bytes count, because longer segments are never `.` or `..`.
-            let before = bytes[..place.start].iter().rev().take(3).take_while(|byte| **byte != b'/').count();
-            let after = bytes[place.end..].iter().take(3).take_while(|byte| **byte != b'/').count();
-            if matches!(&bytes[place.start - before..place.end + after], b"" | b"." | b"..") {
+            let before =
+                bytes[..embedding.start].iter().rev().take(3).take_while(|byte| **byte != b'/').count();
+            let after = bytes[embedding.end..].iter().take(3).take_while(|byte| **byte != b'/').count();
+            if matches!(&bytes[embedding.start - before..embedding.end + after], b"" | b"." | b"..") {
                 let message = "an expression makes a segment of the path empty, `.` or `..`";
                 return Err(program.explain(Failure::invalid(message)));
             }

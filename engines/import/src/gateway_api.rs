@@ -9,7 +9,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Effect, Error, Imported, Options, Place, host,
+    Effect, Error, Imported, Options, SourcePosition, host,
     node::Node,
     order,
     output::Output,
@@ -34,9 +34,9 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
     let objects: Vec<(&str, &Node)> =
         objects.filter_map(|object| Some((object.text("kind")?, object))).collect();
     if !objects.iter().any(|(kind, _)| kind.ends_with("Route")) {
-        let place = Place { file: file.into(), line: 1 };
+        let position = SourcePosition { file: file.into(), line: 1 };
         return Err(Error {
-            place,
+            position,
             message: "there is no HTTPRoute or other route of the Gateway API".to_owned(),
         });
     }
@@ -47,7 +47,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
         match kind {
             "HTTPRoute" | "GRPCRoute" => rules.extend(manifests.route(kind, route)),
             "TLSRoute" | "TCPRoute" => manifests.tcp(kind, route),
-            "UDPRoute" => manifests.output.skip(&route.place, name(route), "UDP is not supported"),
+            "UDPRoute" => manifests.output.skip(&route.position, name(route), "UDP is not supported"),
             _ => {}
         }
     }
@@ -115,12 +115,12 @@ impl<'m> Manifests<'m> {
             let named =
                 || if all.len() > 1 { format!("{}-{}", name(route), at + 1) } else { name(route).to_owned() };
             let name = node.text("name").map_or_else(named, |rule| format!("{}-{rule}", name(route)));
-            let mut rule = Rule::new(&name, &node.place);
+            let mut rule = Rule::new(&name, &node.position);
             match &hosts {
                 Some(hosts) => rule.hosts.clone_from(hosts),
                 None => {
                     self.output.skip(
-                        &route.place,
+                        &route.position,
                         &name,
                         "the hosts of the route and of its listener have nothing in common",
                     );
@@ -160,13 +160,13 @@ impl<'m> Manifests<'m> {
                 backend.text("kind").filter(|kind| !matches!(*kind, "Service" | "ServiceImport"))
             {
                 rule.close(
-                    &backend.place,
+                    &backend.position,
                     format!("the backend is a `{kind}`. Name its servers in `targets`"),
                 );
             }
             if !backend.list("filters").is_empty() {
                 rule.close(
-                    &backend.place,
+                    &backend.position,
                     "filters of a single backend: use `request` and `response` of an entry in `upstreams`",
                 );
             }
@@ -199,8 +199,8 @@ impl<'m> Manifests<'m> {
             upstream["protocol"] = json!(protocol);
         }
         let text = "targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses";
-        self.output.findings.add(Effect::Step, &backend.place, text);
-        self.output.share(Kind::Upstream, service, upstream, &backend.place)
+        self.output.findings.add(Effect::Step, &backend.position, text);
+        self.output.share(Kind::Upstream, service, upstream, &backend.position)
     }
 }
 
@@ -261,7 +261,7 @@ fn condition(kind: &str, node: &Node, rule: &mut Rule) -> Condition {
     if let Path::Regex(regex) = &condition.path
         && regex::Regex::new(regex).is_err()
     {
-        rule.close(&node.place, format!("the expression `{regex}` is not supported"));
+        rule.close(&node.position, format!("the expression `{regex}` is not supported"));
         condition.path = Path::ANY;
     }
     condition

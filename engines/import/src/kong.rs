@@ -12,7 +12,7 @@ mod upstream;
 use std::collections::HashMap;
 
 use self::plugin::Plugin;
-use crate::{Error, Imported, Options, Place, node::Node, order, output::Output, rule::Rule};
+use crate::{Error, Imported, Options, SourcePosition, node::Node, order, output::Output, rule::Rule};
 
 /// The state of a translation.
 struct Kong<'k> {
@@ -32,11 +32,11 @@ struct Kong<'k> {
 /// Translates a config. See [`crate::kong()`].
 pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
-    let start = Place { file: file.into(), line: 1 };
+    let start = SourcePosition { file: file.into(), line: 1 };
     let is_config =
         |node: &&Node| ["_format_version", "services", "routes"].iter().any(|key| node.get(key).is_some());
     let root = documents.iter().find(is_config).ok_or_else(|| Error {
-        place: start,
+        position: start,
         message: "this is no config of Kong: it has neither services nor routes. Export one with \
                   `deck gateway dump` or `kong config db_export`"
             .to_owned(),

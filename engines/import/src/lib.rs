@@ -29,7 +29,7 @@ use serde_json::Value;
 pub use crate::{
     nginx::{Files, matches, nginx},
     openapi::openapi,
-    report::{Effect, Finding, Place},
+    report::{Effect, Finding, SourcePosition},
 };
 
 /// Settings of a translation.
@@ -65,10 +65,10 @@ pub struct Imported {
 
 /// The config can't be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{place}: {message}")]
+#[error("{position}: {message}")]
 pub struct Error {
     /// Where the error is.
-    pub place: Place,
+    pub position: SourcePosition,
     /// The error.
     pub message: String,
 }

@@ -16,7 +16,7 @@ mod value;
 
 pub use self::include::{Files, matches};
 use self::{scope::Scope, server::Server, syntax::Directive};
-use crate::{Effect, Error, Imported, Options, Place, order, output::Output};
+use crate::{Effect, Error, Imported, Options, SourcePosition, order, output::Output};
 
 /// The state of a translation.
 struct Nginx<'n> {
@@ -41,22 +41,22 @@ pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Re
         false => directives.clone(),
     };
     if !http.iter().any(|directive| directive.name == "server") {
-        let place = Place { file: file.into(), line: 1 };
+        let position = SourcePosition { file: file.into(), line: 1 };
         let message = "this config has no `server`. To import everything: `nginx -T > all.conf`".to_owned();
-        return Err(Error { place, message });
+        return Err(Error { position, message });
     }
     http.iter_mut().filter(|directive| directive.name == "server").for_each(server::replace_own_name);
     let mut nginx = Nginx { http: &http, files, output: Output::new(file, options) };
     for missing in http.iter().filter(|directive| directive.name == "include") {
         let text =
             format!("the file `{}` is missing. To import everything: `nginx -T > all.conf`", missing.first());
-        nginx.output.findings.add(Effect::Changed, &missing.place, text);
+        nginx.output.findings.add(Effect::Changed, &missing.position, text);
     }
     include::report_missing(&http, &mut nginx.output);
     for stream in directives.iter().filter(|directive| directive.name == "stream") {
         for server in stream.all("server") {
             let text = "TCP needs a listener on each node: see `gwctl tcp-route add`";
-            nginx.output.skip(&server.place, "stream", text);
+            nginx.output.skip(&server.position, "stream", text);
         }
     }
     nginx.report_settings();
@@ -76,7 +76,7 @@ impl Nginx<'_> {
         let proxies = scope.all("set_real_ip_from");
         if let Some(first) = proxies.first() {
             let text = "set the addresses in `set_real_ip_from` on each node: `trusted_proxies`";
-            self.output.findings.add(Effect::Step, &first.place, text);
+            self.output.findings.add(Effect::Step, &first.position, text);
         }
         let mut directives = self.http.iter().chain(self.http.iter().flat_map(|server| &server.block));
         let forwarding = directives.find(|directive| {
@@ -87,7 +87,7 @@ impl Nginx<'_> {
         });
         if let Some(forwarding) = forwarding {
             let text = "to forward headers with `_` or `.`, set on each node: `underscores_in_headers: on`";
-            self.output.findings.add(Effect::Step, &forwarding.place, text);
+            self.output.findings.add(Effect::Step, &forwarding.position, text);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use saphyr_parser::{Event, Parser, ScalarStyle};
 
-use crate::{Error, Place};
+use crate::{Error, SourcePosition};
 
 /// The maximum nesting depth.
 pub(crate) const DEPTH_MAX: usize = 100;
@@ -16,7 +16,7 @@ const VALUE_BYTES: usize = 64;
 /// A value in a file.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
-    pub(crate) place: Place,
+    pub(crate) position: SourcePosition,
     content: Content,
 }
 
@@ -37,18 +37,18 @@ impl Node {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         for event in Parser::new_from_str(text) {
             let (event, span) = event.map_err(|error| Error {
-                place: Place { file: file.into(), line: error.marker().line() },
+                position: SourcePosition { file: file.into(), line: error.marker().line() },
                 message: format!("the text is not valid YAML: {}", error.info()),
             })?;
-            let place = Place { file: builder.file.clone(), line: span.start.line() };
-            builder.add(event, &place).map_err(|message| Error { place, message })?;
+            let position = SourcePosition { file: builder.file.clone(), line: span.start.line() };
+            builder.add(event, &position).map_err(|message| Error { position, message })?;
         }
         Ok(builder.done)
     }
 
     /// A node without content, for missing values.
-    pub(crate) fn null(place: &Place) -> Self {
-        Self { place: place.clone(), content: Content::Null }
+    pub(crate) fn null(position: &SourcePosition) -> Self {
+        Self { position: position.clone(), content: Content::Null }
     }
 
     /// Returns a field of a map. Returns `None` if it is missing or null.
@@ -108,8 +108,8 @@ impl Node {
     }
 
     /// A text without quotes.
-    pub(crate) fn scalar(place: &Place, text: &str) -> Self {
-        Self { place: place.clone(), content: Content::Scalar(text.to_owned()) }
+    pub(crate) fn scalar(position: &SourcePosition, text: &str) -> Self {
+        Self { position: position.clone(), content: Content::Scalar(text.to_owned()) }
     }
 
     /// Sets a value within nested maps, which are created if they don't exist.
@@ -123,7 +123,7 @@ impl Node {
         }
         let Content::Map(fields) = &mut self.content else { return };
         let at = fields.iter().position(|(name, _)| name == key).unwrap_or_else(|| {
-            fields.push(((*key).to_owned(), Self::null(&value.place)));
+            fields.push(((*key).to_owned(), Self::null(&value.position)));
             fields.len() - 1
         });
         fields[at].1.insert(rest, value);
@@ -180,8 +180,8 @@ struct Builder {
 }
 
 impl Builder {
-    fn add(&mut self, event: Event<'_>, place: &Place) -> Result<(), String> {
-        let node = |content| Node { place: place.clone(), content };
+    fn add(&mut self, event: Event<'_>, position: &SourcePosition) -> Result<(), String> {
+        let node = |content| Node { position: position.clone(), content };
         let open = |content, anchor| Open { node: node(content), key: None, anchor };
         match event {
             Event::Scalar(text, style, anchor, _) => {
@@ -272,10 +272,10 @@ mod tests {
         let nodes = parse("a: 1\nb:\n  - c: no\n  - {d: 'no'}\n---\ne: ~\n").unwrap();
         assert_eq!(nodes.len(), 2);
         let items = nodes[0].list("b");
-        assert_eq!((items[0].place.line, items[1].place.line), (3, 4));
+        assert_eq!((items[0].position.line, items[1].position.line), (3, 4));
         assert_eq!((items[0].flag("c"), nodes[0].number("a")), (Some(false), Some(1)));
-        assert!(nodes[1].get("e").is_none() && nodes[1].place.line == 6);
-        assert_eq!(parse("a: 1\nb: [").unwrap_err().place.line, 3);
+        assert!(nodes[1].get("e").is_none() && nodes[1].position.line == 6);
+        assert_eq!(parse("a: 1\nb: [").unwrap_err().position.line, 3);
         assert_eq!(parse("{\"a\": {\"b\": [1, true]}}").unwrap()[0].at(&["a"]).unwrap().list("b").len(), 2);
     }
 

@@ -4,7 +4,7 @@ use model::{Kind, Name};
 use serde_json::json;
 
 use crate::{
-    Error, Imported, Options, Place,
+    Error, Imported, Options, SourcePosition,
     address::Address,
     host,
     node::Node,
@@ -28,7 +28,7 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
     let documents = Node::parse(file, text)?;
     let is_api = |node: &&Node| node.get("openapi").is_some() || node.get("swagger").is_some();
     let root = documents.iter().find(is_api).ok_or_else(|| Error {
-        place: Place { file: file.into(), line: 1 },
+        position: SourcePosition { file: file.into(), line: 1 },
         message: "this is no OpenAPI document: it has no field `openapi`".to_owned(),
     })?;
     let mut output = Output::new(file, options);
@@ -43,7 +43,7 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
         if methods.is_empty() {
             if item.get("$ref").is_some() {
                 output.skip(
-                    &item.place,
+                    &item.position,
                     template,
                     "the path is in another file. Combine them before the import",
                 );
@@ -57,7 +57,7 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
             [method] => operation(method).unwrap_or(template),
             _ => template,
         };
-        let mut rule = Rule::new(if text::name(name).is_empty() { "root" } else { name }, &item.place);
+        let mut rule = Rule::new(if text::name(name).is_empty() { "root" } else { name }, &item.position);
         rule.is_draft = true;
         rule.treatment.action.insert("upstream".to_owned(), json!(upstream.as_str()));
         for server in &own {
@@ -121,7 +121,7 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
             Some(server) => servers.push(server),
             None => {
                 let text = format!("the URL `{url}` can't be read, so its host is missing in `hosts`");
-                output.findings.add(Effect::Changed, &server.place, text);
+                output.findings.add(Effect::Changed, &server.position, text);
             }
         }
     }
@@ -135,8 +135,8 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
 fn condition(template: &str, rule: &mut Rule) -> Path {
     if !template.contains('{') {
         if !path::is_normal(template) {
-            let place = rule.place.clone();
-            rule.close(&place, format!("no request has the path `{template}` after it was normalised"));
+            let position = rule.position.clone();
+            rule.close(&position, format!("no request has the path `{template}` after it was normalised"));
         }
         return Path::Exact(template.to_owned());
     }
@@ -193,7 +193,7 @@ fn report_security(root: &Node, output: &mut Output) {
             "the API expects credentials (`{name}`). The upstream still has to check them, unless you add a policy such \
              as {policy}"
         );
-        output.findings.add(Effect::Step, &scheme.place, text);
+        output.findings.add(Effect::Step, &scheme.position, text);
     }
 }
 
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn variables_can_be_parts_of_segments() {
-        let mut rule = Rule::new("a", &Place { file: "a".into(), line: 1 });
+        let mut rule = Rule::new("a", &SourcePosition { file: "a".into(), line: 1 });
         for (template, want) in [
             ("/a", Path::Exact("/a".into())),
             ("/a/{user-id}/b", Path::Template("/a/{user_id}/b".into())),

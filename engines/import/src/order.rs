@@ -16,7 +16,7 @@ use crate::{
     host,
     output::Output,
     path::Path,
-    report::{Effect, Findings},
+    report::{Effect, Report},
     rule::{Condition, Rewrite, Rule},
     text,
 };
@@ -61,8 +61,8 @@ fn merge(rules: Vec<Rule>) -> Vec<Rule> {
     let mut merged: Vec<Rule> = Vec::new();
     for rule in rules {
         let is_same = |other: &&mut Rule| {
-            (&other.name, &other.place, &other.hosts, &other.refused)
-                == (&rule.name, &rule.place, &rule.hosts, &rule.refused)
+            (&other.name, &other.position, &other.hosts, &other.refused)
+                == (&rule.name, &rule.position, &rule.hosts, &rule.refused)
                 && other.problems == rule.problems
                 && other.treatment == rule.treatment
         };
@@ -140,7 +140,7 @@ impl Conflict {
         format!("{} {} {} {} {one:?} {other:?}", rules[self.winner].rank, self.loser, self.host, self.by_host)
     }
 
-    fn solve(&self, rules: &mut Vec<Rule>, findings: &mut Findings) {
+    fn solve(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
         let (winner, loser) = self.conditions(rules);
         let (winner, loser) = (winner.clone(), loser.clone());
         if self.by_host {
@@ -196,7 +196,7 @@ impl Conflict {
     }
 
     /// Removes a condition of the loser, because the winner takes all of its requests at this host.
-    fn remove(&self, rules: &mut Vec<Rule>, findings: &mut Findings) {
+    fn remove(&self, rules: &mut Vec<Rule>, findings: &mut Report) {
         let condition = rules[self.loser].conditions.remove(self.conditions.1);
         let (winner, loser) = (&rules[self.winner], &rules[self.loser]);
         let mut rest = Rule { conditions: vec![condition], ..loser.clone() };
@@ -209,12 +209,12 @@ impl Conflict {
                 "`{}` got no requests, because `{}` took them. It is left out",
                 loser.name, winner.name
             );
-            findings.add(Effect::Changed, &loser.place, text);
+            findings.add(Effect::Changed, &loser.position, text);
         }
     }
 
     /// Lets the losing route refuse the requests of the winner.
-    fn refuse(&self, rules: &mut [Rule], winner: &Condition, findings: &mut Findings) {
+    fn refuse(&self, rules: &mut [Rule], winner: &Condition, findings: &mut Report) {
         let expression = winner.to_expression();
         let name = rules[self.winner].name.clone();
         let loser = &mut rules[self.loser];
@@ -224,7 +224,7 @@ impl Conflict {
                 "some requests for `{}` are below the path of `{}`, which Phalanx prefers. They get 403",
                 name, loser.name
             );
-            findings.add(Effect::Changed, &loser.place, text);
+            findings.add(Effect::Changed, &loser.position, text);
         }
     }
 }

@@ -9,8 +9,8 @@ use model::{Change, Config, Kind, Name, Op, Revision, check, document};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Imported, Options, Place,
-    report::{Effect, Findings},
+    Imported, Options, SourcePosition,
+    report::{Effect, Report},
     rule::Rule,
     text,
 };
@@ -34,7 +34,7 @@ pub(crate) struct Output {
     objects: BTreeMap<(Kind, String), Object>,
     /// The names of groups and consumers, by their names in the old config.
     names: BTreeMap<(Kind, String), String>,
-    pub(crate) findings: Findings,
+    pub(crate) findings: Report,
     routes: usize,
     closed: usize,
     /// The lines of the script with credentials.
@@ -51,7 +51,7 @@ impl Output {
             options: options.clone(),
             objects: BTreeMap::new(),
             names: BTreeMap::new(),
-            findings: Findings::default(),
+            findings: Report::default(),
             routes: 0,
             closed: 0,
             script: Vec::new(),
@@ -78,20 +78,26 @@ impl Output {
     }
 
     /// Adds a TCP route, which counts as a route.
-    pub(crate) fn add_tcp_route(&mut self, wish: &str, value: Value, place: &Place) {
+    pub(crate) fn add_tcp_route(&mut self, wish: &str, value: Value, position: &SourcePosition) {
         self.routes += 1;
-        self.add(Kind::TcpRoute, wish, value, vec![place.to_string()]);
+        self.add(Kind::TcpRoute, wish, value, vec![position.to_string()]);
     }
 
     /// Adds an object unless there is an equal one with the same or a numbered name. Returns its name.
-    pub(crate) fn share(&mut self, kind: Kind, wish: &str, value: Value, place: &Place) -> String {
+    pub(crate) fn share(
+        &mut self,
+        kind: Kind,
+        wish: &str,
+        value: Value,
+        position: &SourcePosition,
+    ) -> String {
         let start = text::name(wish);
         let same = |((of, name), object): &(&(Kind, String), &Object)| {
             *of == kind && name.starts_with(&start) && object.value == value
         };
         match self.objects.iter().find(same) {
             Some(((_, name), _)) => name.clone(),
-            None => self.add(kind, wish, value, vec![place.to_string()]),
+            None => self.add(kind, wish, value, vec![position.to_string()]),
         }
     }
 
@@ -157,11 +163,11 @@ impl Output {
     }
 
     /// Adds a command that lets the cluster order a certificate for these hosts.
-    pub(crate) fn order_certificate(&mut self, hosts: &[String], place: &Place) {
+    pub(crate) fn order_certificate(&mut self, hosts: &[String], position: &SourcePosition) {
         if hosts.is_empty() || hosts.iter().any(|host| host.contains('*')) {
             let text =
                 "certificates by ACME need hosts without wildcards: see `gwctl certificate add --help`";
-            return self.findings.add(Effect::Step, place, text);
+            return self.findings.add(Effect::Step, position, text);
         }
         let options: String = hosts.iter().map(|host| format!(" --host {}", text::shell(host))).collect();
         self.set_certificate(&hosts[0], &format!(" --acme{options}"));
@@ -185,18 +191,18 @@ impl Output {
     pub(crate) fn finish(mut self) -> Imported {
         let value = self.value();
         for violation in self.violations(&value) {
-            let place = self.place_of(&violation.path);
+            let position = self.position_of(&violation.path);
             let text = format!("`gwctl apply` refuses {violation}");
-            self.findings.add(Effect::Invalid, &place, text);
+            self.findings.add(Effect::Invalid, &position, text);
         }
         let count = self.script.iter().filter(|command| command.starts_with("gwctl ")).count();
         if count > 0 {
-            let place = Place { file: self.file.as_str().into(), line: 1 };
+            let position = SourcePosition { file: self.file.as_str().into(), line: 1 };
             let text = format!(
                 "keys and certificates ({count}) are not part of the document: write them to a script with \
                  `--credentials FILE`, and run it after `gwctl apply`"
             );
-            self.findings.add(Effect::Step, &place, text);
+            self.findings.add(Effect::Step, &position, text);
         }
         let findings = std::mem::take(&mut self.findings).into_sorted();
         let mut document = String::new();
@@ -251,18 +257,18 @@ impl Output {
     }
 
     /// Returns the line from which an object comes.
-    fn place_of(&self, path: &str) -> Place {
+    fn position_of(&self, path: &str) -> SourcePosition {
         let objects = self.objects.iter().filter(|((kind, name), _)| {
             let object = format!("{}.{name}", kind.plural());
             path.strip_prefix(&object)
                 .is_some_and(|rest| !rest.starts_with(|char: char| char.is_alphanumeric()))
         });
         let comment = objects.filter_map(|(_, object)| object.comments.first()).next_back();
-        let place = comment.and_then(|comment| {
+        let position = comment.and_then(|comment| {
             let (file, line) = comment.rsplit_once(':')?;
-            Some(Place { file: file.into(), line: line.parse().ok()? })
+            Some(SourcePosition { file: file.into(), line: line.parse().ok()? })
         });
-        place.unwrap_or_else(|| Place { file: self.file.as_str().into(), line: 1 })
+        position.unwrap_or_else(|| SourcePosition { file: self.file.as_str().into(), line: 1 })
     }
 }
 

@@ -4,14 +4,14 @@ use std::{fmt, sync::Arc};
 
 /// A line of a file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SourcePosition {
     /// The name of the file.
     pub file: Arc<str>,
     /// The number of the line, from 1.
     pub line: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for SourcePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }
@@ -40,56 +40,56 @@ pub struct Finding {
     /// The part without an equivalent, the reason, and the nearest way to do it by hand.
     pub text: String,
     /// The lines in the old config.
-    pub places: Vec<Place>,
+    pub positions: Vec<SourcePosition>,
     /// The names of the closed or missing routes.
     pub routes: Vec<String>,
 }
 
 /// Collects findings. Equal ones are reported once, with all their places.
 #[derive(Debug, Default)]
-pub(crate) struct Findings(Vec<Finding>);
+pub(crate) struct Report(Vec<Finding>);
 
-impl Findings {
-    pub(crate) fn add(&mut self, effect: Effect, place: &Place, text: impl Into<String>) {
-        self.entry(effect, place, text.into());
+impl Report {
+    pub(crate) fn add(&mut self, effect: Effect, position: &SourcePosition, text: impl Into<String>) {
+        self.entry(effect, position, text.into());
     }
 
     /// Reports that a route is closed or missing.
-    pub(crate) fn add_route(&mut self, effect: Effect, place: &Place, text: &str, route: &str) {
-        let routes = &mut self.entry(effect, place, text.to_owned()).routes;
+    pub(crate) fn add_route(&mut self, effect: Effect, position: &SourcePosition, text: &str, route: &str) {
+        let routes = &mut self.entry(effect, position, text.to_owned()).routes;
         if !routes.iter().any(|name| name == route) {
             routes.push(route.to_owned());
         }
     }
 
-    fn entry(&mut self, effect: Effect, place: &Place, text: String) -> &mut Finding {
+    fn entry(&mut self, effect: Effect, position: &SourcePosition, text: String) -> &mut Finding {
         let same = |finding: &Finding| finding.effect == effect && finding.text == text;
         let at = self.0.iter().position(same).unwrap_or_else(|| {
-            self.0.push(Finding { effect, text, places: Vec::new(), routes: Vec::new() });
+            self.0.push(Finding { effect, text, positions: Vec::new(), routes: Vec::new() });
             self.0.len() - 1
         });
         let finding = &mut self.0[at];
-        if !finding.places.contains(place) {
-            finding.places.push(place.clone());
+        if !finding.positions.contains(position) {
+            finding.positions.push(position.clone());
         }
         finding
     }
 
     /// Returns the findings by their importance, and then by their first place.
     pub(crate) fn into_sorted(mut self) -> Vec<Finding> {
-        self.0.iter_mut().for_each(|finding| finding.places.sort());
-        self.0.sort_by(|one, other| (one.effect, &one.places).cmp(&(other.effect, &other.places)));
+        self.0.iter_mut().for_each(|finding| finding.positions.sort());
+        self.0.sort_by(|one, other| (one.effect, &one.positions).cmp(&(other.effect, &other.positions)));
         self.0
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(first) = self.places.first() {
+        if let Some(first) = self.positions.first() {
             write!(f, "{first}: ")?;
         }
         write!(f, "{}", self.text)?;
-        match self.places.len() {
+        match self.positions.len() {
             0 | 1 => Ok(()),
             2 => f.write_str(" (and in another place)"),
             count => write!(f, " (and in {} other places)", count - 1),

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::{Place, host, path::Path, text::literal};
+use crate::{SourcePosition, host, path::Path, text::literal};
 
 /// A route of another gateway.
 #[derive(Debug, Clone)]
 pub(crate) struct Rule {
     /// The name that the route gets, unless another route has it.
     pub(crate) name: String,
-    pub(crate) place: Place,
+    pub(crate) position: SourcePosition,
     /// The old gateway prefers rules with a lower rank. [`crate::order`] sets it.
     pub(crate) rank: usize,
     /// Host patterns. Empty for all hosts.
@@ -37,7 +37,7 @@ pub(crate) struct Rule {
 /// A reason why a route is closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
-    pub(crate) place: Place,
+    pub(crate) position: SourcePosition,
     pub(crate) text: String,
     /// True if the old gateway would not solve it, because it would see the address of Phalanx in
     /// place of the client's.
@@ -103,10 +103,10 @@ impl Treatment {
 
 impl Rule {
     /// Creates a route for all requests.
-    pub(crate) fn new(name: &str, place: &Place) -> Self {
+    pub(crate) fn new(name: &str, position: &SourcePosition) -> Self {
         Self {
             name: name.to_owned(),
-            place: place.clone(),
+            position: position.clone(),
             rank: 0,
             hosts: Vec::new(),
             conditions: Vec::new(),
@@ -121,13 +121,13 @@ impl Rule {
     }
 
     /// Closes the route until the user has solved a problem.
-    pub(crate) fn close(&mut self, place: &Place, text: impl Into<String>) {
-        self.problems.push(Problem { place: place.clone(), text: text.into(), needs_client: false });
+    pub(crate) fn close(&mut self, position: &SourcePosition, text: impl Into<String>) {
+        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client: false });
     }
 
     /// Closes the route, also if there is an old gateway.
-    pub(crate) fn close_fully(&mut self, place: &Place, text: impl Into<String>) {
-        self.problems.push(Problem { place: place.clone(), text: text.into(), needs_client: true });
+    pub(crate) fn close_fully(&mut self, position: &SourcePosition, text: impl Into<String>) {
+        self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client: true });
     }
 
     /// The host patterns, with one for all hosts if there are none.
@@ -190,18 +190,18 @@ impl Condition {
             let methods: Vec<String> = self.methods.iter().map(|method| literal(method)).collect();
             parts.push(format!("request.method in [{}]", methods.join(", ")));
         }
-        for (place, values) in [("headers", &self.headers), ("query", &self.query)] {
+        for (position, values) in [("headers", &self.headers), ("query", &self.query)] {
             for (name, value) in values {
                 let name =
-                    literal(&if place == "headers" { name.to_ascii_lowercase() } else { name.clone() });
-                let actual = format!("request.{place}[?{name}].orValue('')");
+                    literal(&if position == "headers" { name.to_ascii_lowercase() } else { name.clone() });
+                let actual = format!("request.{position}[?{name}].orValue('')");
                 parts.push(match (value["exact"].as_str(), value["regex"].as_str()) {
                     (Some(text), _) => format!("{actual} == {}", literal(text)),
                     (_, Some(pattern)) => {
                         format!("{actual}.matches({})", literal(&format!("^(?:{pattern})$")))
                     }
-                    _ if value["present"] == false => format!("!({name} in request.{place})"),
-                    _ => format!("{name} in request.{place}"),
+                    _ if value["present"] == false => format!("!({name} in request.{position})"),
+                    _ => format!("{name} in request.{position}"),
                 });
             }
         }

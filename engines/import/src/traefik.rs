@@ -9,7 +9,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Effect, Error, Imported, Options, Place,
+    Effect, Error, Imported, Options, SourcePosition,
     address::Address,
     node::Node,
     order,
@@ -38,8 +38,8 @@ struct Traefik<'t> {
 /// Translates a config. See [`crate::traefik()`].
 pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
-    let place = Place { file: file.into(), line: 1 };
-    let (mut http, mut tls) = (Node::null(&place), Node::null(&place));
+    let position = SourcePosition { file: file.into(), line: 1 };
+    let (mut http, mut tls) = (Node::null(&position), Node::null(&position));
     let mut output = Output::new(file, options);
     for document in documents {
         labels::read(&document, &mut http, &mut output);
@@ -50,7 +50,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
             }
         }
         for routers in ["tcp", "udp"].iter().filter_map(|&kind| document.at(&[kind, "routers"])) {
-            routers.fields().for_each(|(name, router)| output.skip(&router.place, name, TCP_ADVICE));
+            routers.fields().for_each(|(name, router)| output.skip(&router.position, name, TCP_ADVICE));
         }
         for files in document.get("tls").into_iter().flat_map(|tls| tls.list("certificates")) {
             if let (Some(chain), Some(key)) = (files.text("certfile"), files.text("keyfile")) {
@@ -60,7 +60,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
     }
     if http.get("routers").is_none() {
         let message = "this config has no routers in `http`, and no labels of Traefik".to_owned();
-        return Err(Error { place, message });
+        return Err(Error { position, message });
     }
     let http = http.with_lower_keys();
     let mut traefik = Traefik { http: &http, tls: &tls, output };
@@ -72,7 +72,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
         if has_public && !is_public(router) {
             let text =
                 "this router has an entry point of its own. To publish it, give it a host and a policy `ip`";
-            traefik.output.skip(&router.place, name, text);
+            traefik.output.skip(&router.position, name, text);
             continue;
         }
         let length = router.text("rule").map_or(0, str::len);
@@ -114,14 +114,14 @@ fn texts(node: &Node, key: &str) -> Vec<String> {
 impl Traefik<'_> {
     /// Returns a rule for each alternative of a router that has hosts of its own.
     fn router(&mut self, name: &str, router: &Node, has_plain: bool) -> Vec<Rule> {
-        let mut base = Rule::new(name, &router.place);
+        let mut base = Rule::new(name, &router.position);
         let alternatives = match rule::parse(router.text("rule").unwrap_or_default()) {
             Ok(alternatives) => alternatives,
             Err(part) => {
                 let text = format!(
                     "{part} in the rule of the router has no equivalent. Replace variables, or write the rule without it"
                 );
-                self.output.skip(&router.place, name, &text);
+                self.output.skip(&router.position, name, &text);
                 return Vec::new();
             }
         };
@@ -141,24 +141,24 @@ impl Traefik<'_> {
             let mut rule = Rule { hosts: alternative.hosts, is_extra: !rules.is_empty(), ..base.clone() };
             rule.conditions = vec![condition];
             if router.at(&["tls", "certresolver"]).is_some() {
-                self.output.order_certificate(&rule.hosts, &router.place);
+                self.output.order_certificate(&rule.hosts, &router.position);
             }
             for path in alternative.excluded {
                 rule.refused.extend(path.to_expression());
                 rule.excluded.push(path);
                 let text = "paths that the rule excludes with `!` get 403, unless a route names them";
-                self.output.findings.add(Effect::Changed, &router.place, text);
+                self.output.findings.add(Effect::Changed, &router.position, text);
             }
             if !alternative.addresses.is_empty() {
                 let text = "`ClientIP` in the rule of the router: use the policy `ip`";
-                rule.close_fully(&router.place, text);
+                rule.close_fully(&router.position, text);
             }
             if let Some(service) = router.text("service") {
                 self.service(service, &mut rule);
             }
             self.apply(texts(router, "middlewares"), &mut rule);
             if rule.treatment.action.is_empty() && rule.problems.is_empty() {
-                rule.close(&router.place, "the router has no service");
+                rule.close(&router.position, "the router has no service");
             }
             rules.push(rule);
         }
@@ -172,11 +172,11 @@ impl Traefik<'_> {
         let advice = "For client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
         match self.tls.at(&["options", &name]) {
             Some(options) if is_tls(router) && options.get("clientauth").is_some() => {
-                rule.close_fully(&options.place, format!("the TLS options have `clientAuth`. {advice}"));
+                rule.close_fully(&options.position, format!("the TLS options have `clientAuth`. {advice}"));
             }
             None if name != "default" => {
                 rule.close_fully(
-                    &router.place,
+                    &router.position,
                     format!("the TLS options `{name}` are in another file. {advice}"),
                 );
             }
@@ -189,13 +189,13 @@ impl Traefik<'_> {
         let plain = name.split('@').next().unwrap_or(name).to_ascii_lowercase();
         if name.ends_with("@internal") {
             if plain != "noop" {
-                rule.close(&rule.place.clone(), format!("`{name}` is a part of Traefik itself"));
+                rule.close(&rule.position.clone(), format!("`{name}` is a part of Traefik itself"));
             }
             return;
         }
         let Some(service) = self.http.at(&["services", &plain]).cloned() else {
             return rule.close(
-                &rule.place.clone(),
+                &rule.position.clone(),
                 format!("the service `{name}` is in another file. Import both together"),
             );
         };
@@ -208,7 +208,10 @@ impl Traefik<'_> {
             });
             let parts: Vec<_> = parts.collect();
             if parts.len() < weighted.list("services").len() {
-                rule.close(&weighted.place, "a part of the service is in another file. Import both together");
+                rule.close(
+                    &weighted.position,
+                    "a part of the service is in another file. Import both together",
+                );
             }
             let upstreams: Vec<Value> = parts
                 .iter()
@@ -226,7 +229,7 @@ impl Traefik<'_> {
     fn upstream(&mut self, name: &str, service: &Node, rule: &mut Rule) -> Option<String> {
         let Some(balancer) = service.get("loadbalancer") else {
             rule.close(
-                &service.place,
+                &service.position,
                 "this kind of service: use `mirror` of a route, or `priority` of targets",
             );
             return None;
@@ -237,7 +240,7 @@ impl Traefik<'_> {
         let Some(first) = addresses.first().filter(|_| addresses.len() == balancer.list("servers").len())
         else {
             rule.close(
-                &balancer.place,
+                &balancer.position,
                 "the `url` of a server can't be read. Replace variables before the import",
             );
             return None;
@@ -276,8 +279,11 @@ impl Traefik<'_> {
         }
         // Without this option, Traefik ignores the path in a URL.
         if balancer.list("servers").iter().any(|server| server.flag("preservepath") == Some(true)) {
-            rule.close(&balancer.place, "`preservePath` has no equivalent. Use `request.path` of the route");
+            rule.close(
+                &balancer.position,
+                "`preservePath` has no equivalent. Use `request.path` of the route",
+            );
         }
-        Some(self.output.share(Kind::Upstream, name, Value::Object(upstream), &service.place))
+        Some(self.output.share(Kind::Upstream, name, Value::Object(upstream), &service.position))
     }
 }

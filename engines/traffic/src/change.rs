@@ -10,7 +10,7 @@ mod tests;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use self::part::Part;
-use crate::{Counts, Figures, Summary, histogram::BUCKETS_IN_DOUBLE};
+use crate::{Counts, RequestStats, Summary, histogram::BUCKETS_IN_DOUBLE};
 
 /// The smallest rise of the share of errors that counts.
 const POINT: f64 = 0.01;
@@ -48,11 +48,11 @@ enum Fault {
 }
 
 impl Fault {
-    fn part(self, figures: &Figures) -> Part {
+    fn part(self, stats: &RequestStats) -> Part {
         match self {
-            Self::Error => Part { bad: figures.tally.errors, all: figures.tally.requests },
+            Self::Error => Part { bad: stats.tally.errors, all: stats.tally.requests },
             Self::SlowFrom(bucket) => {
-                Part { bad: figures.durations.count_from(bucket), all: figures.durations.count() }
+                Part { bad: stats.durations.count_from(bucket), all: stats.durations.count() }
             }
         }
     }
@@ -61,7 +61,7 @@ impl Fault {
 /// A change for the worse, the requests that show it, and by how many standard deviations.
 type Finding = (Worse, Fault, f64);
 
-fn more_errors(before: &Figures, after: &Figures) -> Option<Finding> {
+fn more_errors(before: &RequestStats, after: &RequestStats) -> Option<Finding> {
     let (before, after) = (Fault::Error.part(before), Fault::Error.part(after));
     let deviations = after.deviations_above(before);
     let (from, to) = (before.share(), after.share());
@@ -74,17 +74,17 @@ fn more_errors(before: &Figures, after: &Figures) -> Option<Finding> {
 
 /// Compares the durations in several spans with the durations before. They must have doubled in
 /// each span.
-fn slower(before: &Figures, after: &[&Figures]) -> Option<Finding> {
+fn slower(before: &RequestStats, after: &[&RequestStats]) -> Option<Finding> {
     let usual = before.durations.percentile_bucket(99)?;
     let fault = Fault::SlowFrom(usual + BUCKETS_IN_DOUBLE);
     let mut all = crate::Histogram::default();
     let mut slow = Part::default();
-    for figures in after {
-        if figures.durations.percentile_bucket(99)? < usual + BUCKETS_IN_DOUBLE {
+    for stats in after {
+        if stats.durations.percentile_bucket(99)? < usual + BUCKETS_IN_DOUBLE {
             return None;
         }
-        all.merge(&figures.durations);
-        slow += fault.part(figures);
+        all.merge(&stats.durations);
+        slow += fault.part(stats);
     }
     let deviations = slow.deviations_above(fault.part(before));
     let worse = Worse::Slower { from_us: before.durations.percentile(99)?, to_us: all.percentile(99)? };
@@ -92,7 +92,7 @@ fn slower(before: &Figures, after: &[&Figures]) -> Option<Finding> {
 }
 
 /// Returns whether a route has become worse: see [`find_changes`].
-fn find_change(hour: &Figures, earlier: &Figures, last: &Figures) -> Option<Finding> {
+fn find_change(hour: &RequestStats, earlier: &RequestStats, last: &RequestStats) -> Option<Finding> {
     more_errors(hour, last).or_else(|| slower(hour, &[earlier, last]))
 }
 
@@ -104,7 +104,7 @@ fn find_change(hour: &Figures, earlier: &Figures, last: &Figures) -> Option<Find
 /// minutes.
 #[must_use]
 pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace> {
-    let none = Figures::default();
+    let none = RequestStats::default();
     let mut found: Vec<(f64, Trace)> = Vec::new();
     for (route, now) in last.routes.iter() {
         let Some(before) = hour.route(route) else { continue };
@@ -125,7 +125,7 @@ pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace
 pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace> {
     let mut found: Vec<(u64, Trace)> = Vec::new();
     for (route, now) in last.routes.iter() {
-        let part = |counts: &Counts| counts.route(route).map(|figures| Fault::Error.part(figures));
+        let part = |counts: &Counts| counts.route(route).map(|stats| Fault::Error.part(stats));
         let (before, now) = (part(hour).unwrap_or_default(), Fault::Error.part(now));
         let mut all = before;
         all += part(earlier).unwrap_or_default();
@@ -185,11 +185,11 @@ impl Trace {
     pub fn add(&mut self, summary: &Summary) {
         let mut rows = summary.routes.iter().flat_map(|routes| routes.rows());
         if let Some((_, row)) = rows.find(|(name, _)| *name == self.route) {
-            let mut figures = Figures::default();
-            row.add_to(&mut figures, &[]);
+            let mut stats = RequestStats::default();
+            row.add_to(&mut stats, &[]);
             let (to_s, part) = self.steps.entry(summary.from_s).or_default();
             *to_s = summary.to_s.max(*to_s);
-            *part += self.fault.part(&figures);
+            *part += self.fault.part(&stats);
         }
     }
 
@@ -259,9 +259,9 @@ pub struct Side {
     pub p99_us: Option<f64>,
 }
 
-impl From<&Figures> for Side {
-    fn from(figures: &Figures) -> Self {
-        let Figures { tally, durations, .. } = figures;
+impl From<&RequestStats> for Side {
+    fn from(stats: &RequestStats) -> Self {
+        let RequestStats { tally, durations, .. } = stats;
         Self { requests: tally.requests, errors: tally.errors, p99_us: durations.percentile(99) }
     }
 }
@@ -270,7 +270,7 @@ impl From<&Figures> for Side {
 /// worse first, and then the busiest.
 #[must_use]
 pub fn compare(before: &Counts, after: &Counts) -> Vec<Comparison> {
-    let none = Figures::default();
+    let none = RequestStats::default();
     let gone = before.routes.iter().filter(|(route, _)| after.route(route).is_none());
     let mut all: Vec<Comparison> = after
         .routes

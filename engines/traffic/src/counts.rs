@@ -3,18 +3,18 @@
 use ahash::HashMap;
 
 use crate::{
-    Figures, ROWS_MAX, Record, Sampled, Tally, Totals,
+    ROWS_MAX, Record, RequestStats, Sampled, Tally, Totals,
     epoch::{ByKind, Epoch, IdMap},
-    figures::{Caller, Sums, Target},
     histogram,
     names::{Names, OTHERS_ID, Table},
+    stats::{Caller, Sums, Target},
 };
 
 /// The traffic of some time, by route, consumer and target. The memory is limited by [`ROWS_MAX`].
 #[derive(Debug, Clone, Default)]
 pub struct Counts {
     pub(crate) totals: Totals,
-    pub(crate) routes: Table<Figures>,
+    pub(crate) routes: Table<RequestStats>,
     pub(crate) consumers: Names,
     /// By the ids of the route and the consumer.
     pub(crate) callers: HashMap<(u32, u32), Caller>,
@@ -70,7 +70,7 @@ impl Counts {
     /// Counts a request whose code has this id.
     pub(crate) fn count_with_code(&mut self, record: &Record, code: u32) {
         let (tally, bucket) = (Tally::from(record), histogram::bucket(record.duration_us));
-        self.totals.figures.count(&tally, bucket, record.status, code);
+        self.totals.stats.count(&tally, bucket, record.status, code);
         let route = self.routes.names.known(record.route);
         self.routes.row(route).count(&tally, bucket, record.status, code);
         let caller = Caller { tally, last_s: record.ended_ms / 1_000 };
@@ -83,9 +83,9 @@ impl Counts {
         self.totals.merge(&other.totals, &codes);
         self.sampled.merge(&other.sampled);
         let routes: Vec<u32> = other.routes.names.iter().map(|name| self.routes.id(name)).collect();
-        for (route, (_, figures)) in routes.iter().zip(other.routes.iter()) {
-            if figures.tally.requests > 0 {
-                self.routes.row(*route).merge_with(figures, &codes);
+        for (route, (_, stats)) in routes.iter().zip(other.routes.iter()) {
+            if stats.tally.requests > 0 {
+                self.routes.row(*route).merge_with(stats, &codes);
             }
         }
         let consumers: Vec<u32> = other.consumers.iter().map(|name| self.consumers.id(name)).collect();
@@ -119,7 +119,7 @@ impl Counts {
 
     /// The figures of a route. `None` if it had no requests.
     #[must_use]
-    pub fn route(&self, name: &str) -> Option<&Figures> {
-        self.routes.find(name).filter(|figures| figures.tally.requests > 0)
+    pub fn route(&self, name: &str) -> Option<&RequestStats> {
+        self.routes.find(name).filter(|stats| stats.tally.requests > 0)
     }
 }

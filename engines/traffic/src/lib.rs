@@ -28,7 +28,6 @@
 mod change;
 mod counts;
 mod epoch;
-mod figures;
 mod frequent;
 mod histogram;
 mod names;
@@ -36,18 +35,19 @@ pub mod otlp;
 mod query;
 mod record;
 mod recorder;
+mod stats;
 mod summary;
 
 pub use change::{Cause, Comparison, Side, Start, Trace, Worse, compare, find_changes, find_suspects};
 pub use counts::Counts;
 pub use epoch::Epoch;
-pub use figures::{Figures, Tally, Totals};
 pub use frequent::{Frequent, Sampled, path_shape};
 pub use histogram::Histogram;
 pub use names::{NONE, OTHERS, TARGET_ERROR};
 pub use query::{Answer, Busiest, By, Columns, Quantiles, Query, QueryError, Row, Sum};
 pub use record::Record;
 pub use recorder::{Batch, Recorder};
+pub use stats::{RequestStats, Tally, Totals};
 pub use summary::{InvalidSummary, Parts, Summary};
 
 /// The most rows of one kind that [`Counts`] adds up, such as pairs of route and consumer. Further

@@ -115,7 +115,7 @@ impl Sum {
     /// Adds a summary of this node.
     pub fn add(&mut self, node: &str, summary: &Summary) {
         self.counts.add(summary);
-        let codes = summary.totals.figures.code_ids(&mut self.counts.codes);
+        let codes = summary.totals.stats.code_ids(&mut self.counts.codes);
         let id = self.nodes.id(node);
         summary.totals.add_to(self.nodes.row(id), &codes);
     }

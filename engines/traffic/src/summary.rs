@@ -120,7 +120,7 @@ impl Summary {
     /// The number of all requests.
     #[must_use]
     pub fn requests(&self) -> u64 {
-        self.totals.figures.tallies.row(0).requests
+        self.totals.stats.tallies.row(0).requests
     }
 
     /// The size of the parts without compression, in bytes. They need up to eight times as much memory.

@@ -38,7 +38,7 @@ pub(crate) enum Source<'s, 'j> {
 }
 
 /// The indexes of the fields of a message that the request has named, each with whether it has a value.
-type Seen = Vec<(usize, bool)>;
+type SeenFields = Vec<(usize, bool)>;
 
 /// Converts the messages of one request.
 pub(crate) struct Encoder<'e, 'b> {
@@ -62,7 +62,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         parameters: &Parameters,
     ) -> Result {
         self.output.spend(VALUE_WORK)?;
-        let mut seen = Seen::new();
+        let mut seen = SeenFields::new();
         match (source, part) {
             (Source::None, _) => {}
             (Source::Json(token, json), None) => return self.content(message, token, json, parameters),
@@ -115,7 +115,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         parameters: &Parameters,
         mut has_type: bool,
     ) -> Result {
-        let mut seen = Seen::new();
+        let mut seen = SeenFields::new();
         while let Some((name, token)) = self.next_member(json)? {
             if has_type && name == well_known::TYPE && matches!(token, Token::Text(_)) {
                 has_type = false;
@@ -148,7 +148,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         token: Token<'_>,
         json: &mut Tokens<'_>,
         parameters: &Parameters,
-        seen: &mut Seen,
+        seen: &mut SeenFields,
     ) -> Result {
         let (field, own) = (&message.fields[index], parameters.fields.get(&index));
         let is_value = |message: &Message| message.form == Form::Value;
@@ -176,7 +176,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Records that the request names a field. Refuses a second value for the field or for its `oneof`.
-    fn see(&mut self, message: &Message, index: usize, has_value: bool, seen: &mut Seen) -> Result {
+    fn see(&mut self, message: &Message, index: usize, has_value: bool, seen: &mut SeenFields) -> Result {
         self.output.spend(seen.len())?;
         let oneof = message.fields[index].oneof.filter(|_| has_value);
         for &(other, other_has_value) in seen.iter() {
@@ -193,7 +193,12 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Appends the parameters for the fields that the body has not named.
-    fn unseen_parameters(&mut self, message: &Message, parameters: &Parameters, seen: &mut Seen) -> Result {
+    fn unseen_parameters(
+        &mut self,
+        message: &Message,
+        parameters: &Parameters,
+        seen: &mut SeenFields,
+    ) -> Result {
         for (&index, own) in &parameters.fields {
             if seen.iter().all(|(other, _)| *other != index) {
                 self.see(message, index, true, seen).map_err(|error| error.about(&own.subject))?;
@@ -208,7 +213,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         let json = &mut Tokens::default();
         let written = match (&*own.texts, self.types.of_field(field)) {
             ([], Some(message)) => {
-                self.nested(field, |this| this.unseen_parameters(message, own, &mut Seen::new()))
+                self.nested(field, |this| this.unseen_parameters(message, own, &mut SeenFields::new()))
             }
             ([text], _) if field.shape == Shape::Single => {
                 self.single(field, self.token_for_text(field, text), json, &NONE)

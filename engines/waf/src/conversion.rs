@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::pace::pause;
+use crate::yielding::yield_now;
 
 /// The length of a chunk, in bytes.
 const CHUNK_BYTES: usize = 4 << 10;
@@ -61,7 +61,7 @@ pub(crate) async fn run_with_pauses(convert: Convert, value: &[u8]) -> Vec<u8> {
         if conversion.is_complete(value) {
             return conversion.output;
         }
-        pause().await;
+        yield_now().await;
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     sql::SqlSearch,
     target::Variable,
     unclear::Unclear,
-    work::{Paused, Progress, Work},
+    work::{Progress, Work, Yielded},
 };
 
 /// The most findings of a request. The rest is then not inspected.
@@ -148,8 +148,8 @@ impl Detection {
         self.path = path;
         match inspected {
             Ok(()) => Progress::Done,
-            Err(Paused) if self.work.is_exhausted() => Progress::TooMuch,
-            Err(Paused) => Progress::More,
+            Err(Yielded) if self.work.is_exhausted() => Progress::TooMuch,
+            Err(Yielded) => Progress::More,
         }
     }
 
@@ -158,7 +158,7 @@ impl Detection {
         &self.findings
     }
 
-    fn inspect(&mut self, request: &Request, path: &[u8], exceptions: &[Exception]) -> Result<(), Paused> {
+    fn inspect(&mut self, request: &Request, path: &[u8], exceptions: &[Exception]) -> Result<(), Yielded> {
         while let Some((section, rest)) = self.sections.split_first()
             && self.findings.len() < FINDINGS_MAX
         {
@@ -178,7 +178,7 @@ impl Detection {
         value: Value<'_>,
         section: Section,
         exceptions: &[Exception],
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         if self.current.is_none() {
             self.current = self.select_searches(value, section, exceptions);
         }
@@ -281,7 +281,7 @@ impl Section {
 
 impl Searches {
     /// Continues the search of a rule in the value, and then in its decoded form.
-    fn find(&mut self, rule: Rule, value: Value<'_>, work: &mut Work) -> Result<Option<Finding>, Paused> {
+    fn find(&mut self, rule: Rule, value: Value<'_>, work: &mut Work) -> Result<Option<Finding>, Yielded> {
         loop {
             let mut bytes = value.bytes;
             if self.reads_decoded {

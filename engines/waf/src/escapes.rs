@@ -6,7 +6,7 @@ use memchr::{memchr2, memchr3};
 
 use crate::{
     conversion::{self, Conversion, for_each_token},
-    work::{Paused, Work},
+    work::{Work, Yielded},
 };
 
 /// The time for decoding a byte again, in nanoseconds.
@@ -36,7 +36,7 @@ pub(crate) fn decode_again<'c>(
     value: &[u8],
     conversion: &'c mut Conversion,
     work: &mut Work,
-) -> Result<Option<&'c [u8]>, Paused> {
+) -> Result<Option<&'c [u8]>, Yielded> {
     if !conversion.has_begun() && memchr3(b'%', 0, 0xef, value).is_none() {
         return Ok(None);
     }

@@ -4,9 +4,9 @@ use crate::{
     arguments::{ARGUMENTS_MAX, Arguments},
     body::form,
     escapes::decode_path,
-    pace::run_to_end,
     request::{Field, Request},
     unclear::Unclear,
+    yielding::run_to_end,
 };
 
 /// The head of a request.

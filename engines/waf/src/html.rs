@@ -15,7 +15,7 @@ use self::{
     names::Effect,
     parts::{Context, Part, Parts, Position},
 };
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The time for a step through the HTML, and for each of its bytes, in nanoseconds.
 const STEP_COST: usize = 30;
@@ -46,7 +46,7 @@ pub(crate) struct ScriptSearch {
 
 impl ScriptSearch {
     /// Continues the search. After a pause, call it again with the same value.
-    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Paused> {
+    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
         // An element needs `<`, and an attribute `=`.
         if self.paused.is_none() && memchr2(b'<', b'=', value).is_none() {
             return Ok(None);
@@ -72,7 +72,7 @@ impl ScriptSearch {
         position: Position,
         value: &[u8],
         work: &mut Work,
-    ) -> Result<Option<Range<usize>>, Paused> {
+    ) -> Result<Option<Range<usize>>, Yielded> {
         let mut parts = Parts::new(value, position);
         while !parts.is_at_end() {
             let before = parts.position();

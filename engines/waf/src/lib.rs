@@ -15,13 +15,13 @@ mod exception;
 mod fields;
 mod head;
 mod html;
-mod pace;
 pub mod request;
 pub mod rules;
 mod sql;
 mod target;
 mod unclear;
 mod work;
+mod yielding;
 
 pub use arguments::ARGUMENTS_MAX;
 pub use built_in::{RULES, Rule, TOO_LARGE_RULE};
@@ -29,7 +29,7 @@ pub use detect::{CRITICAL, Detection, FINDINGS_MAX, Finding, unclear_body, uncle
 pub use exception::Exception;
 pub use head::Head;
 pub use html::find_script;
-pub use pace::{pause, run_to_end};
 pub use sql::find_sql;
 pub use unclear::Unclear;
 pub use work::Progress;
+pub use yielding::{run_to_end, yield_now};

@@ -68,7 +68,7 @@ pub use archive::{Files, UNPACKED_MAX};
 pub use exception::Exception;
 pub use finding::{FINDINGS_MAX, Finding, VALUE_MAX};
 pub use inspection::Inspection;
-pub use problem::{Place, Problem};
+pub use problem::{Problem, SourceLocation};
 pub use program::{Program, Settings};
 pub use rule::Phase;
 pub use rule_set::RuleSet;

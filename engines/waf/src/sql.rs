@@ -17,11 +17,11 @@ use std::ops::Range;
 use memchr::{memchr, memmem};
 
 use self::{
-    fold::{Fold, Folded, PausedFold},
+    fold::{Fold, Folded, SuspendedFold},
     lexer::Context,
     token::{Kind, Token},
 };
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The ways in which a value is read. The second of each pair is only needed if it finds other
 /// comments.
@@ -44,12 +44,12 @@ pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
 pub(crate) struct SqlSearch {
     /// The index in [`CONTEXTS`].
     context: usize,
-    paused: Option<Box<PausedFold>>,
+    paused: Option<Box<SuspendedFold>>,
 }
 
 impl SqlSearch {
     /// Continues the search. After a pause, call it again with the same value.
-    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Paused> {
+    pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
         if self.paused.is_none() && value.iter().all(u8::is_ascii_alphanumeric) {
             work.add(value.len());
             return Ok(None);
@@ -66,7 +66,7 @@ impl SqlSearch {
                     continue;
                 }
             };
-            fold.advance(work).inspect_err(|_| self.paused = Some(Box::new(fold.pause())))?;
+            fold.advance(work).inspect_err(|_| self.paused = Some(Box::new(fold.yield_now())))?;
             let folded = fold.folded();
             if is_attack(value, &folded) {
                 let tokens = folded.tokens;

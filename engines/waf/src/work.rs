@@ -25,7 +25,7 @@ pub enum Progress {
 /// The inspection has used up its turn, or all of its work. Whatever returns this has saved its
 /// position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Paused;
+pub(crate) struct Yielded;
 
 /// Counts work in nanoseconds on a usual processor. These are estimates from the numbers of bytes
 /// and states, so they don't depend on the machine or on its load.
@@ -49,7 +49,7 @@ impl Work {
 
     /// Runs a search that pauses as often as it can.
     #[cfg(test)]
-    pub(crate) fn in_shortest_turns<T>(mut advance: impl FnMut(&mut Self) -> Result<T, Paused>) -> T {
+    pub(crate) fn in_shortest_turns<T>(mut advance: impl FnMut(&mut Self) -> Result<T, Yielded>) -> T {
         let mut work = Self::unlimited();
         loop {
             work.begin_turn(1);
@@ -82,8 +82,8 @@ impl Work {
     }
 
     /// Fails if the turn is over.
-    pub(crate) fn check(&self) -> Result<(), Paused> {
-        if self.done < self.turn_end { Ok(()) } else { Err(Paused) }
+    pub(crate) fn check(&self) -> Result<(), Yielded> {
+        if self.done < self.turn_end { Ok(()) } else { Err(Yielded) }
     }
 
     /// Returns the room to reserve in a full list of `len` items, which needs `more`. Adding an

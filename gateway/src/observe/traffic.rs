@@ -234,7 +234,7 @@ mod tests {
         drop(traffic);
         let mut sum = Counts::default();
         sum.add_batch(&receiver.recv().unwrap());
-        assert_eq!(sum.totals().figures.tally.errors, 2);
+        assert_eq!(sum.totals().stats.tally.errors, 2);
     }
 
     #[test]

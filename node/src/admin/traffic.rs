@@ -399,7 +399,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call) -> Answer {
         }
     }
     let point = |(from_s, counts): (&u64, &Counts)| {
-        let all = Some(&counts.totals().figures);
+        let all = Some(&counts.totals().stats);
         let figures = routes.first().map_or(all, |route| counts.route(route))?;
         Some(TrafficPoint {
             from_s: *from_s,

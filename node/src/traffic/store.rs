@@ -226,7 +226,7 @@ mod tests {
             counts.add(summary);
             summaries += 1;
         });
-        (counts.totals().figures.tally.requests, summaries)
+        (counts.totals().stats.tally.requests, summaries)
     }
 
     #[test]

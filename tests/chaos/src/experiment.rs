@@ -10,16 +10,16 @@ use std::{
 
 use phalanx_tests::{
     Admin, Keys, Member, Origin, Watch,
-    dice::Dice,
     history::{Pace, Recording},
     http,
     invariant::{DamagedStart, ImpairedPeriod, Impairment, RepeatedRequest},
     links::Links,
+    rng::Rng,
     until,
 };
 use serde_json::{Value, json};
 
-pub use self::end::Ended;
+pub use self::end::RunResult;
 use crate::{
     disk::Loss,
     disks::Disks,
@@ -48,7 +48,7 @@ pub struct Experiment {
     pub nodes: Box<dyn Nodes>,
     disks: Option<Disks>,
     /// Random choices from the seed of the run.
-    pub dice: Dice,
+    pub rng: Rng,
     /// The metrics so far.
     pub metrics: Metrics,
     /// Starts of nodes with damaged files.
@@ -92,7 +92,7 @@ impl Experiment {
             platform,
             nodes,
             disks,
-            dice: Dice::new(seed, u64::MAX),
+            rng: Rng::new(seed, u64::MAX),
             metrics: Metrics::default(),
             damaged_starts: Vec::new(),
             repeated_requests: Vec::new(),

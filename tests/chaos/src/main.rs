@@ -10,7 +10,7 @@ use std::{
 use chaos::{
     compose::{Compose, NetworkMode, Options},
     fault,
-    matrix::{self, NotRun, Row},
+    matrix::{self, Row, SkippedFault},
     nodes::Platform,
     power::{self, DiskMode},
     random_faults,
@@ -18,8 +18,8 @@ use chaos::{
 };
 use clap::{Args, Parser, Subcommand};
 use phalanx_tests::{
-    dice::Dice,
     history::{self, History, Pace, Recording},
+    rng::Rng,
 };
 
 /// Injects faults into clusters, and checks that the promises hold
@@ -186,7 +186,7 @@ fn run_seeds(first: u64, count: u64, run: impl Fn(u64) -> bool) -> bool {
 /// Runs the faults whose names contain one of `names`, or all faults. Returns true if all runs
 /// passed.
 fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep: &Path) -> bool {
-    let (mut rows, mut not_run): (Vec<Row>, Vec<NotRun>) = (Vec::new(), Vec::new());
+    let (mut rows, mut not_run): (Vec<Row>, Vec<SkippedFault>) = (Vec::new(), Vec::new());
     let is_selected = |name: &str| names.is_empty() || names.iter().any(|part| name.contains(part.as_str()));
     for fault in fault::all().filter(|fault| is_selected(fault.name)) {
         match fault.unmet_requirement(cluster.platform()) {
@@ -263,7 +263,7 @@ fn record(cluster: ClusterOptions, operations: usize, seed: u64, keep: &Path) ->
     let began = Instant::now();
     let mut nodes = cluster.platform().form(cluster.nodes.into(), Vec::new(), seed);
     let recording = Recording::start(&nodes.members(), "r", seed, &Pace::BUSY);
-    random_faults::inject(&mut *nodes, &recording, &mut Dice::new(seed, u64::MAX), operations);
+    random_faults::inject(&mut *nodes, &recording, &mut Rng::new(seed, u64::MAX), operations);
     recording.wait_for_writes(20);
     let history = recording.stop();
     println!("seed {seed}: recorded in {:.0} s", began.elapsed().as_secs_f64());

@@ -9,9 +9,9 @@ use std::{
     path::Path,
 };
 
-pub use self::table::{NotRun, table};
+pub use self::table::{SkippedFault, table};
 use crate::{
-    experiment::{Ended, Experiment},
+    experiment::{Experiment, RunResult},
     fault::Fault,
     metrics::Metrics,
     nodes::Platform,
@@ -88,7 +88,7 @@ fn message(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }
 
-fn save_run(ended: &Ended, problems: &[String], folder: &Path) -> io::Result<()> {
+fn save_run(ended: &RunResult, problems: &[String], folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     for (node, log) in &ended.logs {
         fs::write(folder.join(format!("{node}.log")), log)?;

@@ -1,7 +1,7 @@
 //! Injects random faults into a cluster, one after another, while clients are recorded. A seed
 //! decides which.
 
-use phalanx_tests::{dice::Dice, history::Recording};
+use phalanx_tests::{history::Recording, rng::Rng};
 use serde_json::json;
 
 use crate::nodes::Nodes;
@@ -11,37 +11,37 @@ const OPERATIONS_MAX: u64 = 300;
 
 /// Injects faults until this many operations have ended. At the end, all nodes are running and
 /// connected.
-pub fn inject(nodes: &mut dyn Nodes, recording: &Recording, dice: &mut Dice, operations: usize) {
+pub fn inject(nodes: &mut dyn Nodes, recording: &Recording, rng: &mut Rng, operations: usize) {
     while recording.done() < operations {
-        wait(recording, dice, operations);
-        let index = usize::try_from(dice.below(nodes.count() as u64)).unwrap_or_default();
+        wait(recording, rng, operations);
+        let index = usize::try_from(rng.below(nodes.count() as u64)).unwrap_or_default();
         let other = (index + 1) % nodes.count();
-        match dice.below(6) {
+        match rng.below(6) {
             0 => {
                 nodes.kill(&[index]);
-                wait(recording, dice, operations);
+                wait(recording, rng, operations);
                 nodes.start(index);
             }
             1 => {
                 nodes.pause(index);
-                wait(recording, dice, operations);
+                wait(recording, rng, operations);
                 nodes.resume(index);
             }
             2 => {
                 nodes.isolate(index);
-                wait(recording, dice, operations);
+                wait(recording, rng, operations);
                 nodes.heal();
             }
             3 => {
                 nodes.others(index).into_iter().for_each(|other| nodes.cut(other, index));
-                wait(recording, dice, operations);
+                wait(recording, rng, operations);
                 nodes.heal();
             }
             4 => {
                 // The other nodes still reach both.
                 nodes.cut(index, other);
                 nodes.cut(other, index);
-                wait(recording, dice, operations);
+                wait(recording, rng, operations);
                 nodes.heal();
             }
             _ => {
@@ -53,7 +53,7 @@ pub fn inject(nodes: &mut dyn Nodes, recording: &Recording, dice: &mut Dice, ope
     }
 }
 
-fn wait(recording: &Recording, dice: &mut Dice, operations: usize) {
-    let count = usize::try_from(1 + dice.below(OPERATIONS_MAX)).unwrap_or_default();
+fn wait(recording: &Recording, rng: &mut Rng, operations: usize) {
+    let count = usize::try_from(1 + rng.below(OPERATIONS_MAX)).unwrap_or_default();
     recording.wait_for_operations((recording.done() + count).min(operations));
 }

@@ -10,8 +10,8 @@ mod usage;
 use std::time::{Duration, Instant};
 
 use phalanx_tests::{
-    dice::Dice,
     history::{self, Pace, Recording},
+    rng::Rng,
 };
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
     let mut traffic = Traffic::new(began);
     nodes.members().iter().for_each(|member| traffic.add(member));
     let direct = traffic.add_address("origin", origin.address);
-    let mut dice = Dice::new(seed, u64::MAX);
+    let mut rng = Rng::new(seed, u64::MAX);
     let mut result = SoakResult {
         usage: vec![Vec::new(); nodes.count()],
         failed: 0,
@@ -69,7 +69,7 @@ pub fn soak(platform: Platform, nodes: usize, minutes: usize, seed: u64) -> Soak
         let (from_us, end) = (elapsed_us(began), Instant::now() + MINUTE);
         while Instant::now() < end {
             wait(DURATION);
-            inject_fault(&*nodes, &mut dice);
+            inject_fault(&*nodes, &mut rng);
         }
         recording.wait_for_writes(10);
         let history = recording.stop();
@@ -102,10 +102,10 @@ fn wait(time: Duration) {
 }
 
 /// Injects a random network fault or a change of the leader, waits, and ends the fault.
-fn inject_fault(nodes: &dyn Nodes, dice: &mut Dice) {
-    let index = *dice.choose(&nodes.indexes());
+fn inject_fault(nodes: &dyn Nodes, rng: &mut Rng) {
+    let index = *rng.choose(&nodes.indexes());
     let other = (index + 1) % nodes.count();
-    match dice.below(4) {
+    match rng.below(4) {
         0 => nodes.isolate(index),
         1 => nodes.others(index).into_iter().for_each(|other| nodes.cut(other, index)),
         2 => {

@@ -13,7 +13,7 @@ use std::{
 use serde_json::{Value as Json, json};
 
 use super::{Action, ClientFault, Condition, Operation, Outcome, Value, Values, response};
-use crate::{Member, dice::Dice};
+use crate::{Member, rng::Rng};
 
 /// Number of routes that are written and read. It is small, so that operations overlap.
 const ROUTES: u64 = 5;
@@ -28,7 +28,7 @@ pub(super) struct Client {
     pub(super) number: u32,
     pub(super) members: Vec<Member>,
     pub(super) prefix: String,
-    pub(super) dice: Dice,
+    pub(super) rng: Rng,
     pub(super) began: Instant,
     /// The last unique number used by any client.
     pub(super) numbers: Arc<AtomicU64>,
@@ -64,7 +64,7 @@ impl Client {
     }
 
     fn route(&mut self) -> String {
-        format!("{}{}", self.prefix, self.dice.below(ROUTES))
+        format!("{}{}", self.prefix, self.rng.below(ROUTES))
     }
 
     fn number(&self) -> u64 {
@@ -73,21 +73,21 @@ impl Client {
 
     fn choose(&mut self) -> Action {
         let route = self.route();
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..40 => Action::Read(route),
             40..45 => Action::ReadAll,
             45..85 => {
-                let value = if self.dice.percent(25) { None } else { Some(self.number()) };
+                let value = if self.rng.percent(25) { None } else { Some(self.number()) };
                 let known = self.known.get(&route).map(|(value, _)| *value);
                 // A conditional delete of a missing route could not be told apart from an
                 // unconditional one.
-                let known = known.filter(|known| self.dice.percent(40) && (*known, value) != (None, None));
+                let known = known.filter(|known| self.rng.percent(40) && (*known, value) != (None, None));
                 let only_if = known.map_or(Condition::Always, Condition::Is);
                 Action::Write { values: Values::from([(route, value)]), only_if }
             }
             _ => {
                 let values = [(route, Some(self.number())), (self.route(), Some(self.number()))].into();
-                let based = self.newest > 0 && self.dice.percent(50);
+                let based = self.newest > 0 && self.rng.percent(50);
                 let only_if = if based { Condition::Base(self.newest) } else { Condition::Always };
                 Action::Write { values, only_if }
             }
@@ -118,7 +118,7 @@ impl Client {
                 ("POST", "/v1/apply".into(), json!({"document": document}))
             }
         };
-        let timeout = self.dice.ms(300..4_000);
+        let timeout = self.rng.ms(300..4_000);
         Request {
             method,
             target: format!("{path}?timeout={}ms", timeout.as_millis()),
@@ -142,7 +142,7 @@ impl Client {
     pub(super) fn perform(&mut self) -> Option<Operation> {
         let action = self.choose();
         let mut request = self.request(&action);
-        let keyed = request.method != "GET" && self.dice.percent(50);
+        let keyed = request.method != "GET" && self.rng.percent(50);
         if keyed {
             let key = format!("{}{}-{}", self.prefix, self.number, self.number());
             request.headers.push(("idempotency-key", key));
@@ -175,7 +175,7 @@ impl Client {
         self.avoided.retain(|_, until| *until > now);
         let all = 0..self.members.len();
         let left: Vec<usize> = all.clone().filter(|place| !self.avoided.contains_key(place)).collect();
-        *self.dice.choose(&if left.is_empty() { all.collect() } else { left })
+        *self.rng.choose(&if left.is_empty() { all.collect() } else { left })
     }
 
     /// Sends a request, and returns its outcome, or `None` if the node is not running.

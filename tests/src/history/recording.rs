@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{ClientFault, History, Operation, Outcome, client::Client};
-use crate::{Member, dice::Dice, until};
+use crate::{Member, rng::Rng, until};
 
 /// How many requests are sent.
 #[derive(Debug, Clone)]
@@ -62,7 +62,7 @@ impl Recording {
                 number,
                 members: members.to_vec(),
                 prefix: prefix.to_owned(),
-                dice: Dice::new(seed, number.into()),
+                rng: Rng::new(seed, number.into()),
                 began,
                 numbers: numbers.clone(),
                 known: Default::default(),
@@ -76,7 +76,7 @@ impl Recording {
                     if let Some(operation) = client.perform() {
                         log.add(operation);
                     }
-                    thread::park_timeout(client.dice.ms(rest_ms.clone()));
+                    thread::park_timeout(client.rng.ms(rest_ms.clone()));
                 }
             })
         };

@@ -67,29 +67,29 @@ impl Windows {
     }
 
     /// Returns the differences in a range of windows, for this limit per window.
-    pub fn figures(&self, limit: u32, range: Range<u64>) -> Deviation {
-        let mut figures = Deviation { limit, ..Deviation::default() };
+    pub fn deviation(&self, limit: u32, range: Range<u64>) -> Deviation {
+        let mut deviation = Deviation { limit, ..Deviation::default() };
         let (mut over, mut under) = (0, 0);
         for (at, is_cold) in self.cold.iter().enumerate().filter(|(at, _)| range.contains(&(*at as u64))) {
             let (cluster, central) = (self.cluster[at], self.central[at]);
             let (more, less) = (cluster.saturating_sub(central), central.saturating_sub(cluster));
             over += more;
             under += less;
-            let worst = if *is_cold { &mut figures.over_cold } else { &mut figures.over_warm };
+            let worst = if *is_cold { &mut deviation.over_cold } else { &mut deviation.over_warm };
             *worst = more.max(*worst);
-            figures.under_worst = less.max(figures.under_worst);
+            deviation.under_worst = less.max(deviation.under_worst);
         }
         let allowed = f64::from(limit) * (range.end - range.start) as f64;
-        (figures.over_mean, figures.under_mean) =
+        (deviation.over_mean, deviation.under_mean) =
             (over as f64 * 100.0 / allowed, under as f64 * 100.0 / allowed);
-        figures
+        deviation
     }
 }
 
 impl Runs {
     /// Adds a run.
-    pub fn add(&mut self, figures: &Deviation) {
-        self.0.push(*figures);
+    pub fn add(&mut self, deviation: &Deviation) {
+        self.0.push(*deviation);
     }
 
     /// Adds all runs of `other`.
@@ -105,13 +105,13 @@ impl Runs {
     /// Returns the maximum of a figure in percent of the limit, over runs with a limit of at least
     /// [`FEW`].
     pub fn percent(&self, of: fn(&Deviation) -> u64) -> f64 {
-        let many = self.0.iter().filter(|figures| figures.limit >= FEW);
-        many.map(|figures| of(figures) as f64 * 100.0 / f64::from(figures.limit)).fold(0.0, f64::max)
+        let many = self.0.iter().filter(|deviation| deviation.limit >= FEW);
+        many.map(|deviation| of(deviation) as f64 * 100.0 / f64::from(deviation.limit)).fold(0.0, f64::max)
     }
 
     /// Returns the maximum of a figure in requests, over runs with a limit below [`FEW`].
     pub fn requests(&self, of: fn(&Deviation) -> u64) -> u64 {
-        self.0.iter().filter(|figures| figures.limit < FEW).map(of).max().unwrap_or_default()
+        self.0.iter().filter(|deviation| deviation.limit < FEW).map(of).max().unwrap_or_default()
     }
 }
 
@@ -127,12 +127,12 @@ pub fn measure(
     let world = run(scenario, nodes, rule, WINDOWS, net.clone(), Vec::new(), seed);
     let seconds = WINDOWS as f64 * f64::from(window_ms) / 1e3;
     let records = world.sent as f64 / seconds / nodes as f64;
-    Deviation { records, ..world.windows.figures(limit, 0..WINDOWS) }
+    Deviation { records, ..world.windows.deviation(limit, 0..WINDOWS) }
 }
 
 /// A fault in a cluster that evenly receives twice the allowed requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub enum Disruption {
     /// One node is isolated.
     One,
     /// All nodes are isolated from each other.
@@ -141,7 +141,7 @@ pub enum Trouble {
     Restart,
 }
 
-impl Trouble {
+impl Disruption {
     /// All faults.
     pub const ALL: [Self; 3] = [Self::One, Self::All, Self::Restart];
 
@@ -157,8 +157,8 @@ impl Trouble {
 
 /// Measures a fault, and returns the differences before the nodes notice it, until it ends, and
 /// after it.
-pub fn measure_trouble(
-    trouble: Trouble,
+pub fn measure_disruption(
+    disruption: Disruption,
     nodes: usize,
     (limit, window_ms): (u32, u32),
     seed: u64,
@@ -170,10 +170,10 @@ pub fn measure_trouble(
     let (from, to) = (8, 20);
     let (begin_us, end_us) = (from * window_us, to * window_us);
     let known = (DETECTED_US.div_ceil(window_us) + 2).min(to - from);
-    let faults = match trouble {
-        Trouble::Restart => vec![(begin_us + window_us / 2, Fault::Restart(0))],
-        Trouble::One | Trouble::All => {
-            let cut_off = if trouble == Trouble::One { 1 } else { nodes };
+    let faults = match disruption {
+        Disruption::Restart => vec![(begin_us + window_us / 2, Fault::Restart(0))],
+        Disruption::One | Disruption::All => {
+            let cut_off = if disruption == Disruption::One { 1 } else { nodes };
             vec![
                 (begin_us, Fault::Isolate(cut_off)),
                 (begin_us + DETECTED_US, Fault::Detect),
@@ -183,5 +183,5 @@ pub fn measure_trouble(
         }
     };
     let windows = run(Scenario::Uniform, nodes, rule, WINDOWS, Net::default(), faults, seed).windows;
-    [from..from + known, from + known..to, to..WINDOWS].map(|part| windows.figures(limit, part))
+    [from..from + known, from + known..to, to..WINDOWS].map(|part| windows.deviation(limit, part))
 }

@@ -1,6 +1,6 @@
 //! When requests arrive, and at which node.
 
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// The arrival of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,21 +56,21 @@ impl Scenario {
         window_us: u64,
         windows: u64,
         nodes: usize,
-        dice: &mut Dice,
+        rng: &mut Rng,
     ) -> Vec<Arrival> {
         let mut all = Vec::new();
         let end = windows * window_us;
         let rate = f64::from(limit) / window_us as f64;
-        let any = |dice: &mut Dice| usize::try_from(dice.below(nodes as u64)).unwrap_or_default();
+        let any = |rng: &mut Rng| usize::try_from(rng.below(nodes as u64)).unwrap_or_default();
         match self {
             Self::Uniform | Self::Below => {
                 let rate = if self == Self::Below { 0.8 * rate } else { 2.0 * rate };
-                poisson(0, end, rate, dice, |at_us, dice| all.push(Arrival { at_us, node: any(dice) }));
+                poisson(0, end, rate, rng, |at_us, rng| all.push(Arrival { at_us, node: any(rng) }));
             }
             Self::Zipf => {
                 let sum: f64 = (1..=nodes).map(|number| 1.0 / number as f64).sum();
-                poisson(0, end, 2.0 * rate, dice, |at_us, dice| {
-                    let mut left = unit(dice) * sum;
+                poisson(0, end, 2.0 * rate, rng, |at_us, rng| {
+                    let mut left = unit(rng) * sum;
                     let node = (0..nodes).find(|node| {
                         left -= 1.0 / (node + 1) as f64;
                         left <= 0.0
@@ -81,8 +81,8 @@ impl Scenario {
             Self::Moving => {
                 let (mut at, mut node) = (0, 0);
                 while at < end {
-                    let stay = window_us / 4 + dice.below(window_us);
-                    poisson(at, (at + stay).min(end), 2.0 * rate, dice, |at_us, _| {
+                    let stay = window_us / 4 + rng.below(window_us);
+                    poisson(at, (at + stay).min(end), 2.0 * rate, rng, |at_us, _| {
                         all.push(Arrival { at_us, node })
                     });
                     at += stay;
@@ -92,32 +92,26 @@ impl Scenario {
             Self::Edges => {
                 for edge in (1..windows).step_by(2) {
                     let (at, span) = (edge * window_us, window_us / 20);
-                    poisson(
-                        at - span,
-                        at + span,
-                        1.5 * f64::from(limit) / span as f64,
-                        dice,
-                        |at_us, dice| {
-                            all.push(Arrival { at_us, node: any(dice) });
-                        },
-                    );
+                    poisson(at - span, at + span, 1.5 * f64::from(limit) / span as f64, rng, |at_us, rng| {
+                        all.push(Arrival { at_us, node: any(rng) });
+                    });
                 }
             }
             Self::Cold => {
                 for start in (0..windows).step_by(4) {
                     // Bursts at the edges of windows are another scenario.
                     let room = window_us.saturating_sub(60_000).max(1);
-                    let at = start * window_us + dice.below(room);
-                    poisson(at, at + 50_000, 5.0 * f64::from(limit) / 50_000.0, dice, |at_us, dice| {
-                        all.push(Arrival { at_us, node: any(dice) });
+                    let at = start * window_us + rng.below(room);
+                    poisson(at, at + 50_000, 5.0 * f64::from(limit) / 50_000.0, rng, |at_us, rng| {
+                        all.push(Arrival { at_us, node: any(rng) });
                     });
                 }
             }
             Self::OnOff => {
                 let span = window_us / 5;
                 for at in (0..end).step_by(usize::try_from(2 * span).unwrap_or(1)) {
-                    poisson(at, (at + span).min(end), 3.0 * rate, dice, |at_us, dice| {
-                        all.push(Arrival { at_us, node: any(dice) });
+                    poisson(at, (at + span).min(end), 3.0 * rate, rng, |at_us, rng| {
+                        all.push(Arrival { at_us, node: any(rng) });
                     });
                 }
             }
@@ -127,15 +121,15 @@ impl Scenario {
 }
 
 /// Returns a random number from 0 (inclusive) to 1 (exclusive).
-pub(super) fn unit(dice: &mut Dice) -> f64 {
-    dice.below(1 << 53) as f64 / (1_u64 << 53) as f64
+pub(super) fn unit(rng: &mut Rng) -> f64 {
+    rng.below(1 << 53) as f64 / (1_u64 << 53) as f64
 }
 
 /// Calls `event` at the times of a Poisson process with this rate per microsecond.
-fn poisson(from_us: u64, to_us: u64, rate: f64, dice: &mut Dice, mut event: impl FnMut(u64, &mut Dice)) {
+fn poisson(from_us: u64, to_us: u64, rate: f64, rng: &mut Rng, mut event: impl FnMut(u64, &mut Rng)) {
     let mut at = from_us as f64;
     loop {
-        at -= (1.0 - unit(dice)).ln() / rate;
+        at -= (1.0 - unit(rng)).ln() / rate;
         if at >= to_us as f64 {
             return;
         }
@@ -144,6 +138,6 @@ fn poisson(from_us: u64, to_us: u64, rate: f64, dice: &mut Dice, mut event: impl
             clippy::cast_sign_loss,
             reason = "the time is below `to_us`"
         )]
-        event(at as u64, dice);
+        event(at as u64, rng);
     }
 }

@@ -8,7 +8,7 @@ use super::{
     measure::Windows,
     scenario::{Arrival, Scenario},
 };
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// The start of a run in microseconds since the Unix epoch. All windows begin there.
 const START_US: u64 = 20_000 * 86_400_000_000;
@@ -68,14 +68,14 @@ enum Event {
 }
 
 /// A sliding window limiter for all requests. It shares no code with the limiter under test.
-struct Central {
+struct ReferenceLimiter {
     rule: Rule,
     window: u64,
     current: f64,
     previous: f64,
 }
 
-impl Central {
+impl ReferenceLimiter {
     fn admits(&mut self, at_us: u64) -> bool {
         let window_us = u64::from(self.rule.window_ms()) * 1_000;
         let (window, elapsed) = (at_us / window_us, (at_us % window_us) as f64 / window_us as f64);
@@ -92,10 +92,10 @@ impl Central {
 /// The simulated cluster, and the central limiter.
 pub struct World {
     nodes: Vec<Node>,
-    central: Central,
+    central: ReferenceLimiter,
     rule: Rule,
     net: Net,
-    dice: Dice,
+    rng: Rng,
     /// Events by time and sequence number.
     events: BTreeMap<(u64, u64), Event>,
     number: u64,
@@ -118,22 +118,22 @@ fn count(nodes: usize) -> u32 {
 
 impl World {
     fn new(nodes: usize, rule: Rule, windows: u64, net: Net, seed: u64) -> Self {
-        let mut dice = Dice::new(seed, 1);
+        let mut rng = Rng::new(seed, 1);
         let skews = 2 * net.skew_us + 1;
         let node = |number: usize| {
             let (limiter, pusher) = limiter(nodes, seed * 1_000 + number as u64);
             limiter.set_nodes(count(nodes), 1.0);
-            let start_us = START_US + dice.below(skews) - net.skew_us;
+            let start_us = START_US + rng.below(skews) - net.skew_us;
             Node { limiter, pusher, start_us, poll_at_us: None, peer: number, group: 0 }
         };
         let nodes: Vec<Node> = (0..nodes).map(node).collect();
-        let central = Central { rule, window: 0, current: 0.0, previous: 0.0 };
+        let central = ReferenceLimiter { rule, window: 0, current: 0.0, previous: 0.0 };
         Self {
             nodes,
             central,
             rule,
             net,
-            dice,
+            rng,
             events: BTreeMap::new(),
             number: 0,
             last_us: None,
@@ -202,8 +202,8 @@ impl World {
             for to in (0..self.nodes.len()).filter(|to| *to != number) {
                 self.sent += 1;
                 let Range { start, end } = self.net.delay_us;
-                let delay_us = start + self.dice.below(end - start);
-                if !self.dice.percent(self.net.loss) && self.nodes[to].group == group {
+                let delay_us = start + self.rng.below(end - start);
+                if !self.rng.percent(self.net.loss) && self.nodes[to].group == group {
                     self.schedule(now_us + delay_us, Event::Deliver { to, peer, record });
                 }
             }
@@ -230,7 +230,7 @@ impl World {
     /// Polls this node soon, unless it will be polled earlier anyway.
     fn wake(&mut self, number: usize, now_us: u64) {
         let Range { start, end } = self.net.wake_us;
-        let at_us = now_us + start + self.dice.below(end - start);
+        let at_us = now_us + start + self.rng.below(end - start);
         let node = &mut self.nodes[number];
         if node.poll_at_us.is_none_or(|planned_us| planned_us > at_us) {
             node.poll_at_us = Some(at_us);
@@ -252,7 +252,7 @@ pub fn run(
     let mut world = World::new(nodes, rule, windows, net, seed);
     faults.into_iter().for_each(|(at_us, fault)| world.schedule(at_us, Event::Fault(fault)));
     let window_us = u64::from(rule.window_ms()) * 1_000;
-    for arrival in scenario.arrivals(rule.limit(), window_us, windows, nodes, &mut Dice::new(seed, 2)) {
+    for arrival in scenario.arrivals(rule.limit(), window_us, windows, nodes, &mut Rng::new(seed, 2)) {
         world.arrive(arrival);
     }
     world

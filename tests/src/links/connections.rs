@@ -98,7 +98,7 @@ impl Shared {
     fn delay(&self, link: Link) -> Duration {
         let mut state = self.lock();
         let quality = state.quality(Protocol::Tcp, link);
-        quality.segment_delay(&mut state.dice)
+        quality.segment_delay(&mut state.rng)
     }
 }
 

@@ -50,7 +50,7 @@ fn receive(shared: &Shared, socket: &UdpSocket, index: usize, queue: &SyncSender
             continue;
         }
         let quality = state.quality(Protocol::Udp, link);
-        let delay = quality.datagram_delay(&mut state.dice);
+        let delay = quality.datagram_delay(&mut state.rng);
         drop(state);
         if let Some(delay) = delay {
             let datagram = Reverse((Instant::now() + delay, number, to, buffer[..length].to_vec()));

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-use super::{Behaviour, Manner};
+use super::{Availability, Behaviour};
 
 /// An address where nothing listens: tcpmux, an obsolete service.
 const UNUSED_ADDRESS: &str = "127.0.0.1:1";
@@ -28,7 +28,7 @@ pub(super) type Log = Arc<Mutex<Vec<Request>>>;
 
 /// Starts an origin on a free port, and returns its address. Its threads end with the test process.
 pub(super) fn start(name: &str, behaviour: &Behaviour, log: &Log) -> SocketAddr {
-    if behaviour.manner == Manner::Dead {
+    if behaviour.availability == Availability::Dead {
         return UNUSED_ADDRESS.parse().expect("an address");
     }
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
@@ -48,10 +48,10 @@ fn serve(name: &str, behaviour: &Behaviour, log: &Log, mut stream: BufReader<Tcp
     while let Some(request) = read(name, &mut stream)? {
         let head_only = request.method == "HEAD";
         log.lock().unwrap_or_else(PoisonError::into_inner).push(request);
-        match behaviour.manner {
-            Manner::Alive => stream.get_mut().write_all(&answer(name, behaviour, head_only))?,
-            Manner::Silent => {}
-            Manner::Broken | Manner::Dead => return Ok(()),
+        match behaviour.availability {
+            Availability::Alive => stream.get_mut().write_all(&answer(name, behaviour, head_only))?,
+            Availability::Silent => {}
+            Availability::Broken | Availability::Dead => return Ok(()),
         }
     }
     Ok(())

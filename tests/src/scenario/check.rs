@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Expect, Seen, Share, Values, actor::Request};
+use super::{Expect, ExpectedRequest, Share, Values, actor::Request};
 use crate::http::Answer;
 
 /// Matches any value.
@@ -65,7 +65,7 @@ fn problem(code: &str, answer: &Answer, differences: &mut Vec<String>) {
 }
 
 /// Returns the differences between the expected and the received requests at the origins.
-pub(super) fn seen(wanted: &[Seen], seen: &[Request]) -> Vec<String> {
+pub(super) fn seen(wanted: &[ExpectedRequest], seen: &[Request]) -> Vec<String> {
     let mut differences = Vec::new();
     let by: Vec<&str> = seen.iter().map(|request| request.origin.as_str()).collect();
     let wanted_by: Vec<&str> = wanted.iter().map(|wanted| wanted.origin.as_str()).collect();

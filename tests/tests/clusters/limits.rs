@@ -1,7 +1,9 @@
 //! Tests the accuracy of rate limits in simulated clusters. `cargo xtask bench limits_simulated`
 //! prints all measurements. They are in docs/inside/rate-limits.md.
 
-use phalanx_tests::limits::{Deviation, LIMITS, Net, Runs, Scenario, Trouble, measure, measure_trouble};
+use phalanx_tests::limits::{
+    Deviation, Disruption, LIMITS, Net, Runs, Scenario, measure, measure_disruption,
+};
 
 /// Measures all scenarios at all limits except the highest, which would double the time.
 fn measure_all(nodes: usize, net: &Net) -> Runs {
@@ -55,24 +57,24 @@ fn a_seed_repeats_a_run() {
 
 #[test]
 fn isolated_nodes_use_only_their_share() {
-    for trouble in Trouble::ALL {
+    for disruption in Disruption::ALL {
         let mut sums = [(); 3].map(|()| Runs::default());
         for (_, limit, window_ms) in LIMITS.into_iter().filter(|(_, limit, _)| (100..=1_000).contains(limit))
         {
-            let figures = measure_trouble(trouble, 3, (limit, window_ms), 1);
-            sums.iter_mut().zip(&figures).for_each(|(sum, figures)| sum.add(figures));
+            let deviation = measure_disruption(disruption, 3, (limit, window_ms), 1);
+            sums.iter_mut().zip(&deviation).for_each(|(sum, deviation)| sum.add(deviation));
         }
         let [_, during, after] = sums;
-        let max = if trouble == Trouble::One { 35.0 } else { 3.0 };
+        let max = if disruption == Disruption::One { 35.0 } else { 3.0 };
         let over = during.percent(|it| it.over_warm);
-        assert!(over <= max, "{trouble:?}: {over} % over");
+        assert!(over <= max, "{disruption:?}: {over} % over");
         // An isolated node has a third of the limit, although it may receive slightly fewer
         // requests.
         let under = during.mean(|it| it.under_mean);
-        assert!(under <= 3.0, "{trouble:?}: {under} % under");
+        assert!(under <= 3.0, "{disruption:?}: {under} % under");
         // After the partition, nodes use only their share until they notice the others: one second
         // of at least twelve windows.
         let under = after.mean(|it| it.under_mean);
-        assert!(under <= 5.0, "after {trouble:?}: {under} % under");
+        assert!(under <= 5.0, "after {disruption:?}: {under} % under");
     }
 }

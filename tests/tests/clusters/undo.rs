@@ -6,7 +6,7 @@ use std::{
     thread,
 };
 
-use phalanx_tests::{Admin, Cluster, dice::Dice, http, until};
+use phalanx_tests::{Admin, Cluster, http, rng::Rng, until};
 use serde_json::{Value, json};
 
 /// The routes have conditions for these headers. A request with several of them fits several routes
@@ -28,11 +28,11 @@ fn behaviour(cluster: &Cluster) -> (Value, Vec<u16>) {
 #[test]
 fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
     let cluster = Cluster::form(1);
-    let (admin, mut dice, mut seen) = (cluster.admin(0), Dice::new(26, 0), Vec::new());
+    let (admin, mut rng, mut seen) = (cluster.admin(0), Rng::new(26, 0), Vec::new());
     for number in 0..80 {
-        let header = *dice.choose(&HEADERS);
+        let header = *rng.choose(&HEADERS);
         let path = format!("/v1/routes/{header}?wait=all");
-        if dice.percent(30) {
+        if rng.percent(30) {
             // The route may not exist.
             admin.ask("DELETE", &path, &Value::Null).unwrap();
             continue;
@@ -40,14 +40,14 @@ fn a_rollback_brings_back_the_config_and_the_choice_of_routes() {
         let spec =
             json!({"match": [{"headers": {header: {"exact": "1"}}}], "respond": {"status": 400 + number}});
         let revision = admin.must("PUT", &path, &spec)["revision"].take();
-        if dice.percent(40) {
+        if rng.percent(40) {
             seen.push((revision, behaviour(&cluster)));
         }
     }
     assert!(seen.len() > 10);
     // Rollbacks are changes too, so these go back and forth.
     for _ in 0..20 {
-        let (revision, expected) = dice.choose(&seen);
+        let (revision, expected) = rng.choose(&seen);
         admin.must("POST", "/v1/rollback?wait=all", &json!({"revision": revision}));
         assert_eq!(behaviour(&cluster), *expected, "revision {revision}");
     }

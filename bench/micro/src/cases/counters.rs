@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_tests::dice::Dice;
+use phalanx_tests::rng::Rng;
 use traffic::{By, Counts, Parts, Query, Record, Sum, Summary};
 
 use crate::harness::{Bench, print_bytes, print_time, resident_bytes, time_fastest};
@@ -17,26 +17,26 @@ struct Load {
 }
 
 /// Returns a random number below `end`. Low numbers are more frequent.
-fn skewed(dice: &mut Dice, end: u64) -> u64 {
-    dice.below(end).min(dice.below(end))
+fn skewed(rng: &mut Rng, end: u64) -> u64 {
+    rng.below(end).min(rng.below(end))
 }
 
-fn record(number: u64, load: &Load, ids: &[Vec<u32>; 2], dice: &mut Dice) -> Record {
-    let route = skewed(dice, load.routes);
-    let consumer = (route * 7 + skewed(dice, load.callers) * 13) % load.consumers;
+fn record(number: u64, load: &Load, ids: &[Vec<u32>; 2], rng: &mut Rng) -> Record {
+    let route = skewed(rng, load.routes);
+    let consumer = (route * 7 + skewed(rng, load.callers) * 13) % load.consumers;
     // About log-normal, with a median of 4 ms.
-    let spread = (0..6).map(|_| dice.below(1_000)).sum::<u64>() as f64 / 1_000.0 - 3.0;
+    let spread = (0..6).map(|_| rng.below(1_000)).sum::<u64>() as f64 / 1_000.0 - 3.0;
     #[allow(clippy::cast_possible_truncation, reason = "the duration is short")]
     let duration_us = (4_000.0 * (1.4 * spread).exp()) as u64;
     let id = |kind: usize, at: u64| ids[kind][usize::try_from(at).unwrap_or_default() % ids[kind].len()];
     Record {
         ended_ms: number * 1_000 / load.requests_per_s,
         duration_us,
-        bytes_in: dice.below(300),
-        bytes_out: 500 + dice.below(20_000),
+        bytes_in: rng.below(300),
+        bytes_out: 500 + rng.below(20_000),
         route: id(0, route),
         consumer: id(1, consumer),
-        status: if dice.below(200) == 0 { 404 } else { 200 },
+        status: if rng.below(200) == 0 { 404 } else { 200 },
         ..Record::default()
     }
 }
@@ -51,9 +51,9 @@ fn count_minute(load: &Load, minute: u64) -> (Counts, Duration) {
     let targets: Vec<String> =
         (0..2 * load.routes).map(|n| format!("10.0.{}.{}:8080", n / 250, n % 250)).collect();
     let first = minute * 60 * load.requests_per_s;
-    let mut dice = Dice::new(1, minute);
+    let mut rng = Rng::new(1, minute);
     let records: Vec<Record> = (first..first + 60 * load.requests_per_s)
-        .map(|number| record(number, load, &ids, &mut dice))
+        .map(|number| record(number, load, &ids, &mut rng))
         .collect();
     let (time, ()) = time_fastest(1, || {
         for record in &records {

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use phalanx_tests::{Cluster, dice::Dice, until};
+use phalanx_tests::{Cluster, rng::Rng, until};
 use serde_json::json;
 
 use crate::harness::Bench;
@@ -114,7 +114,7 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
         .map(|(number, proxy)| {
             let stop = stop.clone();
             thread::spawn(move || {
-                let (mut client, mut dice) = (Client::new(proxy), Dice::new(1, number as u64));
+                let (mut client, mut rng) = (Client::new(proxy), Rng::new(1, number as u64));
                 let (mut counted, mut due) = (Counts::default(), Instant::now());
                 due += Duration::from_secs_f64(number as f64 / rate);
                 while !stop.load(Relaxed) {
@@ -123,7 +123,7 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
                     client.send(1);
                     let status = client.read_status();
                     counted.count(sent_us.midpoint(now_us()) / windows.length_us, status);
-                    let chance = 1.0 - dice.below(1 << 53) as f64 / (1_u64 << 53) as f64;
+                    let chance = 1.0 - rng.below(1 << 53) as f64 / (1_u64 << 53) as f64;
                     due += Duration::from_secs_f64(if is_even { 1.0 } else { -chance.ln() } / each);
                 }
                 counted

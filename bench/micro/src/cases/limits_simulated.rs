@@ -3,7 +3,9 @@
 //! Prints the tables of docs/inside/rate-limits.md. Arguments: `[--each] [NODES …]`. `--each`
 //! prints a row for every limit.
 
-use phalanx_tests::limits::{Deviation, LIMITS, Net, Runs, Scenario, Trouble, measure, measure_trouble};
+use phalanx_tests::limits::{
+    Deviation, Disruption, LIMITS, Net, Runs, Scenario, measure, measure_disruption,
+};
 
 use crate::harness::Bench;
 
@@ -35,16 +37,16 @@ pub(super) fn run(bench: &Bench) {
             all.merge(&sum);
         }
         row("**all**", &all);
-        for trouble in Trouble::ALL {
+        for disruption in Disruption::ALL {
             let mut sums = [(); 3].map(|()| Runs::default());
             for &(_, limit, window_ms) in &limits {
                 for seed in 1..=seeds {
-                    let figures = measure_trouble(trouble, nodes, (limit, window_ms), seed);
-                    sums.iter_mut().zip(&figures).for_each(|(sum, figures)| sum.add(figures));
+                    let deviation = measure_disruption(disruption, nodes, (limit, window_ms), seed);
+                    sums.iter_mut().zip(&deviation).for_each(|(sum, deviation)| sum.add(deviation));
                 }
             }
             for (part, sum) in ["until it is noticed", "from then on", "afterwards"].iter().zip(&sums) {
-                row(&format!("{}, {part}", trouble.name()), sum);
+                row(&format!("{}, {part}", disruption.name()), sum);
             }
         }
     }
@@ -55,14 +57,14 @@ fn row(name: &str, sum: &Runs) {
         0 => format!("{:.1}", sum.percent(figure)),
         requests => format!("{:.1}; {requests} of 10", sum.percent(figure)),
     };
-    let records = sum.mean(|figures| figures.records);
+    let records = sum.mean(|deviation| deviation.records);
     println!(
         "| {name} | {:.2} | {} | {} | {:.2} | {} | {} |",
-        sum.mean(|figures| figures.over_mean),
-        worst(|figures| figures.over_cold),
-        worst(|figures| figures.over_warm),
-        sum.mean(|figures| figures.under_mean),
-        worst(|figures| figures.under_worst),
+        sum.mean(|deviation| deviation.over_mean),
+        worst(|deviation| deviation.over_cold),
+        worst(|deviation| deviation.over_warm),
+        sum.mean(|deviation| deviation.under_mean),
+        worst(|deviation| deviation.under_worst),
         if records == 0.0 { String::new() } else { format!("{records:.0}") },
     );
 }

@@ -5,7 +5,7 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use phalanx_tests::dice::Dice;
+use phalanx_tests::rng::Rng;
 use waf::{request::Syntax, rules::Scratch};
 
 use crate::{
@@ -36,16 +36,16 @@ pub(super) fn run(bench: &Bench) {
         let request = post(Syntax::Json, "application/json", value, arguments);
         time_fastest(calls, || inspect(&program, &request, &mut scratch))
     };
-    let mut dice = Dice::new(1, 0);
+    let mut rng = Rng::new(1, 0);
     // Attacks end early, so the slowest values look harmless.
     let mut slowest: Vec<(Duration, String)> = Vec::new();
     for _ in 0..tries {
-        let parts = 1 + dice.below(4);
-        let mut pattern: String = (0..parts).map(|_| *dice.choose(PARTS)).collect();
+        let parts = 1 + rng.below(4);
+        let mut pattern: String = (0..parts).map(|_| *rng.choose(PARTS)).collect();
         // Half of the tries extend a pattern that was slow before.
-        if !slowest.is_empty() && dice.percent(50) {
-            let (_, known) = dice.choose(&slowest);
-            pattern.insert_str(if dice.percent(50) { 0 } else { pattern.len() }, known);
+        if !slowest.is_empty() && rng.percent(50) {
+            let (_, known) = rng.choose(&slowest);
+            pattern.insert_str(if rng.percent(50) { 0 } else { pattern.len() }, known);
         }
         let (time, _) = time_pattern(&pattern, 4);
         slowest.push((time, pattern));

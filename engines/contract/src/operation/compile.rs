@@ -6,10 +6,10 @@ use serde_json::{Map, Value};
 
 use super::{Response, Responses, Rules};
 use crate::{
-    allowance::{Allowance, OBJECT_BYTES},
     body::{Body, MediaType},
     bundle::{Bundle, Direction},
     document::Document,
+    memory::{MemoryBudget, OBJECT_BYTES},
     parameter::{Location, Parameter, Style},
     shape::Shape,
     table::{SEGMENTS_MAX, variables},
@@ -37,7 +37,7 @@ pub(crate) fn compile(document: &Document, has_responses: bool) -> Result<Compil
             let Some(operation) = item.get(method) else { continue };
             let method = method.to_uppercase();
             let name = format!("{method} {path}");
-            requests.bundle.allowance.spend(OBJECT_BYTES + name.len());
+            requests.bundle.memory.spend(OBJECT_BYTES + name.len());
             let parameters = requests.parameters(&name, path, [item, operation]);
             let body = operation.get("requestBody").and_then(|body| requests.body(&name, body));
             let answers = has_responses.then(|| responses.responses(&name, operation));
@@ -50,20 +50,20 @@ pub(crate) fn compile(document: &Document, has_responses: bool) -> Result<Compil
     let problems =
         [&requests.problems, &responses.problems].into_iter().flatten().cloned().collect::<Vec<_>>();
     let (Some(request_rules), true) = (request_rules, problems.is_empty()) else { return Err(problems) };
-    let allowance = Allowance::default();
+    let memory = MemoryBudget::default();
     let rules = drafts.into_iter().map(|(mut parameters, mut body, answers)| {
-        request_shapes.complete(&mut parameters, body.as_mut(), &allowance);
+        request_shapes.complete(&mut parameters, body.as_mut(), &memory);
         let responses =
             answers.zip(response_rules.as_ref()).and_then(|(mut statuses, (validators, shapes))| {
                 for response in statuses.values_mut() {
-                    shapes.complete(&mut response.headers, response.body.as_mut(), &allowance);
+                    shapes.complete(&mut response.headers, response.body.as_mut(), &memory);
                 }
                 Some(Responses { statuses, validators: validators.clone()? })
             });
         Rules { parameters, body, requests: request_rules.clone(), responses }
     });
     let rules = rules.collect();
-    allowance.check().map_err(|problem| vec![problem])?;
+    memory.check().map_err(|problem| vec![problem])?;
     Ok((paths, rules))
 }
 
@@ -80,10 +80,10 @@ struct Compiler<'d> {
 struct Shapes(Value);
 
 impl Shapes {
-    fn complete(&self, parameters: &mut [Parameter], body: Option<&mut Body>, allowance: &Allowance) {
+    fn complete(&self, parameters: &mut [Parameter], body: Option<&mut Body>, memory: &MemoryBudget) {
         let shape = |name: &str| {
-            let shape = allowance.spend(0).then(|| Shape::new(&self.0["properties"][name], &self.0));
-            shape.filter(|shape| allowance.spend(shape.bytes())).unwrap_or_default()
+            let shape = memory.spend(0).then(|| Shape::new(&self.0["properties"][name], &self.0));
+            shape.filter(|shape| memory.spend(shape.bytes())).unwrap_or_default()
         };
         for parameter in parameters {
             parameter.shape = shape(&parameter.schema);
@@ -108,7 +108,7 @@ impl<'d> Compiler<'d> {
         self.problems.append(&mut self.bundle.problems);
         let validators = match self
             .bundle
-            .allowance
+            .memory
             .check()
             .and_then(|()| Validators::for_bundle(&self.bundle, &mut whole))
         {
@@ -125,7 +125,7 @@ impl<'d> Compiler<'d> {
     fn follow(&mut self, name: &str, value: &'d Value) -> Option<&'d Value> {
         // The object is compiled once more, or its problem is recorded.
         let reference = value["$ref"].as_str().unwrap_or_default();
-        self.bundle.allowance.spend(OBJECT_BYTES + name.len() + reference.len()).then_some(())?;
+        self.bundle.memory.spend(OBJECT_BYTES + name.len() + reference.len()).then_some(())?;
         self.document.follow(value).map_err(|problem| self.problems.push(format!("{name}: {problem}"))).ok()
     }
 
@@ -138,7 +138,7 @@ impl<'d> Compiler<'d> {
                 let text = |name: &str| parameter.get(name).and_then(Value::as_str).unwrap_or_default();
                 let own = text("name");
                 // The parameter is also compared with all earlier ones.
-                self.bundle.allowance.spend(3 * own.len() + text("in").len() + parameters.len());
+                self.bundle.memory.spend(3 * own.len() + text("in").len() + parameters.len());
                 let location = match text("in") {
                     "path" => match variables(path).position(|variable| variable == own) {
                         Some(number) => Location::Path(number),
@@ -212,7 +212,7 @@ impl<'d> Compiler<'d> {
         let body = self.follow(name, body)?;
         let mut types = Vec::new();
         for (range, content) in body.get("content").and_then(Value::as_object).into_iter().flatten() {
-            self.bundle.allowance.spend(OBJECT_BYTES + 2 * name.len() + 3 * range.len()).then_some(())?;
+            self.bundle.memory.spend(OBJECT_BYTES + 2 * name.len() + 3 * range.len()).then_some(())?;
             let schema = content.get("schema").map(|schema| {
                 let name = format!("{name} body {range}");
                 let schema = self.bundle.convert(schema);
@@ -235,7 +235,7 @@ impl<'d> Compiler<'d> {
             let mut headers = Vec::new();
             for (header, rules) in response.get("headers").and_then(Value::as_object).into_iter().flatten() {
                 let Some(rules) = self.follow(&name, rules) else { break };
-                self.bundle.allowance.spend(3 * header.len());
+                self.bundle.memory.spend(3 * header.len());
                 if !header.eq_ignore_ascii_case("content-type") {
                     headers.push(self.parameter(&name, header, Location::Header, rules));
                 }

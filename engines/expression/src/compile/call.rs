@@ -5,7 +5,7 @@ use regex::RegexBuilder;
 use super::{Compiler, pattern::ticks_for_16_bytes};
 use crate::{
     LOOPS_MAX,
-    code::{Code, Loop, Purpose},
+    code::{Code, Loop, LoopKind},
     failure::Span,
     function,
     suggest::nearest,
@@ -19,17 +19,17 @@ const REGEX_LEVELS_MAX: u32 = 64;
 
 /// The macros with a target, the smallest and largest number of their arguments, and whether two
 /// variables are required.
-const LOOPS: [(&str, Purpose, usize, usize); 10] = [
-    ("all", Purpose::All, 2, 3),
-    ("exists", Purpose::Exists, 2, 3),
-    ("exists_one", Purpose::ExistsOne, 2, 3),
-    ("existsOne", Purpose::ExistsOne, 2, 3),
-    ("filter", Purpose::Filter, 2, 2),
-    ("map", Purpose::Map, 2, 3),
-    ("sortBy", Purpose::SortBy, 2, 2),
-    ("transformList", Purpose::Map, 3, 4),
-    ("transformMap", Purpose::Values, 3, 4),
-    ("transformMapEntry", Purpose::Entries, 3, 4),
+const LOOPS: [(&str, LoopKind, usize, usize); 10] = [
+    ("all", LoopKind::All, 2, 3),
+    ("exists", LoopKind::Exists, 2, 3),
+    ("exists_one", LoopKind::ExistsOne, 2, 3),
+    ("existsOne", LoopKind::ExistsOne, 2, 3),
+    ("filter", LoopKind::Filter, 2, 2),
+    ("map", LoopKind::Map, 2, 3),
+    ("sortBy", LoopKind::SortBy, 2, 2),
+    ("transformList", LoopKind::Map, 3, 4),
+    ("transformMap", LoopKind::Values, 3, 4),
+    ("transformMapEntry", LoopKind::Entries, 3, 4),
 ];
 
 /// The other functions that the compiler treats in a special way.
@@ -184,14 +184,14 @@ impl<'c> Compiler<'c> {
     fn repeat(
         &mut self,
         target: &'c Tree,
-        purpose: Purpose,
+        purpose: LoopKind,
         arguments: &'c [Tree],
         needs_pairs: bool,
         at: Span,
     ) -> Code {
         let over = self.code(target);
         // `map` with three arguments has one variable and a condition.
-        let has_pairs = needs_pairs || (arguments.len() == 3 && purpose != Purpose::Map);
+        let has_pairs = needs_pairs || (arguments.len() == 3 && purpose != LoopKind::Map);
         let (names, rest) = arguments.split_at(if has_pairs { 2 } else { 1 });
         let names: Vec<&str> = names.iter().map(|tree| self.variable(tree)).collect();
         if self.loops == LOOPS_MAX {

@@ -1,6 +1,6 @@
 //! Hints for unknown names. Most of them are texts without quotes, or names with a hyphen.
 
-use super::{Compiler, Place};
+use super::{Compiler, Embedding};
 use crate::{Name, failure::Span, suggest::nearest};
 
 impl Compiler<'_> {
@@ -27,7 +27,7 @@ impl Compiler<'_> {
             return format!("unknown name `{name}`; did you mean `{meant}`?");
         }
         let has_member = after.starts_with(['.', '[']);
-        if self.place == Place::Field && !has_member {
+        if self.embedding == Embedding::Field && !has_member {
             return if is_words(self.text) && self.names.is_empty() {
                 format!("unknown name `{}`; {}", self.text, quotes_for(self.text))
             } else {

@@ -3,7 +3,7 @@
 use super::Run;
 use crate::{
     Failure, Value,
-    code::{Loop, Purpose},
+    code::{Loop, LoopKind},
     function::sort_by_keys,
     value::{Elements, Index, Members},
 };
@@ -71,7 +71,7 @@ impl<'r, 'f> Run<'r, 'f> {
     ) -> Result<Option<bool>, Failure> {
         let over = self.value(&repeat.over)?;
         let base = self.variables.len();
-        let needs_element = matches!(repeat.purpose, Purpose::Filter | Purpose::SortBy | Purpose::Values);
+        let needs_element = matches!(repeat.purpose, LoopKind::Filter | LoopKind::SortBy | LoopKind::Values);
         let mut result = Ok(None);
         for (first, second) in items(&over, repeat.has_pairs)? {
             self.variables.truncate(base);
@@ -103,12 +103,12 @@ impl<'r, 'f> Run<'r, 'f> {
             return Err(failure);
         }
         Ok(match repeat.purpose {
-            Purpose::All => true.into(),
-            Purpose::Exists => false.into(),
-            Purpose::ExistsOne => (results.count == 1).into(),
-            Purpose::Filter | Purpose::Map => results.values.into(),
-            Purpose::Values | Purpose::Entries => Value::from_members(results.members),
-            Purpose::SortBy => sort_by_keys(&results.members, self.cost)?,
+            LoopKind::All => true.into(),
+            LoopKind::Exists => false.into(),
+            LoopKind::ExistsOne => (results.count == 1).into(),
+            LoopKind::Filter | LoopKind::Map => results.values.into(),
+            LoopKind::Values | LoopKind::Entries => Value::from_members(results.members),
+            LoopKind::SortBy => sort_by_keys(&results.members, self.cost)?,
         })
     }
 
@@ -121,8 +121,8 @@ impl<'r, 'f> Run<'r, 'f> {
     ) -> Result<Option<bool>, Failure> {
         let code = &repeat.result;
         match repeat.purpose {
-            Purpose::All | Purpose::Exists => {
-                let decisive = repeat.purpose == Purpose::Exists;
+            LoopKind::All | LoopKind::Exists => {
+                let decisive = repeat.purpose == LoopKind::Exists;
                 match self.boolean(code, repeat.at) {
                     Ok(value) if value == decisive => return Ok(Some(decisive)),
                     Ok(_) => {}
@@ -136,24 +136,24 @@ impl<'r, 'f> Run<'r, 'f> {
                     }
                 }
             }
-            Purpose::ExistsOne => results.count += usize::from(self.boolean(code, repeat.at)?),
-            Purpose::Filter => {
+            LoopKind::ExistsOne => results.count += usize::from(self.boolean(code, repeat.at)?),
+            LoopKind::Filter => {
                 if self.boolean(code, repeat.at)? {
                     self.cost.spend_memory(size_of::<Value>())?;
                     results.values.push(element);
                 }
             }
-            Purpose::Map => {
+            LoopKind::Map => {
                 self.cost.spend_memory(size_of::<Value>())?;
                 results.values.push(self.value(code)?);
             }
-            Purpose::Values | Purpose::SortBy => {
+            LoopKind::Values | LoopKind::SortBy => {
                 self.cost.spend_memory(2 * size_of::<Value>())?;
                 let value = self.value(code)?;
-                let is_sort = repeat.purpose == Purpose::SortBy;
+                let is_sort = repeat.purpose == LoopKind::SortBy;
                 results.members.push(if is_sort { (value, element) } else { (element, value) });
             }
-            Purpose::Entries => {
+            LoopKind::Entries => {
                 let value = self.value(code)?;
                 let Some(members) = value.object_members() else {
                     return Err(Failure::invalid("the result of `transformMapEntry` must be an object"));

@@ -3,7 +3,7 @@
 use super::Run;
 use crate::{
     Failure, Value,
-    code::{Code, Purpose},
+    code::{Code, LoopKind},
     json::RawText,
 };
 
@@ -36,7 +36,7 @@ impl Run<'_, '_> {
                 }
                 json.push(b'}');
             }
-            Code::Loop(repeat) if repeat.purpose == Purpose::Map => {
+            Code::Loop(repeat) if repeat.purpose == LoopKind::Map => {
                 self.cost.spend(1)?;
                 json.push(b'[');
                 let mut is_first = true;

@@ -1,6 +1,6 @@
 //! Splits the text of an expression into tokens.
 
-use super::{Mistake, literal::quoted};
+use super::{SourceError, literal::quoted};
 use crate::Value;
 
 /// A token and its place in the text.
@@ -42,7 +42,7 @@ impl<'t> Lexer<'t> {
     }
 
     /// Returns the next token. At the end of the text, this is [`Kind::End`].
-    pub(super) fn next(&mut self) -> Result<Token<'t>, Mistake> {
+    pub(super) fn next(&mut self) -> Result<Token<'t>, SourceError> {
         self.skip_space();
         let start = self.at;
         let rest = &self.text[start..];
@@ -52,13 +52,14 @@ impl<'t> Lexer<'t> {
             Some(b'.') if rest[1..].starts_with(|next: char| next.is_ascii_digit()) => self.number()?,
             Some(b'`') => {
                 let name = rest[1..].split_once('`').map(|(name, _)| name);
-                let name = name.ok_or_else(|| Mistake::new(start, "the name has no closing backquote"))?;
+                let name =
+                    name.ok_or_else(|| SourceError::new(start, "the name has no closing backquote"))?;
                 self.at += name.len() + 2;
                 Kind::Quoted(name)
             }
             Some(_) => {
                 if let Some((value, length)) =
-                    quoted(rest).map_err(|(at, message)| Mistake::new(start + at, message))?
+                    quoted(rest).map_err(|(at, message)| SourceError::new(start + at, message))?
                 {
                     self.at += length;
                     Kind::Literal(value)
@@ -82,7 +83,7 @@ impl<'t> Lexer<'t> {
         }
     }
 
-    fn name_or_symbol(&mut self) -> Result<Kind<'t>, Mistake> {
+    fn name_or_symbol(&mut self) -> Result<Kind<'t>, SourceError> {
         let rest = &self.text[self.at..];
         let length = name_length(rest);
         if length > 0 {
@@ -100,13 +101,13 @@ impl<'t> Lexer<'t> {
             _ => "",
         };
         let character = rest.chars().next().unwrap_or_default();
-        Err(Mistake::new(self.at, format!("unexpected `{}`{hint}", character.escape_debug())))
+        Err(SourceError::new(self.at, format!("unexpected `{}`{hint}", character.escape_debug())))
     }
 
-    fn number(&mut self) -> Result<Kind<'t>, Mistake> {
+    fn number(&mut self) -> Result<Kind<'t>, SourceError> {
         let start = self.at;
         let rest = &self.text[start..];
-        let wrong = |message: &str| Err(Mistake::new(start, message));
+        let wrong = |message: &str| Err(SourceError::new(start, message));
         let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
         let (length, whole) = if let Some(hex) = rest.strip_prefix("0x").or_else(|| rest.strip_prefix("0X")) {
             let count = hex.bytes().take_while(u8::is_ascii_hexdigit).count();
@@ -147,11 +148,11 @@ impl<'t> Lexer<'t> {
         Ok(Kind::Whole(whole))
     }
 
-    fn end_of_number(&self, start: usize) -> Result<(), Mistake> {
+    fn end_of_number(&self, start: usize) -> Result<(), SourceError> {
         if name_length(&self.text[self.at..]) == 0 {
             return Ok(());
         }
-        Err(Mistake::new(start, "a name can't begin with a digit; write a text in quotes"))
+        Err(SourceError::new(start, "a name can't begin with a digit; write a text in quotes"))
     }
 }
 
@@ -166,7 +167,7 @@ fn name_length(text: &str) -> usize {
 
 /// Returns the position of the brace that ends an expression in a template. The text begins after
 /// the opening brace.
-pub(crate) fn end_in_braces(text: &str) -> Result<usize, Mistake> {
+pub(crate) fn end_in_braces(text: &str) -> Result<usize, SourceError> {
     let mut lexer = Lexer::new(text);
     let mut open = 0_usize;
     loop {
@@ -176,7 +177,10 @@ pub(crate) fn end_in_braces(text: &str) -> Result<usize, Mistake> {
             Kind::Symbol("}") if open == 0 => return Ok(token.start),
             Kind::Symbol("}") => open -= 1,
             Kind::End => {
-                return Err(Mistake::new(0, "the expression has no closing brace; write `{{` for a brace"));
+                return Err(SourceError::new(
+                    0,
+                    "the expression has no closing brace; write `{{` for a brace",
+                ));
             }
             _ => {}
         }

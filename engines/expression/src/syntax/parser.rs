@@ -2,20 +2,20 @@
 //! [`LEVELS_MAX`].
 
 use super::{
-    Element, Form, Mistake, Relation, Tree,
+    Element, Form, Relation, SourceError, Tree,
     lexer::{Kind, Lexer, Token},
 };
 use crate::{LEVELS_MAX, TEXT_MAX, Value, failure::Span, value::Operation};
 
 /// Parses an expression.
-pub(crate) fn parse(text: &str) -> Result<Tree, Mistake> {
+pub(crate) fn parse(text: &str) -> Result<Tree, SourceError> {
     if text.len() > TEXT_MAX {
-        return Err(Mistake::new(0, format!("an expression may have at most {} KiB", TEXT_MAX / 1024)));
+        return Err(SourceError::new(0, format!("an expression may have at most {} KiB", TEXT_MAX / 1024)));
     }
     let mut lexer = Lexer::new(text);
     let token = lexer.next()?;
     if token.kind == Kind::End {
-        return Err(Mistake::new(0, "the expression is empty"));
+        return Err(SourceError::new(0, "the expression is empty"));
     }
     let mut parser = Parser { lexer, token, last_end: 0, levels: 0 };
     let tree = parser.expression()?;
@@ -67,14 +67,14 @@ fn is_sum(operation: Operation) -> bool {
 }
 
 impl<'t> Parser<'t> {
-    fn advance(&mut self) -> Result<Token<'t>, Mistake> {
+    fn advance(&mut self) -> Result<Token<'t>, SourceError> {
         let next = self.lexer.next()?;
         self.last_end = self.token.end;
         Ok(std::mem::replace(&mut self.token, next))
     }
 
     /// Skips a symbol. Returns false if something else stands here.
-    fn skip(&mut self, symbol: &'static str) -> Result<bool, Mistake> {
+    fn skip(&mut self, symbol: &'static str) -> Result<bool, SourceError> {
         let is_here = self.token.kind == Kind::Symbol(symbol);
         if is_here {
             self.advance()?;
@@ -82,11 +82,11 @@ impl<'t> Parser<'t> {
         Ok(is_here)
     }
 
-    fn expect(&mut self, symbol: &'static str) -> Result<(), Mistake> {
+    fn expect(&mut self, symbol: &'static str) -> Result<(), SourceError> {
         if self.skip(symbol)? { Ok(()) } else { Err(self.unexpected(&format!("`{symbol}`"))) }
     }
 
-    fn unexpected(&self, expected: &str) -> Mistake {
+    fn unexpected(&self, expected: &str) -> SourceError {
         let found = match &self.token.kind {
             Kind::End => "the end".to_owned(),
             Kind::Name(name) | Kind::Quoted(name) => format!("`{name}`"),
@@ -94,12 +94,12 @@ impl<'t> Parser<'t> {
             Kind::Whole(_) => "a number".to_owned(),
             Kind::Literal(value) => format!("a value of the type {}", value.type_of().name()),
         };
-        Mistake::new(self.token.start, format!("expected {expected}, not {found}"))
+        SourceError::new(self.token.start, format!("expected {expected}, not {found}"))
     }
 
     /// Returns a tree that begins at `start`, ends before the current token, and has `below` levels
     /// within it.
-    fn tree(&self, start: usize, below: usize, form: Form) -> Result<Tree, Mistake> {
+    fn tree(&self, start: usize, below: usize, form: Form) -> Result<Tree, SourceError> {
         if below >= LEVELS_MAX {
             return Err(too_deep(start));
         }
@@ -108,7 +108,7 @@ impl<'t> Parser<'t> {
         Ok(Tree { at, form, levels: below + 1 })
     }
 
-    fn expression(&mut self) -> Result<Tree, Mistake> {
+    fn expression(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         if self.levels == LEVELS_MAX {
             return Err(too_deep(start));
@@ -127,7 +127,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses operators with at least this precedence.
-    fn binary(&mut self, lowest: u8) -> Result<Tree, Mistake> {
+    fn binary(&mut self, lowest: u8) -> Result<Tree, SourceError> {
         let start = self.token.start;
         let mut left = self.unary()?;
         while let Some((operator, precedence)) = binary(&self.token.kind).filter(|(_, own)| *own >= lowest) {
@@ -139,7 +139,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Joins two operands. Chains such as `a && b && c` become one level.
-    fn join(&self, start: usize, operator: Binary, left: Tree, right: Tree) -> Result<Tree, Mistake> {
+    fn join(&self, start: usize, operator: Binary, left: Tree, right: Tree) -> Result<Tree, SourceError> {
         let (left_levels, right_levels) = (left.levels, right.levels);
         let both = left_levels.max(right_levels);
         let chain = (left_levels - 1).max(right_levels);
@@ -172,7 +172,7 @@ impl<'t> Parser<'t> {
         self.tree(start, below, form)
     }
 
-    fn unary(&mut self) -> Result<Tree, Mistake> {
+    fn unary(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         let is_not = self.token.kind == Kind::Symbol("!");
         if !is_not && self.token.kind != Kind::Symbol("-") {
@@ -182,7 +182,7 @@ impl<'t> Parser<'t> {
         if !is_not && let Kind::Whole(size) = self.token.kind {
             self.advance()?;
             let value = 0_i64.checked_sub_unsigned(size);
-            let value = value.ok_or_else(|| Mistake::new(start, "this number is too small"))?;
+            let value = value.ok_or_else(|| SourceError::new(start, "this number is too small"))?;
             let literal = self.tree(start, 0, Form::Literal(value.into()))?;
             return self.selectors(start, literal);
         }
@@ -197,14 +197,14 @@ impl<'t> Parser<'t> {
         self.tree(start, below, if is_not { Form::Not(operand) } else { Form::Negative(operand) })
     }
 
-    fn postfix(&mut self) -> Result<Tree, Mistake> {
+    fn postfix(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         let first = self.primary()?;
         self.selectors(start, first)
     }
 
     /// Parses `.name`, `.name(…)` and `[key]` after a value.
-    fn selectors(&mut self, start: usize, mut tree: Tree) -> Result<Tree, Mistake> {
+    fn selectors(&mut self, start: usize, mut tree: Tree) -> Result<Tree, SourceError> {
         loop {
             if self.skip(".")? {
                 let is_optional = self.skip("?")?;
@@ -235,7 +235,7 @@ impl<'t> Parser<'t> {
         }
     }
 
-    fn primary(&mut self) -> Result<Tree, Mistake> {
+    fn primary(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
         let (below, form) = match &self.token.kind {
             Kind::Literal(value) => {
@@ -245,7 +245,7 @@ impl<'t> Parser<'t> {
             }
             Kind::Whole(value) => {
                 let value =
-                    i64::try_from(*value).map_err(|_| Mistake::new(start, "this number is too large"))?;
+                    i64::try_from(*value).map_err(|_| SourceError::new(start, "this number is too large"))?;
                 self.advance()?;
                 (0, Form::Literal(value.into()))
             }
@@ -274,7 +274,7 @@ impl<'t> Parser<'t> {
         self.tree(start, below, form)
     }
 
-    fn name(&mut self, name: &str) -> Result<(usize, Form), Mistake> {
+    fn name(&mut self, name: &str) -> Result<(usize, Form), SourceError> {
         let literal = match name {
             "true" => Value::from(true),
             "false" => Value::from(false),
@@ -289,7 +289,7 @@ impl<'t> Parser<'t> {
     }
 
     /// Parses the rest of the arguments of a call, and returns their levels.
-    fn arguments(&mut self) -> Result<(Vec<Tree>, usize), Mistake> {
+    fn arguments(&mut self) -> Result<(Vec<Tree>, usize), SourceError> {
         let mut arguments = Vec::new();
         let mut levels = 0;
         while !self.skip(")")? {
@@ -303,7 +303,7 @@ impl<'t> Parser<'t> {
         Ok((arguments, levels))
     }
 
-    fn list(&mut self) -> Result<(usize, Form), Mistake> {
+    fn list(&mut self) -> Result<(usize, Form), SourceError> {
         let mut elements = Vec::new();
         let mut levels = 0;
         while !self.skip("]")? {
@@ -318,7 +318,7 @@ impl<'t> Parser<'t> {
         Ok((levels, Form::List(elements)))
     }
 
-    fn object(&mut self) -> Result<(usize, Form), Mistake> {
+    fn object(&mut self) -> Result<(usize, Form), SourceError> {
         let mut members = Vec::new();
         let mut levels = 0;
         while !self.skip("}")? {
@@ -337,6 +337,6 @@ impl<'t> Parser<'t> {
 }
 
 #[cold]
-fn too_deep(offset: usize) -> Mistake {
-    Mistake::new(offset, format!("the expression has more than {LEVELS_MAX} levels"))
+fn too_deep(offset: usize) -> SourceError {
+    SourceError::new(offset, format!("the expression has more than {LEVELS_MAX} levels"))
 }

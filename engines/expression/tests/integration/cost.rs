@@ -133,9 +133,9 @@ fn a_failure_by_cost_is_not_hidden_by_other_failures() {
 }
 
 /// Facts of a client that leaves after a few questions.
-struct Leaving(Cell<usize>);
+struct DisconnectingClient(Cell<usize>);
 
-impl Facts for Leaving {
+impl Facts for DisconnectingClient {
     fn value(&self, _: &Name) -> Option<Value> {
         None
     }
@@ -149,12 +149,13 @@ impl Facts for Leaving {
 #[test]
 fn a_long_run_ends_soon_after_it_is_cancelled() {
     let program = compile("lists.range(9000).exists(i, lists.range(90).exists(j, i < j && j < i))");
-    let client = Leaving(Cell::default());
+    let client = DisconnectingClient(Cell::default());
     assert_eq!(program.run(&client, COST_ON_HELPER).unwrap_err().reason(), Reason::Cancelled);
     assert_eq!(client.0.get(), 3);
     let mut edit = Edit::default();
     edit.set("a", program).unwrap();
-    let failure = edit.apply(&Value::from_json("{}").unwrap(), &Leaving(Cell::default()), COST_ON_HELPER);
+    let failure =
+        edit.apply(&Value::from_json("{}").unwrap(), &DisconnectingClient(Cell::default()), COST_ON_HELPER);
     assert_eq!(failure.unwrap_err().reason(), Reason::Cancelled);
 }
 

@@ -10,7 +10,7 @@ impl Manifests<'_> {
         for (at, (_, gateway)) in gateways.enumerate() {
             if at > 0 {
                 let text = "the routes of all gateways have the same addresses here. Protect internal ones with a policy `ip`";
-                self.output.findings.add(Effect::Changed, &gateway.place, text);
+                self.output.findings.add(Effect::Changed, &gateway.position, text);
             }
             let listeners = gateway.get("spec").into_iter().flat_map(|spec| spec.list("listeners"));
             for secret in listeners
@@ -20,7 +20,7 @@ impl Manifests<'_> {
                 let name = secret.text("name").unwrap_or_default();
                 let text =
                     format!("store the certificate in the secret `{name}` with `gwctl certificate add`");
-                self.output.findings.add(Effect::Step, &secret.place, text);
+                self.output.findings.add(Effect::Step, &secret.position, text);
             }
         }
     }
@@ -37,7 +37,7 @@ impl Manifests<'_> {
             listeners.iter().filter_map(|listener| listener.at(&["tls", "frontendValidation"]));
         for check in of_gateways.chain(of_listeners) {
             let text = "for client certificates, use `gwctl certificate set --client-ca` and the policy `client-certificate`";
-            rule.close_fully(&check.place, text);
+            rule.close_fully(&check.position, text);
         }
         for (kind, policy) in &self.objects {
             let Some(spec) = policy.get("spec") else { continue };
@@ -53,13 +53,13 @@ impl Manifests<'_> {
                     "the {kind} `{}` is not imported. Use a policy, or `tls` of the upstream",
                     name(policy)
                 );
-                rule.close(&policy.place, text);
+                rule.close(&policy.position, text);
             }
         }
         for (field, replacement) in [("retry", "retry"), ("sessionPersistence", "sticky")] {
             if let Some(option) = node.get(field) {
                 let text = format!("`{field}` is left out. Use `{replacement}` of the upstream");
-                self.output.findings.add(Effect::Changed, &option.place, text);
+                self.output.findings.add(Effect::Changed, &option.position, text);
             }
         }
     }

@@ -78,12 +78,11 @@ impl Manifests<'_> {
                         Kind::Policy,
                         "cors",
                         policy,
-                        &filter.place,
+                        &filter.position,
                     ));
                 }
-                other => {
-                    rule.close(&filter.place, format!("the filter `{other}` has no equivalent. Use a policy"))
-                }
+                other => rule
+                    .close(&filter.position, format!("the filter `{other}` has no equivalent. Use a policy")),
             }
         }
     }

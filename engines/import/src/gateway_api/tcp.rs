@@ -35,18 +35,18 @@ impl<'m> Manifests<'m> {
             });
             let ports = ports.collect::<Vec<_>>().join(",");
             let text = format!("each node needs this listener: gwnode run --tcp {ports}");
-            self.output.findings.add(Effect::Step, &route.place, text);
+            self.output.findings.add(Effect::Step, &route.position, text);
         }
         if kind == "TCPRoute" && names.is_empty() {
             let listener = crate::text::name(name(route));
             let text = format!("each node needs this listener: gwnode run --tcp {listener}=0.0.0.0:PORT");
-            self.output.findings.add(Effect::Step, &route.place, text);
+            self.output.findings.add(Effect::Step, &route.position, text);
             object["listeners"] = json!([listener]);
         }
         match hosts(spec, &listeners) {
             Some(hosts) if !hosts.is_empty() => object["hosts"] = json!(hosts),
             _ => {}
         }
-        self.output.add_tcp_route(name(route), object, &route.place);
+        self.output.add_tcp_route(name(route), object, &route.position);
     }
 }

@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
-use crate::{Effect, Place, node::Node, rule::Rule};
+use crate::{Effect, SourcePosition, node::Node, rule::Rule};
 
 /// The credentials that a route accepts.
 #[derive(Debug, Default)]
@@ -15,7 +15,7 @@ pub(super) struct Logins {
     anonymous: Vec<String>,
     /// The plugins whose credentials are API keys in Phalanx.
     keys: Vec<&'static str>,
-    place: Option<Place>,
+    position: Option<SourcePosition>,
 }
 
 impl Logins {
@@ -24,12 +24,12 @@ impl Logins {
         self.plugins.push(policies);
         self.anonymous
             .extend(reference(config, "anonymous").filter(|name| !name.is_empty()).map(str::to_owned));
-        self.place.get_or_insert_with(|| config.place.clone());
+        self.position.get_or_insert_with(|| config.position.clone());
     }
 }
 
 impl Kong<'_> {
-    pub(super) fn key_auth(&mut self, place: &Place, config: &Node, logins: &mut Logins) {
+    pub(super) fn key_auth(&mut self, position: &SourcePosition, config: &Node, logins: &mut Logins) {
         let mut names = config.texts("key_names");
         if names.is_empty() {
             names.push("apikey".to_owned());
@@ -39,13 +39,13 @@ impl Kong<'_> {
         for (from, field) in [("header", "key_in_header"), ("query", "key_in_query")] {
             for name in names.iter().filter(|_| config.flag(field) != Some(false)) {
                 let policy = json!({"type": "api-key", "in": {from: name}, "hide": hide});
-                policies.push(self.output.share(Kind::Policy, &format!("key-in-{from}"), policy, place));
+                policies.push(self.output.share(Kind::Policy, &format!("key-in-{from}"), policy, position));
             }
         }
         if config.flag("key_in_body") == Some(true) {
             self.output.findings.add(
                 Effect::Changed,
-                place,
+                position,
                 "API keys in bodies are not accepted (`key_in_body`)",
             );
         }
@@ -53,10 +53,10 @@ impl Kong<'_> {
         logins.keys.push("key-auth");
     }
 
-    pub(super) fn basic_auth(&mut self, place: &Place, config: &Node, logins: &mut Logins) {
+    pub(super) fn basic_auth(&mut self, position: &SourcePosition, config: &Node, logins: &mut Logins) {
         let hide = config.flag("hide_credentials").unwrap_or(false);
         let policy = json!({"type": "basic", "hide": hide});
-        let policy = self.output.share(Kind::Policy, "basic", policy, place);
+        let policy = self.output.share(Kind::Policy, "basic", policy, position);
         logins.add(vec![policy], config);
         logins.keys.push("basic-auth");
     }
@@ -81,16 +81,16 @@ impl Kong<'_> {
 
     /// Adds the policies that check credentials to the route.
     pub(super) fn require(&mut self, logins: Logins, rule: &mut Rule) {
-        let Logins { plugins, anonymous, keys, place: Some(place) } = logins else { return };
+        let Logins { plugins, anonymous, keys, position: Some(position) } = logins else { return };
         let Some(accepts_strangers) = self.accepts_strangers(&anonymous) else {
             let text =
                 "the anonymous consumer has groups or plugins. Use the policies `any-of` and `authorize`";
-            return rule.close(&place, text);
+            return rule.close(&position, text);
         };
         let optional = anonymous.len();
         if let ([kind], false, true) = (&keys[..], accepts_strangers, self.has_passwords_and_keys()) {
             let only = json!({"type": "authorize", "allow": [{"groups": [kind]}]});
-            let only = self.output.share(Kind::Policy, &format!("only-{kind}"), only, &place);
+            let only = self.output.share(Kind::Policy, &format!("only-{kind}"), only, &position);
             rule.treatment.policies.push(only);
         }
         let policies = &mut rule.treatment.policies;
@@ -98,7 +98,9 @@ impl Kong<'_> {
         let groups = match optional {
             0 => plugins,
             _ if optional == plugins.len() => vec![plugins.concat()],
-            _ => return rule.close(&place, "some plugins for credentials are optional, and others are not"),
+            _ => {
+                return rule.close(&position, "some plugins for credentials are optional, and others are not");
+            }
         };
         for group in groups {
             match &group[..] {
@@ -109,7 +111,7 @@ impl Kong<'_> {
                     if accepts_strangers {
                         policy["otherwise"] = json!("anonymous");
                     }
-                    policies.push(self.output.share(Kind::Policy, name, policy, &place));
+                    policies.push(self.output.share(Kind::Policy, name, policy, &position));
                 }
             }
         }
@@ -117,7 +119,7 @@ impl Kong<'_> {
         rule.treatment.request.set.insert("x-consumer-username".to_owned(), consumer);
     }
 
-    pub(super) fn acl(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn acl(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let mut rules = |fields: [&str; 2]| -> Option<Value> {
             let groups = fields.iter().flat_map(|field| config.texts(field));
             let groups: Vec<String> = groups.map(|group| self.output.ensure(Kind::Group, &group)).collect();
@@ -130,7 +132,7 @@ impl Kong<'_> {
                 policy[field] = rules;
             }
         }
-        let policy = self.output.share(Kind::Policy, "acl", policy, place);
+        let policy = self.output.share(Kind::Policy, "acl", policy, position);
         rule.treatment.policies.push(policy);
         if config.flag("hide_groups_header") != Some(true) {
             let groups = "{caller.groups.join(', ')}".to_owned();
@@ -142,11 +144,11 @@ impl Kong<'_> {
     pub(super) fn plugins_of_consumers(&mut self) {
         for plugin in self.plugins.clone() {
             let Some(consumer) = plugin.consumer() else { continue };
-            let place = &plugin.node.place;
+            let position = &plugin.node.position;
             let node = self.root.list("consumers").iter().find(|one| plugin.is_for(one));
             let Some(name) = node.and_then(|node| self.consumers.get(&identity(node))).cloned() else {
                 let text = format!("the plugin `{}` for `{consumer}` is left out. Use a group", plugin.name);
-                self.output.findings.add(Effect::Changed, place, text);
+                self.output.findings.add(Effect::Changed, position, text);
                 continue;
             };
             let config = plugin.config();
@@ -155,7 +157,7 @@ impl Kong<'_> {
             let limits = self.limit_fields(&config).filter(|_| is_short);
             if let Some(limits) = limits.filter(|_| !self.limits.is_empty()) {
                 let text = "the limit of a consumer replaces the limits of all routes that have one, and of no others";
-                self.output.findings.add(Effect::Changed, place, text);
+                self.output.findings.add(Effect::Changed, position, text);
                 let is_rate = |name: &&String| {
                     self.output.get(Kind::Policy, name).is_some_and(|policy| policy["type"] == "rate-limit")
                 };
@@ -166,7 +168,7 @@ impl Kong<'_> {
                     .filter(is_rate)
                     .map(|policy| (policy.clone(), limits.clone()))
                     .collect();
-                let comments = vec![place.to_string()];
+                let comments = vec![position.to_string()];
                 let group = self.output.add(
                     Kind::Group,
                     &format!("{name}-limits"),
@@ -187,7 +189,7 @@ impl Kong<'_> {
                      own limits",
                     plugin.name
                 );
-                self.output.findings.add(Effect::Changed, place, text);
+                self.output.findings.add(Effect::Changed, position, text);
             }
         }
     }

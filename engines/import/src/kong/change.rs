@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::Kong;
 use crate::{
-    Effect, Place,
+    Effect, SourcePosition,
     node::Node,
     rule::{Headers, Rewrite, Rule},
     text::{literal, milliseconds, without_expressions},
@@ -74,13 +74,13 @@ fn changes(config: &Node, part: &str) -> bool {
 }
 
 impl Kong<'_> {
-    pub(super) fn change_request(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn change_request(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         for name in change_headers(config, "request", &mut rule.treatment.request) {
             let text = format!("targets don't get the header `{name}`: its value has no equivalent");
-            self.output.findings.add(Effect::Changed, place, text);
+            self.output.findings.add(Effect::Changed, position, text);
         }
         if changes(config, "body") {
-            rule.close(place, "this change of the body: use the policy `transform`");
+            rule.close(position, "this change of the body: use the policy `transform`");
         }
         if changes(config, "querystring") {
             let mut query = Map::new();
@@ -92,18 +92,18 @@ impl Kong<'_> {
             });
             query.insert("set".to_owned(), Value::Object(added.collect()));
             let policy = json!({"type": "transform", "request": {"query": query}});
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "query", policy, place));
+            rule.treatment.policies.push(self.output.share(Kind::Policy, "query", policy, position));
             if ["append", "rename", "replace"]
                 .iter()
                 .any(|verb| !pairs(config, verb, "querystring").is_empty())
             {
-                rule.close(place, "this change of the query: use the policy `transform`");
+                rule.close(position, "this change of the query: use the policy `transform`");
             }
         }
         match config.at(&["replace", "uri"]).and_then(Node::as_text) {
             Some(path) if path.contains("$(") => {
                 rule.close(
-                    place,
+                    position,
                     "this change of the path: use `request.path` of the route, with a path template",
                 );
             }
@@ -111,22 +111,22 @@ impl Kong<'_> {
             None => {}
         }
         if config.get("http_method").is_some() {
-            rule.close(place, "the gateway can't change methods. Let the service accept the client's");
+            rule.close(position, "the gateway can't change methods. Let the service accept the client's");
         }
     }
 
-    pub(super) fn change_response(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn change_response(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let unknown = change_headers(config, "response", &mut rule.treatment.response);
         if !unknown.is_empty() || changes(config, "json") {
             self.output.findings.add(
                 Effect::Changed,
-                place,
+                position,
                 "this change of responses is left out: use the policy `transform`",
             );
         }
     }
 
-    pub(super) fn cors(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn cors(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let credentials = config.flag("credentials") == Some(true);
         let mut origins = config.texts("origins");
         if origins.is_empty() {
@@ -135,7 +135,7 @@ impl Kong<'_> {
         let is_regex = |text: &&String| *text == "*" || regex::Regex::new(text).is_ok();
         if let Some(wrong) = origins.iter().find(|text| !is_regex(text)) {
             let text = format!("the origin `{wrong}` can't be read. Replace variables before the import");
-            return rule.close(place, text);
+            return rule.close(position, text);
         }
         let origins: Vec<Value> = origins.iter().map(|text| origin(text, credentials)).collect();
         let methods = match config.texts("methods") {
@@ -164,24 +164,24 @@ impl Kong<'_> {
         }
         if config.flag("preflight_continue") == Some(true) {
             let text = "the gateway answers preflights itself (`preflight_continue`)";
-            self.output.findings.add(Effect::Changed, place, text);
+            self.output.findings.add(Effect::Changed, position, text);
         }
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "cors", policy, place));
+        rule.treatment.policies.push(self.output.share(Kind::Policy, "cors", policy, position));
     }
 
-    pub(super) fn correlation_id(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn correlation_id(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let header = config.text("header_name").unwrap_or("kong-request-id").to_ascii_lowercase();
         let echo = config.flag("echo_downstream").unwrap_or(false);
         // Nodes make this id themselves, and believe only trusted proxies.
         let is_own = header == "x-request-id";
         let policy = json!({"type": "request-id", "header": header, "accept": !is_own, "response": echo});
         if echo || !is_own {
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "request-id", policy, place));
+            rule.treatment.policies.push(self.output.share(Kind::Policy, "request-id", policy, position));
         }
     }
 
     /// Kong recognises bots by a long list of names. Nearly all names contain the same few words.
-    pub(super) fn bots(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn bots(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let agent = "request.headers[?'user-agent'].orValue('')";
         let denied = [config.texts("deny"), config.texts("blacklist")].concat();
         let patterns = std::iter::once("(?i)bot|crawl|spider|slurp".to_owned()).chain(denied);
@@ -191,9 +191,9 @@ impl Kong<'_> {
         let deny =
             patterns.map(|text| json!({"when": format!("{agent}.matches({}){allowed}", literal(&text))}));
         let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "no-bots", policy, place));
+        rule.treatment.policies.push(self.output.share(Kind::Policy, "no-bots", policy, position));
         let text = "bots are recognised by the words bot, crawl, spider and slurp in `User-Agent`, and not by a list";
-        self.output.findings.add(Effect::Changed, place, text);
+        self.output.findings.add(Effect::Changed, position, text);
     }
 
     pub(super) fn terminate(&mut self, config: &Node, rule: &mut Rule) {
@@ -209,11 +209,11 @@ impl Kong<'_> {
         rule.treatment.action = Map::from_iter([("respond".to_owned(), respond)]);
     }
 
-    pub(super) fn redirect(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn redirect(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let status = config.number("status_code").unwrap_or(301);
         let Some(location) = config.text("location") else { return };
         if config.flag("keep_incoming_path") == Some(true) {
-            return rule.close(place, "this redirect: use `redirect` of the route with `host` and `path`");
+            return rule.close(position, "this redirect: use `redirect` of the route with `host` and `path`");
         }
         let respond = json!({"status": status, "headers": {"location": location}});
         rule.treatment.action = Map::from_iter([("respond".to_owned(), respond)]);

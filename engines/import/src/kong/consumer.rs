@@ -33,7 +33,7 @@ impl<'k> Kong<'k> {
             let Some(old) = consumer.text("username").or_else(|| consumer.text("custom_id")) else {
                 continue;
             };
-            let name = self.output.add(Kind::Consumer, old, json!({}), vec![consumer.place.to_string()]);
+            let name = self.output.add(Kind::Consumer, old, json!({}), vec![consumer.position.to_string()]);
             self.consumers.insert(identity(consumer), name.clone());
             let mut groups = Vec::new();
             for group in self.credentials(consumer, "acls").iter().filter_map(|acl| acl.text("group")) {
@@ -63,7 +63,7 @@ impl<'k> Kong<'k> {
             if name != old {
                 let text =
                     format!("the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`");
-                self.output.findings.add(Effect::Changed, &consumer.place, text);
+                self.output.findings.add(Effect::Changed, &consumer.position, text);
             }
             self.output.edit(Kind::Consumer, &name, |empty| *empty = object);
             let keys = keys.iter().filter_map(|key| Some((*key, key.text("key")?)));
@@ -86,11 +86,11 @@ impl<'k> Kong<'k> {
                  --consumer {consumer}`",
                 if is_digest { "only a digest" } else { "shorter than 8 characters" }
             );
-            return self.output.findings.add(Effect::Step, &node.place, text);
+            return self.output.findings.add(Effect::Step, &node.position, text);
         }
         if key.starts_with(['$', '{']) {
             let text = "replace the variables in the document and in the script with credentials";
-            self.output.findings.add(Effect::Step, &node.place, text);
+            self.output.findings.add(Effect::Step, &node.position, text);
         }
         self.output.add_credential(&format!("gwctl key import - --consumer {consumer}"), key);
     }

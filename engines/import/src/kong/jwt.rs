@@ -8,7 +8,7 @@ use x509_parser::{prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKe
 
 use super::{Kong, auth::Logins, identity};
 use crate::{
-    Effect, Place,
+    Effect, SourcePosition,
     node::Node,
     rule::Rule,
     text::{self, literal},
@@ -19,7 +19,7 @@ const SECRET_BYTES_MIN: usize = 32;
 
 impl Kong<'_> {
     pub(super) fn jwt(&mut self, plugin: &Node, config: &Node, rule: &mut Rule, logins: &mut Logins) {
-        let place = &plugin.place;
+        let position = &plugin.position;
         let root = self.root;
         let consumers = root.list("consumers").iter().flat_map(|consumer| {
             self.credentials(consumer, "jwt_secrets")
@@ -30,19 +30,19 @@ impl Kong<'_> {
             |(consumer, credential)| Some((self.consumers.get(&identity(consumer))?.clone(), credential));
         let credentials: Vec<(String, &Node)> = consumers.filter_map(named).collect();
         if credentials.is_empty() {
-            return self.provider(place, config, rule, logins);
+            return self.provider(position, config, rule, logins);
         }
         if config.text("key_claim_name").is_some_and(|claim| claim != "iss") {
             return rule
-                .close(place, "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`");
+                .close(position, "tokens are only recognised by their issuer (`iss`). Use the policy `jwt`");
         }
         let mut policies = Vec::new();
         for (name, credential) in credentials {
             match self.credential_policy(&name, credential, config) {
                 Ok(policy) => {
-                    policies.push(self.output.share(Kind::Policy, &format!("jwt-{name}"), policy, place))
+                    policies.push(self.output.share(Kind::Policy, &format!("jwt-{name}"), policy, position))
                 }
-                Err(reason) => return rule.close(&credential.place, reason),
+                Err(reason) => return rule.close(&credential.position, reason),
             }
         }
         logins.add(policies, config);
@@ -50,18 +50,18 @@ impl Kong<'_> {
 
     /// Accepts the tokens of the provider that the user has named. Many files have no credentials, because
     /// these are only in Kong's database.
-    fn provider(&mut self, place: &Place, config: &Node, rule: &mut Rule, logins: &mut Logins) {
+    fn provider(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule, logins: &mut Logins) {
         let Some(issuer) = self.issuer.clone() else {
             let text = "the file has no `jwt_secrets`. Export it with its consumers, or name your identity provider \
                         with `--issuer URL`";
-            return rule.close(place, text);
+            return rule.close(position, text);
         };
         let text = format!(
             "every valid token of {issuer} is accepted, and its caller has no consumer and no groups"
         );
-        self.output.findings.add(Effect::Changed, place, text);
-        let policy = self.token_policy(&issuer, config, place);
-        logins.add(vec![self.output.share(Kind::Policy, "jwt", policy, place)], config);
+        self.output.findings.add(Effect::Changed, position, text);
+        let policy = self.token_policy(&issuer, config, position);
+        logins.add(vec![self.output.share(Kind::Policy, "jwt", policy, position)], config);
     }
 
     /// Returns the policy for the tokens of one credential.
@@ -95,17 +95,17 @@ impl Kong<'_> {
                 json!({"secret": name})
             }
         };
-        let mut policy = self.token_policy(issuer, config, &credential.place);
+        let mut policy = self.token_policy(issuer, config, &credential.position);
         (policy["keys"], policy["consumer"]) = (keys, json!(literal(consumer)));
         Ok(policy)
     }
 
     /// Returns a policy for the tokens of this issuer, in the places that the plugin reads.
-    fn token_policy(&mut self, issuer: &str, config: &Node, place: &Place) -> Value {
+    fn token_policy(&mut self, issuer: &str, config: &Node, position: &SourcePosition) -> Value {
         let audience = self.audience.clone().unwrap_or_else(|| {
             let text = "access tokens need an audience, which Kong does not check: import again with `--audience NAME`. \
                         Until then, all tokens are refused";
-            self.output.findings.add(Effect::Step, place, text);
+            self.output.findings.add(Effect::Step, position, text);
             "unknown".to_owned()
         });
         let from = |field: &str, default: &[&str]| match config.texts(field) {
@@ -117,10 +117,10 @@ impl Kong<'_> {
             true => json!("bearer"),
             false => json!({"header": name}),
         };
-        let mut places: Vec<Value> = headers.map(header).collect();
-        places.extend(from("uri_param_names", &["jwt"]).iter().map(|name| json!({"query": name})));
-        places.extend(from("cookie_names", &[]).iter().map(|name| json!({"cookie": name})));
-        json!({"type": "jwt", "issuer": issuer, "audience": [audience], "in": places, "hide": false})
+        let mut positions: Vec<Value> = headers.map(header).collect();
+        positions.extend(from("uri_param_names", &["jwt"]).iter().map(|name| json!({"query": name})));
+        positions.extend(from("cookie_names", &[]).iter().map(|name| json!({"cookie": name})));
+        json!({"type": "jwt", "issuer": issuer, "audience": [audience], "in": positions, "hide": false})
     }
 }
 

@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::{Kong, identity, plugin::Plugin};
-use crate::{Place, node::Node, rule::Rule};
+use crate::{SourcePosition, node::Node, rule::Rule};
 
 /// The periods of `rate-limiting` with their lengths.
 const PERIODS: [(&str, &str); 4] = [("second", "1s"), ("minute", "1m"), ("hour", "1h"), ("day", "1d")];
@@ -30,12 +30,13 @@ impl Kong<'_> {
             rule.treatment.policies.extend(policies.iter().cloned());
             return;
         }
-        let place = &plugin.node.place;
+        let position = &plugin.node.position;
         let month =
             config.number("month").map(|requests| json!({"limit": {"requests": requests, "per": "month"}}));
         let kinds = [("rate-limit", "limit", self.limit_fields(config)), ("quota", "quota", month)];
         if config.get("year").is_some() || kinds.iter().all(|(_, _, fields)| fields.is_none()) {
-            return rule.close(place, "limits need a whole number for a second, minute, hour, day or month");
+            return rule
+                .close(position, "limits need a whole number for a second, minute, hour, day or month");
         }
         let by = match config.text("limit_by").unwrap_or("consumer") {
             "consumer" => json!("consumer"),
@@ -43,8 +44,10 @@ impl Kong<'_> {
             "ip" => json!("address"),
             "header" => json!({"header": config.text("header_name").unwrap_or_default()}),
             by => {
-                return rule
-                    .close(place, format!("`limit_by: {by}`: use the policy `rate-limit` on single routes"));
+                return rule.close(
+                    position,
+                    format!("`limit_by: {by}`: use the policy `rate-limit` on single routes"),
+                );
             }
         };
         let mut names = Vec::new();
@@ -58,13 +61,13 @@ impl Kong<'_> {
                 policy["refusal"] = json!({"status": status});
             }
             let name = format!("{}-{end}", plugin.scope().unwrap_or("all"));
-            names.push(self.output.add(Kind::Policy, &name, policy, vec![place.to_string()]));
+            names.push(self.output.add(Kind::Policy, &name, policy, vec![position.to_string()]));
         }
         rule.treatment.policies.extend(names.iter().cloned());
         self.limits.insert(identity(plugin.node), names);
     }
 
-    pub(super) fn size_limit(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn size_limit(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let size = config.number("allowed_payload_size").unwrap_or(128);
         let unit = match config.text("size_unit").unwrap_or("megabytes") {
             "bytes" => "B",
@@ -72,10 +75,10 @@ impl Kong<'_> {
             _ => "MiB",
         };
         let policy = json!({"type": "body-limit", "max": format!("{size}{unit}")});
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "body-limit", policy, place));
+        rule.treatment.policies.push(self.output.share(Kind::Policy, "body-limit", policy, position));
     }
 
-    pub(super) fn ip_restriction(&mut self, place: &Place, config: &Node, rule: &mut Rule) {
+    pub(super) fn ip_restriction(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let mut policy = json!({"type": "ip"});
         for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
             let ranges = [config.texts(field), config.texts(old)].concat();
@@ -83,6 +86,6 @@ impl Kong<'_> {
                 policy[field] = json!(ranges);
             }
         }
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "ip", policy, place));
+        rule.treatment.policies.push(self.output.share(Kind::Policy, "ip", policy, position));
     }
 }

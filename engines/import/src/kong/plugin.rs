@@ -74,7 +74,7 @@ impl<'k> Plugin<'k> {
     }
 
     pub(super) fn config(&self) -> Node {
-        self.node.get("config").cloned().unwrap_or_else(|| Node::null(&self.node.place))
+        self.node.get("config").cloned().unwrap_or_else(|| Node::null(&self.node.position))
     }
 }
 
@@ -123,11 +123,11 @@ impl<'k> Kong<'k> {
 
     fn apply(&mut self, plugin: &Plugin<'k>, rule: &mut Rule, logins: &mut Logins) {
         let config = plugin.config();
-        let place = &plugin.node.place;
+        let position = &plugin.node.position;
         match plugin.name {
             name if plugin.node.get("_config").is_some() => {
                 rule.close(
-                    place,
+                    position,
                     format!(
                         "the plugin `{name}` has a shared `_config`. Import the result of `deck file render`"
                     ),
@@ -135,49 +135,49 @@ impl<'k> Kong<'k> {
             }
             "request-termination" if config.get("trigger").is_some() || config.flag("echo") == Some(true) => {
                 rule.close(
-                    place,
+                    position,
                     "`trigger` and `echo` have no equivalent. Use a second route with a condition",
                 );
             }
-            "key-auth" => self.key_auth(place, &config, logins),
-            "basic-auth" => self.basic_auth(place, &config, logins),
+            "key-auth" => self.key_auth(position, &config, logins),
+            "basic-auth" => self.basic_auth(position, &config, logins),
             "jwt" => self.jwt(plugin.node, &config, rule, logins),
-            "acl" => self.acl(place, &config, rule),
+            "acl" => self.acl(position, &config, rule),
             "rate-limiting" => self.rate_limiting(plugin, &config, rule),
-            "request-size-limiting" => self.size_limit(place, &config, rule),
-            "ip-restriction" => self.ip_restriction(place, &config, rule),
-            "cors" => self.cors(place, &config, rule),
-            "correlation-id" => self.correlation_id(place, &config, rule),
+            "request-size-limiting" => self.size_limit(position, &config, rule),
+            "ip-restriction" => self.ip_restriction(position, &config, rule),
+            "cors" => self.cors(position, &config, rule),
+            "correlation-id" => self.correlation_id(position, &config, rule),
             "request-transformer" | "request-transformer-advanced" => {
-                self.change_request(place, &config, rule)
+                self.change_request(position, &config, rule)
             }
             "response-transformer" | "response-transformer-advanced" => {
-                self.change_response(place, &config, rule)
+                self.change_response(position, &config, rule)
             }
-            "bot-detection" => self.bots(place, &config, rule),
+            "bot-detection" => self.bots(position, &config, rule),
             "request-termination" => self.terminate(&config, rule),
-            "redirect" => self.redirect(place, &config, rule),
+            "redirect" => self.redirect(position, &config, rule),
             "grpc-web" => {
                 let policy = json!({"type": "grpc-web"});
-                let policy = self.output.share(Kind::Policy, "grpc-web", policy, place);
+                let policy = self.output.share(Kind::Policy, "grpc-web", policy, position);
                 rule.treatment.policies.push(policy);
             }
             "acme" => {
-                self.output.order_certificate(&config.texts("domains"), place);
+                self.output.order_certificate(&config.texts("domains"), position);
             }
             "proxy-cache" | "proxy-cache-advanced" => {
                 self.output.findings.add(
                     Effect::Changed,
-                    place,
+                    position,
                     "`proxy-cache` is left out. Use the policy `cache`",
                 );
             }
             name if is_log(name) => {
                 let text = "plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an \
                             access log, and sinks for OpenTelemetry";
-                self.output.findings.add(Effect::Changed, place, text);
+                self.output.findings.add(Effect::Changed, position, text);
             }
-            name => rule.close(place, format!("the plugin `{name}` has no equivalent{}", advice(name))),
+            name => rule.close(position, format!("the plugin `{name}` has no equivalent{}", advice(name))),
         }
     }
 }

@@ -55,20 +55,20 @@ impl<'k> Kong<'k> {
             return Vec::new();
         }
         let name = route.text("name").or_else(|| service?.text("name")).unwrap_or("route");
-        let mut rule = Rule::new(name, &route.place);
+        let mut rule = Rule::new(name, &route.position);
         let protocols = route.texts("protocols");
         if protocols
             .iter()
             .any(|protocol| matches!(protocol.as_str(), "tcp" | "tls" | "udp" | "tls_passthrough"))
         {
             let text = "routes for TCP need a listener on each node: see `gwctl tcp-route add`";
-            self.output.skip(&route.place, name, text);
+            self.output.skip(&route.position, name, text);
             return Vec::new();
         }
         if route.get("expression").is_some() {
             let text =
                 "routes with an `expression` can't be read. Write its conditions as `match` of a route";
-            self.output.skip(&route.place, name, text);
+            self.output.skip(&route.position, name, text);
             return Vec::new();
         }
         let condition = self.condition(route, &mut rule);
@@ -87,7 +87,7 @@ impl<'k> Kong<'k> {
         }
         self.apply_plugins(route, service, &mut rule);
         if rule.treatment.action.is_empty() {
-            rule.close(&route.place, "the route has no service in this file");
+            rule.close(&route.position, "the route has no service in this file");
         }
         self.by_path(route, service, &rule, &condition)
     }
@@ -101,7 +101,7 @@ impl<'k> Kong<'k> {
             hosts.iter().map(|host| host::normal(host)).filter(|host| host::is_valid(host)).collect();
         if rule.hosts.len() < hosts.len() {
             let text = "only the first label of a host can be a wildcard. Name the other hosts";
-            rule.close(&route.place, text);
+            rule.close(&route.position, text);
         }
         for (name, values) in route.get("headers").into_iter().flat_map(Node::fields) {
             let single = values.as_text().map(str::to_owned);
@@ -112,7 +112,7 @@ impl<'k> Kong<'k> {
             condition.headers.insert(name.to_ascii_lowercase(), header(&values));
         }
         if !route.list("snis").is_empty() {
-            rule.close(&route.place, "routes can't depend on the SNI. Use `hosts`");
+            rule.close(&route.position, "routes can't depend on the SNI. Use `hosts`");
         }
         condition
     }
@@ -136,7 +136,7 @@ impl<'k> Kong<'k> {
         {
             let text = "`path_handling: v1` can join the paths of the service and the request without a slash. If \
                         it doesn't here, use `v0`";
-            rule.close(&route.place, text);
+            rule.close(&route.position, text);
         }
         if paths.is_empty() {
             if keeps_path && !base.is_empty() {
@@ -178,8 +178,8 @@ fn header(values: &[String]) -> Value {
 
 fn plain(text: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
     if !path::is_normal(text) {
-        let place = rule.place.clone();
-        rule.close(&place, format!("no request has the path `{text}` after it was normalised"));
+        let position = rule.position.clone();
+        rule.close(&position, format!("no request has the path `{text}` after it was normalised"));
         return (Path::Regex(regex::escape(text)), Rewrite::None);
     }
     let own = if is_stripped { "" } else { text.trim_end_matches('/') };
@@ -189,11 +189,11 @@ fn plain(text: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, R
 }
 
 fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
-    let place = rule.place.clone();
+    let position = rule.position.clone();
     let Some(whole) = pattern::from_start(found) else {
         let text =
             format!("the expression `{found}` uses look-around or back references. Write it without them");
-        rule.close(&place, text);
+        rule.close(&position, text);
         let wider = pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
     };
@@ -215,7 +215,7 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
             let text = format!(
                 "Kong replaces the part of the path that fits `{found}`. End the expression with `/` or `$`"
             );
-            rule.close(&place, text);
+            rule.close(&position, text);
             (Path::Regex(whole), Rewrite::None)
         }
     }

@@ -44,7 +44,7 @@ impl Kong<'_> {
         }
         let Some(address) = address(service) else {
             let text = "the address of the service can't be read. If it has variables: `envsubst < FILE | gwctl import kong -`";
-            rule.close(&service.place, text);
+            rule.close(&service.position, text);
             return "unknown".to_owned();
         };
         let mut upstream = address.upstream();
@@ -75,10 +75,10 @@ impl Kong<'_> {
         if reference(service, "client_certificate").is_some() {
             let text = "the service asks for a client certificate: add it with `gwctl certificate add`, and name it in \
                         `tls.certificate` of the upstream";
-            self.output.findings.add(crate::Effect::Step, &service.place, text);
+            self.output.findings.add(crate::Effect::Step, &service.position, text);
         }
         let name = service.text("name").unwrap_or(&address.host);
-        let comments = vec![service.place.to_string()];
+        let comments = vec![service.position.to_string()];
         let name = self.output.add(Kind::Upstream, name, Value::Object(upstream), comments);
         self.upstreams.insert(identity(service), name.clone());
         name

@@ -18,7 +18,7 @@ impl<'n> Nginx<'n> {
         if scope.text("satisfy") == "any" && (realm.is_some() || scope.one("auth_request").is_some()) {
             let text = "`satisfy any` accepts an address or a login. Use two routes, or a policy `authorize` with both";
             rule.close_fully(
-                &scope.one("satisfy").map_or(rule.place.clone(), |satisfy| satisfy.place.clone()),
+                &scope.one("satisfy").map_or(rule.position.clone(), |satisfy| satisfy.position.clone()),
                 text,
             );
         }
@@ -28,7 +28,7 @@ impl<'n> Nginx<'n> {
             let lines = texts.iter().flat_map(|(_, text)| text.lines());
             let users = lines.filter_map(|line| line.split_once(':')).map(|(user, _)| user.trim());
             let users: Vec<&str> = users.filter(|user| !user.is_empty() && !user.starts_with('#')).collect();
-            rule.treatment.policies.extend(self.output.add_users(file, &users, false, &realm.place));
+            rule.treatment.policies.extend(self.output.add_users(file, &users, false, &realm.position));
         }
         if let Some(request) = scope.one("auth_request").filter(|request| request.first() != "off") {
             self.auth_request(request, rule, scope);
@@ -41,7 +41,7 @@ impl<'n> Nginx<'n> {
             let denies_all = |directive: &Directive| directive.name == "deny" && directive.first() == "all";
             if !matches!(&limit.block[..], [only] if denies_all(only)) {
                 rule.close(
-                    &limit.place,
+                    &limit.position,
                     "`limit_except` with other checks: use another route for these methods",
                 );
                 continue;
@@ -72,12 +72,12 @@ impl<'n> Nginx<'n> {
                 // An earlier `allow` may contain this range, and would win.
                 ("deny", _) => {
                     let text = "this `deny` follows an `allow`. In a policy `ip`, `deny` always wins";
-                    return rule.close_fully(&directive.place, text);
+                    return rule.close_fully(&directive.position, text);
                 }
                 _ => {}
             }
         }
-        let place = &list[0].place;
+        let position = &list[0].position;
         if ends_with_deny && allowed.is_empty() {
             rule.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 403}))]);
             return;
@@ -90,7 +90,7 @@ impl<'n> Nginx<'n> {
             policy["deny"] = json!(denied);
         }
         if ends_with_deny || !denied.is_empty() {
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "ip", policy, place));
+            rule.treatment.policies.push(self.output.share(Kind::Policy, "ip", policy, position));
         }
     }
 
@@ -107,12 +107,12 @@ impl<'n> Nginx<'n> {
         let inner = location.map(|location| scope.within(&location.block));
         let (Some(pass), Some(inner)) = (pass, inner) else {
             return rule
-                .close(&request.place, format!("the location `{path}` for `auth_request` is missing"));
+                .close(&request.position, format!("the location `{path}` for `auth_request` is missing"));
         };
         let url = inner.with_constants(pass.first());
         let Some(address) = reply::address(url.split('$').next().unwrap_or_default()) else {
             return rule.close(
-                &pass.place,
+                &pass.position,
                 format!("the address `{url}` has variables. Use the policy `forward-auth`"),
             );
         };
@@ -139,10 +139,15 @@ impl<'n> Nginx<'n> {
                 policy[field] = json!(names);
             }
         }
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "forward-auth", policy, &request.place));
+        rule.treatment.policies.push(self.output.share(
+            Kind::Policy,
+            "forward-auth",
+            policy,
+            &request.position,
+        ));
         let text = "the service for `auth_request` gets other headers: `X-Forwarded-Uri`, `X-Forwarded-Method` and the like. \
                     Its redirects reach clients, but `error_page 401` is left out";
-        self.output.findings.add(Effect::Changed, &request.place, text);
+        self.output.findings.add(Effect::Changed, &request.position, text);
     }
 
     /// Translates limits of requests and bodies.
@@ -157,18 +162,23 @@ impl<'n> Nginx<'n> {
         };
         if digits != "0" {
             let policy = json!({"type": "body-limit", "max": format!("{digits}{unit}")});
-            let place = scope.one("client_max_body_size").map_or(&rule.place, |size| &size.place);
+            let position = scope.one("client_max_body_size").map_or(&rule.position, |size| &size.position);
             let name = format!("body-{}", text::name(&size));
-            rule.treatment.policies.push(self.output.share(Kind::Policy, &name, policy, place));
+            rule.treatment.policies.push(self.output.share(Kind::Policy, &name, policy, position));
         }
         for limit in scope.all("limit_req").into_iter().chain(scope.all("limit_conn")) {
             match self.limit(limit, scope) {
                 Some(policy) => {
                     let zone = limit.option("zone").unwrap_or(limit.first());
-                    rule.treatment.policies.push(self.output.share(Kind::Policy, zone, policy, &limit.place));
+                    rule.treatment.policies.push(self.output.share(
+                        Kind::Policy,
+                        zone,
+                        policy,
+                        &limit.position,
+                    ));
                 }
                 None => rule.close(
-                    &limit.place,
+                    &limit.position,
                     format!("`{}` has no equivalent. Use the policy `rate-limit`", limit.name),
                 ),
             }
@@ -222,8 +232,8 @@ impl<'n> Nginx<'n> {
             types.sort();
             types.dedup();
             let policy = json!({"type": "compress", "encodings": ["gzip"], "types": types});
-            let place = scope.one("gzip").map_or(&rule.place, |gzip| &gzip.place);
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "compress", policy, place));
+            let position = scope.one("gzip").map_or(&rule.position, |gzip| &gzip.position);
+            rule.treatment.policies.push(self.output.share(Kind::Policy, "compress", policy, position));
         }
         let headers = &mut rule.treatment.response;
         let hidden = [scope.all("proxy_hide_header"), scope.all("more_clear_headers")].concat();
@@ -237,18 +247,18 @@ impl<'n> Nginx<'n> {
             .all("add_header")
             .into_iter()
             .filter_map(|header| Some((header.first(), header.arguments.get(1)?.as_str())));
-        for (place, values) in [(&mut headers.set, set), (&mut headers.add, added.collect())] {
+        for (position, values) in [(&mut headers.set, set), (&mut headers.add, added.collect())] {
             for (name, value) in values {
                 let name = name.trim().to_ascii_lowercase();
                 let Some(value) = super::value::translate(value).filter(|_| name != "content-length") else {
                     let text = format!(
                         "the response header `{name}` is left out: its value `{value}` has no equivalent"
                     );
-                    self.output.findings.add(Effect::Changed, &rule.place, text);
+                    self.output.findings.add(Effect::Changed, &rule.position, text);
                     continue;
                 };
                 // Several headers with one name are the same as a list.
-                place.entry(name).and_modify(|all| *all = format!("{all}, {value}")).or_insert(value);
+                position.entry(name).and_modify(|all| *all = format!("{all}, {value}")).or_insert(value);
             }
         }
         let Some(expires) = scope.one("expires").filter(|expires| expires.first() != "off") else { return };
@@ -259,7 +269,9 @@ impl<'n> Nginx<'n> {
         };
         match value {
             Some(value) => drop(headers.set.entry("cache-control".to_owned()).or_insert(value)),
-            None => self.output.findings.add(Effect::Changed, &expires.place, "this `expires` is left out"),
+            None => {
+                self.output.findings.add(Effect::Changed, &expires.position, "this `expires` is left out")
+            }
         }
     }
 }

@@ -41,7 +41,7 @@ impl<'n> Nginx<'n> {
                 (Some(reply), Some(Branch::Refused(expression))) if status >= 400 => {
                     if status != 403 {
                         let text = format!("clients get 403 in place of {status}");
-                        self.output.findings.add(Effect::Changed, &reply.place, text);
+                        self.output.findings.add(Effect::Changed, &reply.position, text);
                     }
                     rule.refused.push(expression);
                 }
@@ -51,7 +51,7 @@ impl<'n> Nginx<'n> {
                         continue;
                     }
                     let mut other = Rule { is_extra: true, conditions, ..rule.clone() };
-                    other.place = block.place.clone();
+                    other.position = block.position.clone();
                     other.name.push_str("-if");
                     other.hosts = host.map_or(other.hosts, |host| vec![host]);
                     self.reply(reply, &mut other, &inner);
@@ -61,7 +61,7 @@ impl<'n> Nginx<'n> {
                     let start: String = text.chars().take(40).collect();
                     let text =
                         format!("`if ({start}…` has no equivalent. Use another route with a condition");
-                    rule.close(&block.place, text);
+                    rule.close(&block.position, text);
                 }
             }
         }

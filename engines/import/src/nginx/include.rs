@@ -62,7 +62,7 @@ fn expand(
         *count += 1;
         if *count > DIRECTIVES_MAX || depth > DEPTH_MAX {
             let message = "the files include too many others: does a file include itself?".to_owned();
-            return Err(Error { place: directive.place, message });
+            return Err(Error { position: directive.position, message });
         }
         directive.block = expand(directive.block, files, depth, count)?;
         if directive.name != "include" {
@@ -100,7 +100,7 @@ pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
                 "no file fits `{}`. If there are some, import the output of `nginx -T`",
                 directive.first()
             );
-            output.findings.add(Effect::Changed, &directive.place, text);
+            output.findings.add(Effect::Changed, &directive.position, text);
         }
         report_missing(&directive.block, output);
     }
@@ -118,7 +118,10 @@ mod tests {
     use super::*;
 
     fn names(directives: &[Directive]) -> Vec<String> {
-        directives.iter().map(|one| format!("{} {}:{}", one.name, one.place.file, one.place.line)).collect()
+        directives
+            .iter()
+            .map(|one| format!("{} {}:{}", one.name, one.position.file, one.position.line))
+            .collect()
     }
 
     #[test]

@@ -27,7 +27,7 @@ enum Class {
 }
 
 /// A rule of a location.
-struct Found {
+struct RankedRule {
     rank: Rank,
     rule: Rule,
     /// The prefix of the location, or of the location around it. Empty if there is none.
@@ -98,12 +98,12 @@ impl<'n> Nginx<'n> {
         parent: &str,
         base: &Rule,
         scope: &Scope<'n>,
-        found: &mut Vec<Found>,
+        found: &mut Vec<RankedRule>,
     ) {
         for location in block.block.iter().filter(|directive| directive.name == "location") {
             let Some((kind, text)) = kind(location) else { continue };
             let mut rule = base.clone();
-            rule.place = location.place.clone();
+            rule.position = location.position.clone();
             let name = text::name(&text);
             if !name.is_empty() {
                 rule.name = format!("{}-{name}", base.name);
@@ -130,19 +130,19 @@ impl<'n> Nginx<'n> {
                 self.collect(location, &text, base, &inner, found);
             } else if let Some(nested) = location.all("location").find(|nested| !is_within(nested, &path)) {
                 let text = "this location is within a regular expression. Move it to the server";
-                rule.close(&nested.place, text);
+                rule.close(&nested.position, text);
             } else {
                 self.collect(location, parent, base, &inner, found);
             }
             for rule in rules.into_iter().chain([rule]) {
                 let rank = (class, Reverse(prefix.len()), found.len());
-                found.push(Found { rank, rule, prefix: prefix.to_owned(), parent: parent.to_owned() });
+                found.push(RankedRule { rank, rule, prefix: prefix.to_owned(), parent: parent.to_owned() });
             }
         }
     }
 
     /// nginx redirects `/a` to `/a/` if a location `/a/` forwards requests.
-    fn add_slash(&self, block: &Directive, start: &str, rule: &Rule, found: &mut Vec<Found>) {
+    fn add_slash(&self, block: &Directive, start: &str, rule: &Rule, found: &mut Vec<RankedRule>) {
         let path = start.trim_end_matches('/');
         let is_same = |location: &Directive| {
             kind(location).is_some_and(|(kind, text)| !matches!(kind, Kind::Regex { .. }) && text == path)
@@ -164,20 +164,20 @@ impl<'n> Nginx<'n> {
             ..Default::default()
         };
         let rank = (Class::Exact, Reverse(0), found.len());
-        found.push(Found { rank, rule: redirect, prefix: String::new(), parent: String::new() });
+        found.push(RankedRule { rank, rule: redirect, prefix: String::new(), parent: String::new() });
     }
 }
 
 /// Handles prefixes below a location of the class [`Class::Final`]. They win against that location, but
 /// the regular expressions of the server win against them. No order says both, so they are closed if the
 /// server has such expressions.
-fn close_unclear(found: &mut [Found]) {
+fn close_unclear(found: &mut [RankedRule]) {
     let has_regex = found.iter().any(|location| location.rank.0 == Class::Regex);
     let finals = found.iter().filter(|location| location.rank.0 == Class::Final);
     let finals: Vec<(String, bool)> =
         finals.map(|last| (last.prefix.clone(), last.prefix == last.parent)).collect();
     let has_nested = finals.iter().any(|(_, is_nested)| *is_nested);
-    for Found { rank, rule, prefix, parent } in
+    for RankedRule { rank, rule, prefix, parent } in
         found.iter_mut().filter(|location| location.rank.0 == Class::Prefix)
     {
         // A regular expression wins against the prefixes in the same location.
@@ -191,7 +191,7 @@ fn close_unclear(found: &mut [Found]) {
         if has_regex || has_nested && !parent.is_empty() {
             let text = "a shorter location has `^~` or regular expressions of its own, and other expressions win \
                         against this one. Add `^~` here, and import again";
-            rule.close(&rule.place.clone(), text);
+            rule.close(&rule.position.clone(), text);
         }
     }
 }
@@ -208,16 +208,16 @@ fn is_proxied(location: &Directive) -> bool {
 
 /// Returns the condition of a location.
 fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
-    let place = rule.place.clone();
+    let position = rule.position.clone();
     let Kind::Regex { ignores_case } = kind else {
         if !path::is_normal(text) {
-            rule.close(&place, format!("no request has the path `{text}` after it was normalised"));
+            rule.close(&position, format!("no request has the path `{text}` after it was normalised"));
         }
         return if kind == Kind::Exact { Path::Exact(text.to_owned()) } else { Path::Start(text.to_owned()) };
     };
     let whole = pattern::whole(text, ignores_case).or_else(|| {
         rule.close(
-            &place,
+            &position,
             format!("the expression `{text}` uses look-around or back references. Write it without them"),
         );
         pattern::whole(&pattern::without_look_around(text)?, ignores_case)

@@ -50,7 +50,7 @@ impl<'n> Nginx<'n> {
                 }
                 _ => format!("`{name}` is not known, and might decide who may send requests"),
             };
-            rule.close(&unknown.place, text);
+            rule.close(&unknown.position, text);
         }
         self.access(rule, scope);
         if !rule.treatment.action.is_empty() {
@@ -63,18 +63,18 @@ impl<'n> Nginx<'n> {
         if let Some(pass) = own("proxy_pass").or_else(|| own("grpc_pass")) {
             self.pass(pass, rule, scope);
         } else if let Some(pass) = OTHER_PROTOCOLS.iter().find_map(|name| own(name)) {
-            rule.close(&pass.place, format!("`{}` does not speak HTTP. {KEEP}", pass.name));
+            rule.close(&pass.position, format!("`{}` does not speak HTTP. {KEEP}", pass.name));
         } else if own("stub_status").is_some() {
-            rule.close(&location.place, "nodes have metrics of their own, at `/metrics` of the admin API");
+            rule.close(&location.position, "nodes have metrics of their own, at `/metrics` of the admin API");
         } else if let Some(files) = own("try_files") {
             let fallback = files.arguments.last().filter(|name| name.starts_with('@'));
             let named = fallback.and_then(|name| named(name, scope));
             if let Some(pass) = named.and_then(|named| named.all("proxy_pass").last()) {
                 self.pass(pass, rule, scope);
             }
-            rule.close(&files.place, format!("nginx looks for files first. {KEEP}"));
+            rule.close(&files.position, format!("nginx looks for files first. {KEEP}"));
         } else if rule.treatment.action.is_empty() {
-            rule.close(&location.place, format!("nginx serves files here. {KEEP}"));
+            rule.close(&location.position, format!("nginx serves files here. {KEEP}"));
         }
     }
 
@@ -86,13 +86,15 @@ impl<'n> Nginx<'n> {
         let address = reply::address(server.unwrap_or(without_query));
         let Some(address) = address.filter(|address| server.is_none() || address.path.is_empty()) else {
             let reason = if url.contains("unix:") { "is a local socket" } else { "has variables" };
-            return rule
-                .close(&pass.place, format!("the address `{url}` {reason}. Name the servers in `targets`"));
+            return rule.close(
+                &pass.position,
+                format!("the address `{url}` {reason}. Name the servers in `targets`"),
+            );
         };
         if has_own_path(scope) && !keeps_query {
             let text =
                 "nginx drops the query if `proxy_pass` has variables and a path. Here the target gets it";
-            self.output.findings.add(Effect::Changed, &pass.place, text);
+            self.output.findings.add(Effect::Changed, &pass.position, text);
         }
         let upstream = self.upstream(&address, pass, scope);
         rule.treatment.action.insert("upstream".to_owned(), json!(upstream));
@@ -102,7 +104,7 @@ impl<'n> Nginx<'n> {
                 let parts = text::with_groups(path).filter(|_| condition.is_regex());
                 parts.map(Rewrite::Parts).unwrap_or_else(|| {
                     rule.close(
-                        &pass.place,
+                        &pass.position,
                         format!("the path `{path}` has variables. Use `request.path` of the route"),
                     );
                     Rewrite::None
@@ -112,7 +114,7 @@ impl<'n> Nginx<'n> {
             (_, path) if pass.first().contains('$') => Rewrite::Full(path.to_owned()),
             (Path::Start(start), path) if start.ends_with('/') && !path.ends_with('/') => {
                 rule.close(
-                    &pass.place,
+                    &pass.position,
                     format!("nginx replaces `{start}` by `{path}`, which joins two segments. Add a `/`"),
                 );
                 Rewrite::None
@@ -121,7 +123,7 @@ impl<'n> Nginx<'n> {
             (Path::Start(start), path) => {
                 if !start.ends_with('/') && path.ends_with('/') {
                     let text = "nginx replaces `/a` by `/b/`, so that `/a/x` becomes `/b//x`. Here it becomes `/b/x`, and `/a` becomes `/b`";
-                    self.output.findings.add(Effect::Changed, &pass.place, text);
+                    self.output.findings.add(Effect::Changed, &pass.position, text);
                 }
                 Rewrite::Prefix(path.trim_end_matches('/').to_owned())
             }
@@ -156,7 +158,7 @@ impl<'n> Nginx<'n> {
                     value if !value.contains('$') => Some(value.to_ascii_lowercase()),
                     _ => {
                         rule.close(
-                            &header.place,
+                            &header.position,
                             format!("the `Host` `{value}` has variables. Use `request.host`"),
                         );
                         None
@@ -167,7 +169,7 @@ impl<'n> Nginx<'n> {
             if OWN.contains(&name.as_str()) {
                 if name.starts_with("x-forwarded") && !value.contains('$') {
                     let text = format!("targets get the real value in `{name}`, and not `{value}`");
-                    self.output.findings.add(Effect::Changed, &header.place, text);
+                    self.output.findings.add(Effect::Changed, &header.position, text);
                 }
                 continue;
             }
@@ -190,7 +192,7 @@ impl<'n> Nginx<'n> {
                             .to_owned(),
                         _ => format!("the header `{name}` has the value `{value}`, and is left out"),
                     };
-                    self.output.findings.add(Effect::Changed, &header.place, text);
+                    self.output.findings.add(Effect::Changed, &header.position, text);
                     rule.treatment.request.remove.push(name);
                 }
             }

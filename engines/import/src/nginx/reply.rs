@@ -79,11 +79,11 @@ impl Nginx<'_> {
         let Some((mut status, text)) = answer(reply) else {
             let text =
                 format!("this `{}` has no equivalent. Use `redirect` or `respond` of a route", reply.name);
-            return rule.close(&reply.place, text);
+            return rule.close(&reply.position, text);
         };
         if status == 444 {
             let text = "nginx closes the connection for the status 444. Here clients get 403";
-            self.output.findings.add(Effect::Changed, &reply.place, text);
+            self.output.findings.add(Effect::Changed, &reply.position, text);
             status = 403;
         }
         let text = scope.with_constants(&text);
@@ -94,7 +94,7 @@ impl Nginx<'_> {
                 let (url, keeps_query) = without_query(&text);
                 if !keeps_query {
                     let text = "nginx drops the query in this redirect. Here it stays";
-                    self.output.findings.add(Effect::Changed, &reply.place, text);
+                    self.output.findings.add(Effect::Changed, &reply.position, text);
                 }
                 redirect(status, url, rule).map(|redirect| ("redirect", redirect))
             }
@@ -111,7 +111,7 @@ impl Nginx<'_> {
                     let text = format!(
                         "the response header `{name}` is left out: its value `{text}` has no equivalent"
                     );
-                    self.output.findings.add(Effect::Changed, &header.place, text);
+                    self.output.findings.add(Effect::Changed, &header.position, text);
                 }
             }
         }
@@ -120,7 +120,7 @@ impl Nginx<'_> {
             !action.as_ref().is_some_and(|(_, value)| value["scheme"] == "https");
         match action {
             Some((field, value)) => rule.treatment.action = Map::from_iter([(field.to_owned(), value)]),
-            None => rule.close(&reply.place, format!("`{text}` has variables without an equivalent")),
+            None => rule.close(&reply.position, format!("`{text}` has variables without an equivalent")),
         }
     }
 }

@@ -158,10 +158,10 @@ impl Nginx<'_> {
                 }
                 Some((other, false)) => {
                     let name = format!("{}-rewrite", other.name);
-                    rules.push(Rule { name, place: rewrite.place.clone(), is_extra: true, ..other });
+                    rules.push(Rule { name, position: rewrite.position.clone(), is_extra: true, ..other });
                 }
                 None => {
-                    rule.close(&rewrite.place, ADVICE);
+                    rule.close(&rewrite.position, ADVICE);
                     break;
                 }
             }

@@ -69,7 +69,7 @@ impl<'n> Server<'n> {
             for node in all.extract_if(.., |node| is_local(node)) {
                 let text =
                     "this server accepts only local clients. To publish it, give it a host and a policy `ip`";
-                output.skip(&node.place, "local", text);
+                output.skip(&node.position, "local", text);
             }
         }
         let mut servers: Vec<Self> = Vec::new();
@@ -77,7 +77,7 @@ impl<'n> Server<'n> {
             let server = Self::new(node, &all);
             if server.hosts.is_empty() && server.unsupported.is_empty() && !server.is_default {
                 let text = "this server has no host, and another one is the default of its port";
-                output.skip(&node.place, &server.name(), text);
+                output.skip(&node.position, &server.name(), text);
                 continue;
             }
             let is_taken = |other: &Self| {
@@ -90,7 +90,7 @@ impl<'n> Server<'n> {
             if servers.iter().any(is_taken) {
                 let text = "another server has the same host. Phalanx has one address for HTTP and one for HTTPS, so \
                             servers on other ports need a host of their own";
-                output.skip(&node.place, &server.name(), text);
+                output.skip(&node.position, &server.name(), text);
                 continue;
             }
             servers.push(server);
@@ -104,17 +104,17 @@ impl<'n> Server<'n> {
         let Some(first) = servers.first() else { return };
         if is_local(first.node) {
             let text = "nginx accepts only local clients. Give the nodes such an address too: `proxy`";
-            output.findings.add(Effect::Step, &first.node.place, text);
+            output.findings.add(Effect::Step, &first.node.position, text);
         }
         if servers.iter().all(|server| !server.hosts.is_empty()) {
             let text = "nginx gives requests for unknown hosts to this server. Here they get 404";
-            output.findings.add(Effect::Changed, &first.node.place, text);
+            output.findings.add(Effect::Changed, &first.node.position, text);
         }
         let is_usual = |port: &u16| matches!(port, 80 | 443);
         let has_others = servers.iter().any(|server| ports(server.node) != ports(first.node));
         for server in servers.iter().filter(|server| has_others && !ports(server.node).iter().any(is_usual)) {
             let text = "this server has a port of its own. Here, all clients of the nodes reach its hosts";
-            output.findings.add(Effect::Changed, &server.node.place, text);
+            output.findings.add(Effect::Changed, &server.node.position, text);
         }
     }
 
@@ -153,7 +153,7 @@ impl<'n> Server<'n> {
         let is_covered = |host: &String| {
             let names = all
                 .iter()
-                .filter(|other| other.place != node.place)
+                .filter(|other| other.position != node.position)
                 .flat_map(|other| other.all("server_name"));
             let mut names = names.flat_map(|names| &names.arguments);
             names.any(|name| {
@@ -200,20 +200,20 @@ impl<'n> Nginx<'n> {
     pub(super) fn server(&mut self, server: &Server<'n>, all: &[Server<'n>]) -> Vec<Rule> {
         let scope = Scope::new(self.http).within(&server.node.block);
         let name = server.name();
-        let mut base = Rule::new(&name, &server.node.place);
+        let mut base = Rule::new(&name, &server.node.position);
         base.hosts.clone_from(&server.hosts);
         if !server.unsupported.is_empty() {
             let names = server.unsupported.join("`, `");
             let text =
                 format!("the hosts `{names}` can't be matched: only the first label can be a wildcard");
             if server.hosts.is_empty() {
-                self.output.skip(&server.node.place, &name, &text);
+                self.output.skip(&server.node.position, &name, &text);
                 return Vec::new();
             }
-            self.output.findings.add(Effect::Changed, &server.node.place, text);
+            self.output.findings.add(Effect::Changed, &server.node.position, text);
         }
         let shares_host = |other: &&Server<'_>| {
-            other.node.place != server.node.place
+            other.node.position != server.node.position
                 && (other.hosts.is_empty() || server.hosts.iter().any(|host| other.hosts.contains(host)))
         };
         let others = || all.iter().filter(shares_host);
@@ -241,7 +241,7 @@ impl<'n> Nginx<'n> {
         rules.extend(self.locations(server.node, &base, &scope));
         if !is_replaced && !rules.iter().any(location::is_for_all) {
             let text = "nginx serves files for paths without a location. Here they get 404";
-            self.output.findings.add(Effect::Changed, &server.node.place, text);
+            self.output.findings.add(Effect::Changed, &server.node.position, text);
         }
         if is_replaced {
             // The routes of the other server redirect to HTTPS.
@@ -275,12 +275,12 @@ impl<'n> Nginx<'n> {
         let client = match scope.text("ssl_verify_client") {
             "on" => {
                 let policy = json!({"type": "client-certificate"});
-                let place = &server.node.place;
+                let position = &server.node.position;
                 base.treatment.policies.push(self.output.share(
                     Kind::Policy,
                     "client-certificate",
                     policy,
-                    place,
+                    position,
                 ));
                 format!(" --client-ca {}", text::shell(scope.text("ssl_client_certificate")))
             }

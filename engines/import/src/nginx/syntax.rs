@@ -2,7 +2,7 @@
 
 use std::{iter::Peekable, str::Chars, sync::Arc};
 
-use crate::{Error, Place};
+use crate::{Error, SourcePosition};
 
 /// The maximum nesting depth of blocks.
 const DEPTH_MAX: usize = 50;
@@ -13,7 +13,7 @@ pub(super) struct Directive {
     pub(super) name: String,
     pub(super) arguments: Vec<String>,
     pub(super) block: Vec<Directive>,
-    pub(super) place: Place,
+    pub(super) position: SourcePosition,
 }
 
 impl Directive {
@@ -139,7 +139,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
     let mut start = 1;
     loop {
         let fail = |line, message: &str| Error {
-            place: Place { file: file.clone(), line },
+            position: SourcePosition { file: file.clone(), line },
             message: message.to_owned(),
         };
         let Some((token, line)) = lexer.token().map_err(|message| fail(start, &message))? else { break };
@@ -156,9 +156,9 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
         }
         let mut parts = std::mem::take(&mut words).into_iter();
         let name = parts.next();
-        let place = Place { file: file.clone(), line: start };
+        let position = SourcePosition { file: file.clone(), line: start };
         let mut directive =
-            name.map(|name| Directive { name, arguments: parts.collect(), block: Vec::new(), place });
+            name.map(|name| Directive { name, arguments: parts.collect(), block: Vec::new(), position });
         if let Some(rewrite) = directive.as_mut().filter(|directive| directive.name == "rewrite") {
             // Many people escape slashes in its expression, which changes nothing.
             rewrite.arguments.iter_mut().take(1).for_each(|found| *found = found.replace("\\/", "/"));
@@ -181,10 +181,10 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Error> {
     }
     match open.last() {
         Some(block) => {
-            Err(Error { place: block.place.clone(), message: "the block is not closed".to_owned() })
+            Err(Error { position: block.position.clone(), message: "the block is not closed".to_owned() })
         }
         None if !words.is_empty() => Err(Error {
-            place: Place { file, line: start },
+            position: SourcePosition { file, line: start },
             message: "the directive does not end with `;`".to_owned(),
         }),
         None => Ok(done),
@@ -204,13 +204,13 @@ mod tests {
         let names: Vec<&str> = parsed.iter().map(|directive| directive.name.as_str()).collect();
         assert_eq!(names, ["server", "set", "access_by_lua_block", "x"]);
         let location = &parsed[0].block[1];
-        assert_eq!((location.arguments.join(" "), location.place.line), ("~ a{2}".to_owned(), 4));
+        assert_eq!((location.arguments.join(" "), location.position.line), ("~ a{2}".to_owned(), 4));
         assert_eq!(location.block[0].arguments, ["200", "it's"]);
         assert_eq!(parsed[1].arguments, ["$a", "${b}c"]);
         for (text, line) in
             [("a {\nb;", 1), ("a;\n}", 2), ("a", 1), ("a;\n{", 2), ("'a", 1), ("a {\n b }", 2)]
         {
-            assert_eq!(parse("a", text).unwrap_err().place.line, line, "{text}");
+            assert_eq!(parse("a", text).unwrap_err().position.line, line, "{text}");
         }
     }
 

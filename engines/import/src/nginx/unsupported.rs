@@ -38,20 +38,20 @@ impl Nginx<'_> {
             if let Some(directive) = used(name) {
                 self.output.findings.add(
                     Effect::Changed,
-                    &directive.place,
+                    &directive.position,
                     format!("`{name}` is left out. {advice}"),
                 );
             }
         }
         for (name, advice) in CLOSING {
             if let Some(directive) = used(name) {
-                rule.close(&directive.place, format!("`{name}` has no equivalent. {advice}"));
+                rule.close(&directive.position, format!("`{name}` has no equivalent. {advice}"));
             }
         }
         for name in ["proxy_pass_request_headers", "proxy_pass_request_body"] {
             if let Some(directive) = scope.one(name).filter(|directive| directive.first() == "off") {
                 rule.close(
-                    &directive.place,
+                    &directive.position,
                     format!("`{name} off` has no equivalent. Use the policy `transform`"),
                 );
             }

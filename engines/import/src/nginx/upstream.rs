@@ -68,11 +68,11 @@ impl Nginx<'_> {
         }
         upstream.insert("timeout".to_owned(), timeout);
         upstream.extend(retry(scope).map(|retry| ("retry".to_owned(), retry)));
-        let place = group.map_or(&pass.place, |group| &group.place);
+        let position = group.map_or(&pass.position, |group| &group.position);
         let is_name = group.is_some()
             || address.host.contains(|char: char| char.is_ascii_alphabetic()) && address.host != "localhost";
         let name = if is_name { address.host.clone() } else { address.target() };
-        self.output.share(Kind::Upstream, &name, Value::Object(upstream), place)
+        self.output.share(Kind::Upstream, &name, Value::Object(upstream), position)
     }
 
     /// Translates an `upstream` block.
@@ -82,7 +82,7 @@ impl Nginx<'_> {
         for server in group.all("server").filter(|server| !server.has("down")) {
             let Some((host, port)) = split_port(server.first(), 80) else {
                 let text = format!("the target `{}` is left out: it has no host and port", server.first());
-                self.output.findings.add(Effect::Changed, &server.place, text);
+                self.output.findings.add(Effect::Changed, &server.position, text);
                 continue;
             };
             let mut target = json!({"address": format!("{}:{port}", host.to_ascii_lowercase())});
@@ -131,7 +131,7 @@ impl Nginx<'_> {
         {
             let text =
                 format!("this `{}` is left out. Use `balance` or `sticky` of the upstream", directive.name);
-            self.output.findings.add(Effect::Changed, &directive.place, text);
+            self.output.findings.add(Effect::Changed, &directive.position, text);
         }
         fields.extend(balance.map(|balance| ("balance".to_owned(), balance)));
         fields

@@ -66,7 +66,7 @@ fn keep_longer(rules: &mut Vec<Rule>, at: usize, longer: Condition, output: &mut
         rules.push(rest);
     }
     let text = "a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…`";
-    output.findings.add(Effect::Changed, &rules[at].place, text);
+    output.findings.add(Effect::Changed, &rules[at].position, text);
 }
 
 /// `/a/` does not take `/a`, but the prefix of Phalanx does. So the rules that took this path before get
@@ -101,7 +101,7 @@ fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut 
     if !is_taken {
         output.findings.add(
             Effect::Changed,
-            &rule.place,
+            &rule.position,
             "a path such as `/a/` did not take `/a`. Here it does",
         );
     }

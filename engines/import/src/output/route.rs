@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::Output;
 use crate::{
-    Effect, Place,
+    Effect, SourcePosition,
     address::Address,
     path::Path,
     rule::{Condition, Rewrite, Rule, Treatment},
@@ -23,10 +23,10 @@ impl Output {
     }
 
     /// Counts a route that has no place in the document.
-    pub(crate) fn skip(&mut self, place: &Place, name: &str, text: &str) {
+    pub(crate) fn skip(&mut self, position: &SourcePosition, name: &str, text: &str) {
         self.routes += 1;
         self.closed += 1;
-        self.findings.add_route(Effect::Missing, place, text, name);
+        self.findings.add_route(Effect::Missing, position, text, name);
     }
 
     fn add_rule(&mut self, mut rule: Rule) {
@@ -47,7 +47,7 @@ impl Output {
                 vec![comment],
             ));
         }
-        let mut comments = vec![rule.place.to_string()];
+        let mut comments = vec![rule.position.to_string()];
         comments.append(&mut rule.notes);
         let mut route = Map::new();
         if !rule.hosts.is_empty() {
@@ -78,12 +78,12 @@ impl Output {
         comments: &mut Vec<String>,
     ) {
         for problem in &rule.problems {
-            let place = match problem.place == rule.place {
+            let position = match problem.position == rule.position {
                 true => String::new(),
-                false => format!(" ({})", problem.place),
+                false => format!(" ({})", problem.position),
             };
-            comments.push(format!("Closed: {}{place}", problem.text));
-            self.findings.add_route(Effect::Closed, &problem.place, &problem.text, &rule.name);
+            comments.push(format!("Closed: {}{position}", problem.text));
+            self.findings.add_route(Effect::Closed, &problem.position, &problem.text, &rule.name);
         }
         let old = self.options.old_gateway.as_deref().and_then(Address::parse);
         let policies = action.remove("policies");

@@ -4,12 +4,18 @@ use model::Kind;
 use serde_json::json;
 
 use super::Output;
-use crate::{Place, report::Effect};
+use crate::{SourcePosition, report::Effect};
 
 impl Output {
     /// Adds the policies that accept only the users of a password file or list, and returns their names.
     /// The policy `basic` alone would accept every consumer of the cluster.
-    pub(crate) fn add_users(&mut self, list: &str, users: &[&str], hide: bool, place: &Place) -> [String; 2] {
+    pub(crate) fn add_users(
+        &mut self,
+        list: &str,
+        users: &[&str],
+        hide: bool,
+        position: &SourcePosition,
+    ) -> [String; 2] {
         let group = self.ensure(Kind::Group, list);
         for user in users {
             let name = self.ensure(Kind::Consumer, user);
@@ -33,9 +39,9 @@ impl Output {
                 "the users in `{list}` need new passwords, because it has only digests: gwctl key create --consumer NAME"
             ),
         };
-        self.findings.add(Effect::Step, place, text);
-        let basic = self.share(Kind::Policy, "basic", json!({"type": "basic", "hide": hide}), place);
+        self.findings.add(Effect::Step, position, text);
+        let basic = self.share(Kind::Policy, "basic", json!({"type": "basic", "hide": hide}), position);
         let only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
-        [basic, self.share(Kind::Policy, &format!("only-{group}"), only, place)]
+        [basic, self.share(Kind::Policy, &format!("only-{group}"), only, position)]
     }
 }

@@ -11,7 +11,7 @@ pub(super) fn read(compose: &Node, http: &mut Node, output: &mut Output) {
     for (service, container) in compose.get("services").into_iter().flat_map(Node::fields) {
         let listed = container.list("labels").iter().filter_map(|label| {
             let (key, value) = label.as_text()?.split_once('=')?;
-            Some((key.to_owned(), Node::scalar(&label.place, value)))
+            Some((key.to_owned(), Node::scalar(&label.position, value)))
         });
         let mapped = container.get("labels").into_iter().flat_map(Node::fields);
         let mapped = mapped.map(|(key, value)| (key.to_owned(), value.clone()));
@@ -27,7 +27,7 @@ pub(super) fn read(compose: &Node, http: &mut Node, output: &mut Output) {
         for (key, value) in &labels {
             let key = key.to_ascii_lowercase();
             if key.starts_with("traefik.tcp.routers.") && key.ends_with(".rule") {
-                output.skip(&value.place, service, super::TCP_ADVICE);
+                output.skip(&value.position, service, super::TCP_ADVICE);
             }
             let Some(path) = key.strip_prefix("traefik.http.") else { continue };
             let path: Vec<&str> = path.splitn(DEPTH_MAX, '.').collect();
@@ -37,7 +37,7 @@ pub(super) fn read(compose: &Node, http: &mut Node, output: &mut Output) {
                     services.push(name.to_owned());
                     let scheme = label(&format!(".{name}.loadbalancer.server.scheme")).unwrap_or("http");
                     let url = format!("{scheme}://{service}:{}", value.as_text().unwrap_or_default());
-                    let url = Node::scalar(&value.place, &url);
+                    let url = Node::scalar(&value.position, &url);
                     http.insert(&["services", name, "loadbalancer", "servers", "url"], url);
                     continue;
                 }
@@ -57,10 +57,10 @@ pub(super) fn read(compose: &Node, http: &mut Node, output: &mut Output) {
             if ports.len() != 1 {
                 let text =
                     format!("Traefik asks Docker for the port of `{service}`. Here it is {port}: check that");
-                output.findings.add(Effect::Step, &container.place, text);
+                output.findings.add(Effect::Step, &container.position, text);
             }
             let url = Node::scalar(
-                &container.place,
+                &container.position,
                 &format!("http://{service}:{}", port.trim_end_matches("/tcp")),
             );
             http.insert(&["services", service, "loadbalancer", "servers", "url"], url);
@@ -70,7 +70,7 @@ pub(super) fn read(compose: &Node, http: &mut Node, output: &mut Output) {
             if http.at(&["routers", &router, "service"]).is_none()
                 && let Some(service) = services.first()
             {
-                let service = Node::scalar(&container.place, service);
+                let service = Node::scalar(&container.position, service);
                 http.insert(&["routers", &router, "service"], service);
             }
         }

@@ -22,14 +22,14 @@ const MIDDLEWARES_MAX: usize = 200;
 impl Traefik<'_> {
     /// Applies the middlewares with these names, in this order.
     pub(super) fn apply(&mut self, mut names: Vec<String>, rule: &mut Rule) {
-        let (http, place) = (self.http, rule.place.clone());
+        let (http, position) = (self.http, rule.position.clone());
         names.reverse();
         for _ in 0..MIDDLEWARES_MAX {
             let Some(name) = names.pop() else { return };
             let plain = name.split('@').next().unwrap_or(&name).to_ascii_lowercase();
             let Some(middleware) = http.at(&["middlewares", &plain]) else {
                 rule.close(
-                    &place,
+                    &position,
                     format!("the middleware `{name}` is in another file. Import both together"),
                 );
                 continue;
@@ -41,7 +41,7 @@ impl Traefik<'_> {
                 }
             }
         }
-        rule.close(&place, "the router has too many middlewares: does a chain contain itself?");
+        rule.close(&position, "the router has too many middlewares: does a chain contain itself?");
     }
 
     /// Reports options of a middleware that have no translation.
@@ -50,7 +50,7 @@ impl Traefik<'_> {
             if let Some(option) = config.get(&name.to_ascii_lowercase()) {
                 self.output.findings.add(
                     Effect::Changed,
-                    &option.place,
+                    &option.position,
                     format!("`{name}` is left out. {advice}"),
                 );
             }
@@ -72,18 +72,18 @@ impl Traefik<'_> {
     }
 
     fn share(&mut self, name: &str, policy: Value, config: &Node, rule: &mut Rule) {
-        rule.treatment.policies.push(self.output.share(Kind::Policy, name, policy, &config.place));
+        rule.treatment.policies.push(self.output.share(Kind::Policy, name, policy, &config.position));
     }
 
     fn one(&mut self, name: &str, kind: &str, config: &Node, rule: &mut Rule) {
-        let place = &config.place;
+        let position = &config.position;
         match kind {
             "stripprefix" | "addprefix" | "replacepath" | "replacepathregex" => {
                 if path::change(kind, config, rule).is_none() {
                     let text = format!(
                         "this `{kind}` does not fit the path in the rule. Use `request.path` of the route"
                     );
-                    rule.close(place, text);
+                    rule.close(position, text);
                 }
             }
             // Requests that have the scheme already pass this middleware.
@@ -109,7 +109,7 @@ impl Traefik<'_> {
                 let users = texts(config, "users");
                 let users: Vec<&str> = users.iter().filter_map(|user| user.split(':').next()).collect();
                 let list = config.text("usersfile").unwrap_or(name);
-                rule.treatment.policies.extend(self.output.add_users(list, &users, hide, place));
+                rule.treatment.policies.extend(self.output.add_users(list, &users, hide, position));
                 if let Some(header) = config.text("headerfield") {
                     rule.treatment
                         .request
@@ -119,7 +119,7 @@ impl Traefik<'_> {
             }
             "forwardauth" => {
                 let Some(address) = config.text("address").and_then(Address::parse) else {
-                    return rule.close(place, "the address of `forwardAuth` can't be read");
+                    return rule.close(position, "the address of `forwardAuth` can't be read");
                 };
                 let mut upstream = address.upstream();
                 let skips_check =
@@ -128,7 +128,7 @@ impl Traefik<'_> {
                     *tls = json!({});
                 }
                 let upstream =
-                    self.output.share(Kind::Upstream, &address.host, Value::Object(upstream), place);
+                    self.output.share(Kind::Upstream, &address.host, Value::Object(upstream), position);
                 let options = [
                     ("authResponseHeadersRegex", "Name the headers in `take`"),
                     ("addAuthCookiesToResponse", "Use `client_headers`"),
@@ -187,16 +187,16 @@ impl Traefik<'_> {
                 let text = format!(
                     "`{kind}` is left out: upstreams have `retry` and `health`, and there is a policy `error-pages`"
                 );
-                self.output.findings.add(Effect::Changed, place, text);
+                self.output.findings.add(Effect::Changed, position, text);
             }
-            _ => rule.close(place, format!("the middleware `{kind}` has no equivalent")),
+            _ => rule.close(position, format!("the middleware `{kind}` has no equivalent")),
         }
     }
 
     fn headers(&mut self, config: &Node, rule: &mut Rule) {
         if let Some(hosts) = config.get("allowedhosts") {
             rule.close(
-                &hosts.place,
+                &hosts.position,
                 "`allowedHosts` has no equivalent. Name the hosts in the rule of the router",
             );
         }

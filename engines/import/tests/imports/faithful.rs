@@ -26,7 +26,7 @@ fn traefik(routers: &str, rest: &str) -> Imported {
 }
 
 /// Returns the route for a request such as `GET /a`, or null.
-fn taken(imported: &Imported, request: &str) -> Value {
+fn matched_route(imported: &Imported, request: &str) -> Value {
     let plan = Plan::new(gateway::standard_policies()).install(&config(&imported.document, &[])).unwrap();
     let (method, path) = request.split_once(' ').unwrap();
     let name = route(&plan, method, &format!("http://a.example{path}"));
@@ -44,14 +44,14 @@ fn nested_locations_of_nginx_win_only_within_their_parent() {
           location ^~ /files/public/ { proxy_pass http://public; }
           location ~ ^/(a|b)/ { proxy_pass http://outer; location ~ ^/a/login { proxy_pass http://inner; } }",
     );
-    assert_eq!(taken(&imported, "GET /files/.git")["respond"]["status"], 403);
+    assert_eq!(matched_route(&imported, "GET /files/.git")["respond"]["status"], 403);
     for (request, upstream) in [
         ("GET /files/x", "files"),
         ("GET /files/public/.git", "public"),
         ("GET /a/login", "inner"),
         ("GET /b/login", "outer"),
     ] {
-        assert_eq!(taken(&imported, request)["upstream"], upstream, "{request}");
+        assert_eq!(matched_route(&imported, request)["upstream"], upstream, "{request}");
     }
 }
 
@@ -76,27 +76,28 @@ fn rewrites_of_nginx_give_the_same_path_or_close_the_route() {
             json!({"full": "/{request.params['rest']}"}),
         ),
     ] {
-        let route = taken(
+        let route = matched_route(
             &locations(&format!("location {location} proxy_pass http://t; }}")),
             &format!("GET {request}"),
         );
         assert_eq!((&route["upstream"], &route["request"]["path"]), (&json!("t"), &path), "{location}");
     }
     let again = locations("location /a/ { rewrite ^/a/(.*)$ /b/$1 last; proxy_pass http://t; }");
-    assert_eq!(taken(&again, "GET /a/x")["respond"]["status"], 501);
+    assert_eq!(matched_route(&again, "GET /a/x")["respond"]["status"], 501);
     let variable = locations("location /a/ { set $t http://t; proxy_pass $t/b/; }");
-    assert_eq!(taken(&variable, "GET /a/x")["request"]["path"], json!({"full": "/b/"}));
+    assert_eq!(matched_route(&variable, "GET /a/x")["request"]["path"], json!({"full": "/b/"}));
 }
 
 #[test]
 fn conditions_of_nginx_keep_their_meaning() {
-    let with =
-        |test: &str| taken(&locations(&format!("location / {{ {test} proxy_pass http://t; }}")), "GET /");
+    let with = |test: &str| {
+        matched_route(&locations(&format!("location / {{ {test} proxy_pass http://t; }}")), "GET /")
+    };
     assert_eq!(with(r#"if ($http_authorization = "") { return 401; }"#)["respond"]["status"], 401);
     assert_eq!(with("if ($host != b.example) { return 301 https://b.example; }")["respond"]["status"], 501);
     assert_eq!(with("proxy_method POST;")["respond"]["status"], 501);
     let named = locations("server_name b.example a.example; return 301 https://$server_name$request_uri;");
-    assert_eq!(taken(&named, "GET /")["redirect"]["host"], "b.example");
+    assert_eq!(matched_route(&named, "GET /")["redirect"]["host"], "b.example");
 }
 
 #[test]
@@ -110,7 +111,7 @@ fn internal_listeners_are_not_published() {
         "",
     );
     for imported in [local, internal] {
-        assert_eq!((taken(&imported, "GET /"), imported.closed), (Value::Null, 1));
+        assert_eq!((matched_route(&imported, "GET /"), imported.closed), (Value::Null, 1));
     }
 }
 
@@ -124,9 +125,9 @@ consumers: [{{username: nobody, {consumer}}}]"
         ))
     };
     let terminated = with("plugins: [{name: request-termination}]");
-    assert_eq!(taken(&terminated, "GET /")["policies"], json!(["credentials"]));
+    assert_eq!(matched_route(&terminated, "GET /")["policies"], json!(["credentials"]));
     assert_eq!(terminated.value["policies"]["credentials"]["otherwise"], Value::Null);
-    assert_eq!(taken(&with("tags: []"), "GET /")["policies"], json!(["optional-credentials"]));
+    assert_eq!(matched_route(&with("tags: []"), "GET /")["policies"], json!(["optional-credentials"]));
     assert_eq!(with("acls: [{group: guests}]").closed, 1);
 }
 
@@ -162,10 +163,10 @@ fn routes_of_kong_take_the_same_requests() {
 routes: [{paths: [/lost], service: elsewhere}]",
     );
     for (request, upstream) in [("GET /a/x", "s"), ("GET /a", "t"), ("POST /usersx", "s"), ("GET /x", "t")] {
-        assert_eq!(taken(&imported, request)["upstream"], upstream, "{request}");
+        assert_eq!(matched_route(&imported, request)["upstream"], upstream, "{request}");
     }
-    assert_eq!(taken(&imported, "GET /fixed/x")["request"]["path"], json!({"full": "/other"}));
-    assert_eq!(taken(&imported, "GET /lost")["respond"]["status"], 501);
+    assert_eq!(matched_route(&imported, "GET /fixed/x")["request"]["path"], json!({"full": "/other"}));
+    assert_eq!(matched_route(&imported, "GET /lost")["respond"]["status"], 501);
     assert_eq!(imported.value["policies"]["cors"]["origins"], json!([{"regex": r"https://.*\.a\.example"}]));
     assert!(reports(&imported, "`expression`"));
 }
@@ -176,8 +177,8 @@ fn routers_of_traefik_keep_their_exclusions_and_checks() {
         "a: {rule: 'Host(`a.example`) && !PathPrefix(`/api`)', service: s}, b: {rule: 'PathPrefix(`/api`)', service: t}",
         "",
     );
-    assert_eq!(taken(&negated, "GET /x")["upstream"], "s");
-    assert_eq!(taken(&negated, "GET /api/x")["upstream"], "t");
+    assert_eq!(matched_route(&negated, "GET /x")["upstream"], "s");
+    assert_eq!(matched_route(&negated, "GET /api/x")["upstream"], "t");
     let mutual =
         traefik("a: {rule: 'Path(`/`)', tls: {}, service: s}", "tls: {options: {default: {clientAuth: {}}}}");
     assert_eq!(mutual.closed, 1);
@@ -195,7 +196,7 @@ fn an_attached_policy_closes_its_route() {
 ---
 {kind: SecurityPolicy, metadata: {name: p}, spec: {targetRefs: [{kind: HTTPRoute, name: a}]}}";
     let imported = import::gateway_api("g", text, &Options::default()).unwrap();
-    assert_eq!(taken(&imported, "GET /")["respond"]["status"], 501);
+    assert_eq!(matched_route(&imported, "GET /")["respond"]["status"], 501);
 }
 
 #[test]

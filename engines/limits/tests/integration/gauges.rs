@@ -143,10 +143,10 @@ fn simulate(limit: u32, shares: &[u64], requests: u64, ms: u64) -> Outcome {
         })
         .collect();
     let mut datagrams = BinaryHeap::<std::cmp::Reverse<(u64, usize, usize, NonZeroU64, u32, bool)>>::new();
-    let (mut dice, mut max, mut sum, mut records) = (1_u64, 0, 0.0, 0);
+    let (mut rng, mut max, mut sum, mut records) = (1_u64, 0, 0.0, 0);
     let mut roll = move |below: u64| {
-        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (dice >> 33) % below
+        rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (rng >> 33) % below
     };
     let warm_up = ms / 4;
     for tick in 0..ms * 10 {

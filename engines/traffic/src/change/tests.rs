@@ -1,5 +1,5 @@
 use super::*;
-use crate::{figures::Sums, histogram};
+use crate::{histogram, stats::Sums};
 
 /// The number of times that 5 minutes fit into a day.
 const DAY: usize = 288;
@@ -35,14 +35,14 @@ impl Random {
 }
 
 /// A route whose traffic varies only randomly and by the time of day.
-struct Steady {
+struct SteadyRoute {
     requests_per_s: f64,
     errors: f64,
     /// The share of requests in each bucket of the histogram.
     buckets: Vec<f64>,
 }
 
-impl Steady {
+impl SteadyRoute {
     /// Durations have a median of 10 ms and a log-logistic distribution. The lower `shape`, the more
     /// requests take much longer than the median.
     fn new(requests_per_s: f64, errors: f64, shape: f64) -> Self {
@@ -52,16 +52,16 @@ impl Steady {
     }
 
     /// Returns the traffic of 5 minutes, which are numbered from the beginning of a day.
-    fn five_minutes(&self, number: usize, random: &mut Random) -> Figures {
+    fn five_minutes(&self, number: usize, random: &mut Random) -> RequestStats {
         let time_of_day = (number as f64 / DAY as f64 * std::f64::consts::TAU).sin();
         let requests = 300.0 * self.requests_per_s * (1.0 + 0.8 * time_of_day);
-        let mut figures = Figures::default();
+        let mut stats = RequestStats::default();
         for (bucket, share) in self.buckets.iter().enumerate().filter(|(_, share)| **share > 1e-5) {
-            figures.durations.add(bucket, random.events(requests * share));
+            stats.durations.add(bucket, random.events(requests * share));
         }
-        figures.tally.requests = figures.durations.count();
-        figures.tally.errors = random.events(requests * self.errors).min(figures.tally.requests);
-        figures
+        stats.tally.requests = stats.durations.count();
+        stats.tally.errors = random.events(requests * self.errors).min(stats.tally.requests);
+        stats
     }
 }
 
@@ -73,12 +73,12 @@ fn named_in_a_week(seed: u64) -> Vec<Worse> {
     for requests_per_s in [0.03, 0.2, 1.0, 3.0, 10.0] {
         for errors in [0.0, 0.001, 0.005, 0.02, 0.1] {
             for shape in [1.5, 2.0, 3.0, 5.0] {
-                let route = Steady::new(requests_per_s, errors, shape);
-                let week: Vec<Figures> =
+                let route = SteadyRoute::new(requests_per_s, errors, shape);
+                let week: Vec<RequestStats> =
                     (0..7 * DAY).map(|number| route.five_minutes(number, &mut random)).collect();
                 let change = week.windows(14).find_map(|minutes| {
                     let (hour, last) = minutes.split_at(12);
-                    let mut before = Figures::default();
+                    let mut before = RequestStats::default();
                     hour.iter().for_each(|part| before.merge(part));
                     find_change(&before, &last[0], &last[1])
                 });

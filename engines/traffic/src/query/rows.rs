@@ -6,9 +6,9 @@ use ahash::HashMap;
 
 use super::{Busiest, By, Columns, Quantiles, Query, Row};
 use crate::{
-    Counts, Figures, Frequent, Histogram, NONE, OTHERS, TARGET_ERROR, Tally, Totals,
-    figures::{Breakdown, Caller, Sums},
+    Counts, Frequent, Histogram, NONE, OTHERS, RequestStats, TARGET_ERROR, Tally, Totals,
     names::{NONE_ID, OTHERS_ID, Table},
+    stats::{Breakdown, Caller, Sums},
 };
 
 impl Quantiles {
@@ -35,9 +35,9 @@ pub(super) fn targets(counts: &Counts) -> Vec<Row> {
 }
 
 pub(super) fn nodes(nodes: &Table<Totals>) -> Vec<Row> {
-    let used = nodes.iter().filter(|(_, totals)| totals.figures.tally.requests > 0);
+    let used = nodes.iter().filter(|(_, totals)| totals.stats.tally.requests > 0);
     used.map(|(name, totals)| {
-        let tally = &totals.figures.tally;
+        let tally = &totals.stats.tally;
         target_row(name, tally.requests, tally.errors, &totals.response_times)
     })
     .collect()
@@ -74,10 +74,10 @@ impl Query {
     }
 
     pub(super) fn routes<'a>(&self, counts: &'a Counts, label: impl Fn(&str) -> Option<&'a str>) -> Vec<Row> {
-        let mut groups = BTreeMap::<&str, Figures>::new();
-        for (route, figures) in counts.routes.iter().filter(|(_, figures)| figures.tally.requests > 0) {
+        let mut groups = BTreeMap::<&str, RequestStats>::new();
+        for (route, stats) in counts.routes.iter().filter(|(_, stats)| stats.tally.requests > 0) {
             if let Some(group) = self.group(route, &label) {
-                groups.entry(group).or_default().merge(figures);
+                groups.entry(group).or_default().merge(stats);
             }
         }
         let mut callers = HashMap::<(&str, u32), u64>::default();
@@ -95,7 +95,7 @@ impl Query {
             let caller = (requests, counts.consumers.name(consumer));
             busiest.entry(group).and_modify(|first| *first = caller.max(*first)).or_insert(caller);
         }
-        let rows = groups.into_iter().map(|(group, Figures { tally, durations, .. })| Row {
+        let rows = groups.into_iter().map(|(group, RequestStats { tally, durations, .. })| Row {
             keys: vec![group.to_owned()],
             requests: tally.requests,
             columns: Columns::Route {
@@ -146,10 +146,10 @@ impl Query {
     }
 
     /// The figures of the route in the filter, or of all requests.
-    fn figures<'a>(&self, counts: &'a Counts) -> Option<&'a Figures> {
+    fn stats<'a>(&self, counts: &'a Counts) -> Option<&'a RequestStats> {
         match &self.route {
             Some(route) => counts.route(route),
-            None => Some(&counts.totals.figures),
+            None => Some(&counts.totals.stats),
         }
     }
 
@@ -157,8 +157,8 @@ impl Query {
     #[must_use]
     pub fn total(&self, counts: &Counts) -> (Tally, Option<Quantiles>) {
         let Some(only) = &self.consumer else {
-            let total = |figures: &Figures| (figures.tally, Quantiles::from_durations(&figures.durations));
-            return self.figures(counts).map(total).unwrap_or_default();
+            let total = |stats: &RequestStats| (stats.tally, Quantiles::from_durations(&stats.durations));
+            return self.stats(counts).map(total).unwrap_or_default();
         };
         let mut tally = Tally::default();
         for ((route, consumer), caller) in &counts.callers {
@@ -175,7 +175,7 @@ impl Query {
             OTHERS_ID => OTHERS.to_owned(),
             status => status.to_string(),
         };
-        self.figures(counts).map(|figures| count_rows(&figures.statuses, name)).unwrap_or_default()
+        self.stats(counts).map(|stats| count_rows(&stats.statuses, name)).unwrap_or_default()
     }
 
     pub(super) fn codes(&self, counts: &Counts) -> Vec<Row> {
@@ -183,6 +183,6 @@ impl Query {
             NONE_ID => TARGET_ERROR.to_owned(),
             code => counts.codes.name(code).to_owned(),
         };
-        self.figures(counts).map(|figures| count_rows(&figures.codes, name)).unwrap_or_default()
+        self.stats(counts).map(|stats| count_rows(&stats.codes, name)).unwrap_or_default()
     }
 }

@@ -1,13 +1,13 @@
 //! Adds a summary to counts.
 
 use super::Summary;
-use crate::{Counts, figures::Sums};
+use crate::{Counts, stats::Sums};
 
 impl Counts {
     /// Adds the figures of these routes, and nothing else.
     pub fn add_routes(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
         let Some(routes) = &summary.routes else { return };
-        let codes = routes.figures.code_ids(&mut self.codes);
+        let codes = routes.stats.code_ids(&mut self.codes);
         for (name, row) in routes.rows().filter(|(name, _)| is_wanted(name)) {
             let id = self.routes.id(name);
             row.add_to(self.routes.row(id), &codes);
@@ -16,7 +16,7 @@ impl Counts {
 
     /// Adds the summary of another time or node.
     pub fn add(&mut self, summary: &Summary) {
-        let codes = summary.totals.figures.code_ids(&mut self.codes);
+        let codes = summary.totals.stats.code_ids(&mut self.codes);
         summary.totals.add_to(&mut self.totals, &codes);
         self.add_routes(summary, |_| true);
         summary.sampled.iter().for_each(|part| part.add_to(&mut self.sampled));

@@ -4,13 +4,13 @@ use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 use super::{
     Parts, Summary,
-    columns::{Callers, FiguresColumns, Routes, Targets, Texts, TotalsPart, leave_out_zeros},
+    columns::{Callers, Routes, StatsColumns, Targets, Texts, TotalsPart, leave_out_zeros},
     sampled::SampledPart,
 };
 use crate::{
-    Counts, Figures, SUMMARY_ROWS_MAX,
-    figures::Sums,
+    Counts, RequestStats, SUMMARY_ROWS_MAX,
     names::{Names, OTHERS},
+    stats::Sums,
 };
 
 /// Returns the busiest rows, at most [`SUMMARY_ROWS_MAX`], in the order of their keys. Adds up the
@@ -42,25 +42,25 @@ fn busiest<'a, K: Ord + Copy, T: Sums>(
 }
 
 /// Writes figures into columns.
-struct FiguresWriter<'a> {
-    columns: FiguresColumns,
+struct StatsWriter<'a> {
+    columns: StatsColumns,
     names: &'a Names,
     /// The positions of codes in the columns.
     positions: BTreeMap<&'a str, u32>,
 }
 
-impl<'a> FiguresWriter<'a> {
+impl<'a> StatsWriter<'a> {
     fn new(names: &'a Names) -> Self {
-        Self { columns: FiguresColumns::default(), names, positions: BTreeMap::new() }
+        Self { columns: StatsColumns::default(), names, positions: BTreeMap::new() }
     }
 
-    fn push(&mut self, figures: &Figures) {
-        self.columns.tallies.push(&figures.tally);
-        self.columns.durations.push(&figures.durations);
-        self.columns.statuses.push(figures.statuses.iter().collect());
+    fn push(&mut self, stats: &RequestStats) {
+        self.columns.tallies.push(&stats.tally);
+        self.columns.durations.push(&stats.durations);
+        self.columns.statuses.push(stats.statuses.iter().collect());
         // In the order of their names, because ids differ between counts with the same numbers.
         let mut codes: Vec<(&str, u64)> =
-            figures.codes.iter().map(|(code, count)| (self.names.name(code), count)).collect();
+            stats.codes.iter().map(|(code, count)| (self.names.name(code), count)).collect();
         codes.sort_unstable();
         let codes = codes.into_iter().map(|(name, count)| (self.position(name), count)).collect();
         self.columns.codes.push(codes);
@@ -74,7 +74,7 @@ impl<'a> FiguresWriter<'a> {
         })
     }
 
-    fn finish(mut self) -> FiguresColumns {
+    fn finish(mut self) -> StatsColumns {
         self.columns.tallies.finish();
         self.columns
     }
@@ -98,21 +98,21 @@ impl Counts {
     }
 
     fn totals_part(&self) -> TotalsPart {
-        let mut figures = FiguresWriter::new(&self.codes);
-        figures.push(&self.totals.figures);
-        let mut part = TotalsPart { figures: figures.finish(), ..TotalsPart::default() };
+        let mut stats = StatsWriter::new(&self.codes);
+        stats.push(&self.totals.stats);
+        let mut part = TotalsPart { stats: stats.finish(), ..TotalsPart::default() };
         part.response_times.push(&self.totals.response_times);
         (part.revisions, part.installed_s) = self.totals.installs.iter().unzip();
         part
     }
 
     fn routes_part(&self) -> Routes {
-        let (mut names, mut figures) = (Texts::default(), FiguresWriter::new(&self.codes));
+        let (mut names, mut stats) = (Texts::default(), StatsWriter::new(&self.codes));
         for (name, row) in busiest(self.routes.iter(), |_| OTHERS) {
             names.push(name);
-            figures.push(&row);
+            stats.push(&row);
         }
-        Routes { names, figures: figures.finish() }
+        Routes { names, stats: stats.finish() }
     }
 
     fn callers_part(&self, to_s: u64) -> Callers {

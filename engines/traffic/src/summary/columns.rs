@@ -8,10 +8,10 @@ use std::iter::repeat_n;
 use prost::Message;
 
 use crate::{
-    Figures, Histogram, Tally, Totals,
-    figures::{Caller, Sums, Target},
+    Histogram, RequestStats, Tally, Totals,
     histogram::BUCKETS,
     names::Names,
+    stats::{Caller, Sums, Target},
 };
 
 /// The longest name in a summary, in bytes. Sums keep the names of many summaries.
@@ -193,9 +193,9 @@ impl Breakdowns {
     }
 }
 
-/// The columns for [`Figures`].
+/// The columns for [`RequestStats`].
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct FiguresColumns {
+pub(crate) struct StatsColumns {
     #[prost(message, required, tag = "1")]
     pub(super) tallies: Tallies,
     #[prost(message, required, tag = "2")]
@@ -209,37 +209,37 @@ pub(crate) struct FiguresColumns {
     pub(super) code_names: Texts,
 }
 
-/// A row of [`FiguresColumns`].
-pub(crate) struct FiguresRow<'a> {
+/// A row of [`StatsColumns`].
+pub(crate) struct StatsRow<'a> {
     tally: Tally,
     durations: (usize, &'a [u64]),
     statuses: (&'a [u32], &'a [u64]),
     codes: (&'a [u32], &'a [u64]),
 }
 
-impl FiguresRow<'_> {
+impl StatsRow<'_> {
     /// Adds the row to these figures. `codes` are the ids of the names of codes.
-    pub(crate) fn add_to(&self, figures: &mut Figures, codes: &[u32]) {
-        figures.tally.merge(&self.tally);
-        figures.durations.merge_counts(self.durations.0, self.durations.1);
+    pub(crate) fn add_to(&self, stats: &mut RequestStats, codes: &[u32]) {
+        stats.tally.merge(&self.tally);
+        stats.durations.merge_counts(self.durations.0, self.durations.1);
         for (status, count) in self.statuses.0.iter().zip(self.statuses.1) {
-            figures.statuses.add(*status, *count);
+            stats.statuses.add(*status, *count);
         }
         for (code, count) in self.codes.0.iter().zip(self.codes.1) {
-            figures.codes.add(codes.get(*code as usize).copied().unwrap_or_default(), *count);
+            stats.codes.add(codes.get(*code as usize).copied().unwrap_or_default(), *count);
         }
     }
 }
 
-impl FiguresColumns {
+impl StatsColumns {
     /// Returns the id of each code in `names`, and adds new codes.
     pub(crate) fn code_ids(&self, names: &mut Names) -> Vec<u32> {
         self.code_names.iter().map(|name| names.id(name)).collect()
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = FiguresRow<'_>> {
+    pub(super) fn rows(&self) -> impl Iterator<Item = StatsRow<'_>> {
         let columns = self.durations.rows().zip(self.statuses.rows()).zip(self.codes.rows()).enumerate();
-        columns.map(|(row, ((durations, statuses), codes))| FiguresRow {
+        columns.map(|(row, ((durations, statuses), codes))| StatsRow {
             tally: self.tallies.row(row),
             durations,
             statuses,
@@ -260,7 +260,7 @@ impl FiguresColumns {
 pub(crate) struct TotalsPart {
     /// One row.
     #[prost(message, required, tag = "1")]
-    pub(crate) figures: FiguresColumns,
+    pub(crate) stats: StatsColumns,
     /// One row.
     #[prost(message, required, tag = "2")]
     pub(super) response_times: Histograms,
@@ -274,7 +274,7 @@ pub(crate) struct TotalsPart {
 impl TotalsPart {
     /// Adds the part to these totals. `codes` are the ids of the names of codes.
     pub(crate) fn add_to(&self, totals: &mut Totals, codes: &[u32]) {
-        self.figures.rows().for_each(|row| row.add_to(&mut totals.figures, codes));
+        self.stats.rows().for_each(|row| row.add_to(&mut totals.stats, codes));
         self.response_times
             .rows()
             .for_each(|(first, counts)| totals.response_times.merge_counts(first, counts));
@@ -284,7 +284,7 @@ impl TotalsPart {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        self.figures.is_valid(1)
+        self.stats.is_valid(1)
             && self.response_times.is_valid(1)
             && self.revisions.len() == self.installed_s.len()
     }
@@ -296,16 +296,16 @@ pub(crate) struct Routes {
     #[prost(message, required, tag = "1")]
     pub(super) names: Texts,
     #[prost(message, required, tag = "2")]
-    pub(crate) figures: FiguresColumns,
+    pub(crate) stats: StatsColumns,
 }
 
 impl Routes {
-    pub(crate) fn rows(&self) -> impl Iterator<Item = (&str, FiguresRow<'_>)> {
-        self.names.iter().zip(self.figures.rows())
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (&str, StatsRow<'_>)> {
+        self.names.iter().zip(self.stats.rows())
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        self.names.is_valid() && self.figures.is_valid(self.names.len())
+        self.names.is_valid() && self.stats.is_valid(self.names.len())
     }
 }
 

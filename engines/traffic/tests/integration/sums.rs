@@ -81,9 +81,9 @@ proptest! {
         order[first..].iter().for_each(|at| sum.add(&minute(at)));
         sum.add(&stored(&some.summary(0, 480, Parts::ALL)));
         prop_assert_eq!(sum.summary(0, 480, Parts::ALL), together.summary(0, 480, Parts::ALL));
-        prop_assert_eq!(sum.totals().figures.tally.requests, requests.len() as u64);
+        prop_assert_eq!(sum.totals().stats.tally.requests, requests.len() as u64);
         let errors = requests.iter().filter(|(_, record, _)| record.is_error()).count() as u64;
-        prop_assert_eq!(sum.totals().figures.tally.errors, errors);
+        prop_assert_eq!(sum.totals().stats.tally.errors, errors);
     }
 
     #[test]
@@ -193,9 +193,9 @@ fn ten_million_requests_on_three_nodes_have_exact_sums_and_close_quantiles() {
         let rows = traffic::Query::new(by.parse().unwrap()).answer(&sum, |_| None).unwrap().rows;
         assert_eq!(rows.iter().map(|row| row.requests).sum::<u64>(), requests as u64, "by {by}");
     }
-    let figures = &sum.counts().totals().figures;
-    assert_eq!((figures.tally.errors, figures.tally.duration_us), (errors, durations.iter().sum()));
-    let found = traffic::Quantiles::from_durations(&figures.durations).unwrap();
+    let stats = &sum.counts().totals().stats;
+    assert_eq!((stats.tally.errors, stats.tally.duration_us), (errors, durations.iter().sum()));
+    let found = traffic::Quantiles::from_durations(&stats.durations).unwrap();
     for (percent, found) in [(50, found.p50), (95, found.p95), (99, found.p99)] {
         let exact = *durations.select_nth_unstable(requests * percent / 100).1 as f64;
         assert!((found / exact - 1.0).abs() <= 0.05, "p{percent}: {found} instead of {exact}");

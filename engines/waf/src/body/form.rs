@@ -1,19 +1,19 @@
 //! Forms, and queries, which have the same syntax.
 
 use super::media_type;
-use crate::{arguments::Arguments, escapes::decode_form, pace::Pace, unclear::Unclear};
+use crate::{arguments::Arguments, escapes::decode_form, unclear::Unclear, yielding::YieldPoints};
 
 /// Reads the arguments of a form or query.
 ///
 /// Where frameworks differ, an argument is added for each reading: some also split at `;`, and some
 /// take a text without `=` as a value, not as a name.
 pub(crate) async fn read(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
-    let (mut pace, mut read) = (Pace::default(), 0);
+    let (mut yielding, mut read) = (YieldPoints::default(), 0);
     for pair in text.split(|byte| *byte == b'&') {
         let parts = pair.contains(&b';').then(|| pair.split(|byte| *byte == b';'));
         for reading in std::iter::once(pair).chain(parts.into_iter().flatten()) {
             read += reading.len() + 1;
-            pace.reach(read).await;
+            yielding.reach(read).await;
             if !reading.is_empty() {
                 read_pair(reading, arguments).await?;
             }

@@ -1,6 +1,6 @@
 //! Guesses the syntax of bodies whose `Content-Type` may be wrong.
 
-use crate::{pace::Pace, request::Syntax};
+use crate::{request::Syntax, yielding::YieldPoints};
 
 /// The longest name of a field at the beginning of a form.
 const NAME_MAX: usize = 64;
@@ -49,10 +49,10 @@ fn without_wide_padding(characters: impl Iterator<Item = char>) -> String {
 /// Decodes a text in UTF-16 or UTF-32. Returns `None` for other bytes.
 pub(super) async fn decode_wide(bytes: &[u8]) -> Option<String> {
     let characters = wide_characters(bytes)?;
-    let (mut text, mut pace) = (String::with_capacity(bytes.len()), Pace::default());
+    let (mut text, mut yielding) = (String::with_capacity(bytes.len()), YieldPoints::default());
     for character in characters {
         text.push(character);
-        pace.reach(text.len()).await;
+        yielding.reach(text.len()).await;
     }
     Some(text)
 }

@@ -4,8 +4,8 @@ use super::{DEPTH_MAX, TOO_DEEP};
 use crate::{
     arguments::Arguments,
     escapes::number,
-    pace::{Pace, pause},
     unclear::Unclear,
+    yielding::{YieldPoints, yield_now},
 };
 
 /// The most bytes that are checked for UTF-8 without a pause.
@@ -31,7 +31,7 @@ async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
             Err(_) => return Err(INVALID),
         };
         rest = rest.get(len..).unwrap_or_default();
-        pause().await;
+        yield_now().await;
     }
     std::str::from_utf8(rest).map(drop).map_err(|_| INVALID)
 }
@@ -59,9 +59,9 @@ pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> R
 async fn read_quoted(text: &[u8], quote: u8, arguments: &mut Arguments) -> Result<(), Unclear> {
     let Some(start) = memchr::memchr(quote, text) else { return Ok(()) };
     let mut bytes = text.get(start..).unwrap_or_default().iter().copied();
-    let (mut value, mut pace) = (Vec::new(), Pace::default());
+    let (mut value, mut yielding) = (Vec::new(), YieldPoints::default());
     while let Some(byte) = bytes.next() {
-        pace.reach(text.len() - bytes.len()).await;
+        yielding.reach(text.len() - bytes.len()).await;
         if byte == quote {
             let value = std::mem::take(&mut value);
             if !value.iter().all(|byte| b" \t\r\n,:{}[]".contains(byte)) {
@@ -95,7 +95,7 @@ struct Container {
 struct Reader<'a> {
     text: &'a [u8],
     at: usize,
-    pace: Pace,
+    yielding: YieldPoints,
     /// The end of the last value that was read completely.
     value_end: usize,
     /// The name of the present value.
@@ -106,13 +106,20 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn new(text: &'a [u8]) -> Self {
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-        Self { text, at: 0, pace: Pace::default(), value_end: 0, name: b"json".to_vec(), open: Vec::new() }
+        Self {
+            text,
+            at: 0,
+            yielding: YieldPoints::default(),
+            value_end: 0,
+            name: b"json".to_vec(),
+            open: Vec::new(),
+        }
     }
 
     /// Reads one document.
     async fn read(&mut self, arguments: &mut Arguments) -> Result<(), Unclear> {
         loop {
-            self.pace.reach(self.at).await;
+            self.yielding.reach(self.at).await;
             if self.value(arguments).await? {
                 continue;
             }
@@ -216,7 +223,7 @@ impl<'a> Reader<'a> {
         self.at += 1;
         let mut value = Vec::new();
         loop {
-            self.pace.reach(self.at).await;
+            self.yielding.reach(self.at).await;
             let rest = self.rest();
             let len = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..=31)).ok_or(INVALID)?;
             let (plain, after) = rest.split_at_checked(len).ok_or(INVALID)?;

@@ -10,9 +10,9 @@ use super::media_type::{MediaType, is_token};
 use crate::{
     arguments::Arguments,
     escapes::decode_path,
-    pace::Pace,
     request::{Body, File},
     unclear::Unclear,
+    yielding::YieldPoints,
 };
 
 /// The longest boundary.
@@ -36,9 +36,9 @@ pub(super) async fn read(
     let delimiter = [b"--", boundary.as_bytes()].concat();
     let finder = memmem::Finder::new(&delimiter);
     let mut rest = raw.strip_prefix(&*delimiter).ok_or(BOUNDARY)?;
-    let mut pace = Pace::default();
+    let mut yielding = YieldPoints::default();
     loop {
-        pace.reach(raw.len() - rest.len()).await;
+        yielding.reach(raw.len() - rest.len()).await;
         if let Some(epilogue) = rest.strip_prefix(b"--") {
             let is_end = matches!(epilogue, b"" | b"\r\n");
             return if is_end { Ok(()) } else { Err(Unclear::Malformed("its body continues after its end")) };

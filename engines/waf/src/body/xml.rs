@@ -16,9 +16,9 @@ use quick_xml::{
 
 use super::{DEPTH_MAX, TOO_DEEP, media_type};
 use crate::{
-    pace::{Pace, PacedInput, pause},
     request::Body,
     unclear::Unclear,
+    yielding::{YieldPoints, YieldingInput, yield_now},
 };
 
 /// The most texts and attributes of a document.
@@ -74,13 +74,13 @@ async fn decode<'r>(raw: &'r [u8], charset: Option<&str>) -> Result<Cow<'r, str>
         if text.len() > len_max {
             return Err(Unclear::Unsupported("its body has too many letters that are not ASCII; use UTF-8"));
         }
-        pause().await;
+        yield_now().await;
     }
     Ok(text.into())
 }
 
 async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(), Unclear> {
-    let (mut reader, mut buffer) = (Reader::from_reader(PacedInput::new(text.as_bytes())), Vec::new());
+    let (mut reader, mut buffer) = (Reader::from_reader(YieldingInput::new(text.as_bytes())), Vec::new());
     let mut document = Document { body, text: String::new() };
     let mut depth = 0usize;
     loop {
@@ -91,7 +91,7 @@ async fn read_events(text: &str, allows_html: bool, body: &mut Body) -> Result<(
             _ => INVALID,
         })?;
         if event.len() > CHUNK_BYTES {
-            pause().await;
+            yield_now().await;
         }
         match event {
             Event::Start(element) => {
@@ -184,7 +184,7 @@ async fn append_normalized(text: &str, is_attribute: bool, output: &mut String) 
             return Ok(());
         }
         rest = after;
-        pause().await;
+        yield_now().await;
     }
 }
 
@@ -198,7 +198,7 @@ struct Document<'a> {
 impl Document<'_> {
     async fn element(&mut self, element: &BytesStart<'_>) -> Result<(), Unclear> {
         self.end_text()?;
-        let (mut pace, mut read) = (Pace::default(), 0);
+        let (mut yielding, mut read) = (YieldPoints::default(), 0);
         // The library finds repeated names with a hash function for which attackers can compute
         // collisions.
         let mut names = AHashSet::new();
@@ -212,7 +212,7 @@ impl Document<'_> {
             self.count()?;
             self.body.xml_attributes.push(text.into_bytes());
             read += key.as_ref().len() + value.len();
-            pace.reach(read).await;
+            yielding.reach(read).await;
         }
         Ok(())
     }

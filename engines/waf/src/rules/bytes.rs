@@ -33,7 +33,7 @@ impl ByteSet {
     }
 
     /// The bytes of a text.
-    pub(super) const fn of(text: &[u8]) -> Self {
+    pub(super) const fn from_const(text: &[u8]) -> Self {
         let mut set = Self::EMPTY;
         let mut rest = text;
         while let [byte, after @ ..] = rest {
@@ -43,7 +43,7 @@ impl ByteSet {
         set
     }
 
-    /// The bytes of a text. It is faster than [`of`](Self::of).
+    /// The bytes of a text. It is faster than [`from_const`](Self::from_const).
     pub(super) fn scan(text: &[u8]) -> Self {
         let mut words = [0_u64; 4];
         let mut insert = |byte: u8| {

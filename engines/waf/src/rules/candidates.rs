@@ -9,10 +9,10 @@ use super::{
     rule::Link,
     run::{Match, Origin, Run, State},
     target::{List, Selector, Source, Target, lists_of},
-    texts::{Span, Stored, TextId, Texts},
+    texts::{Span, TextId, Texts, ValueContent},
     variables::Content,
 };
-use crate::work::Paused;
+use crate::work::Yielded;
 
 /// The time for looking at a variable, and for each byte of its name, in nanoseconds.
 const VARIABLE_COST: usize = 60;
@@ -61,7 +61,7 @@ impl Run<'_> {
         }
         let (variable, name) = (target.variable, value.name);
         let State { texts, mark, .. } = &mut *self.state;
-        *mark = matches!(value.content, Stored::Short { .. }).then(|| texts.mark());
+        *mark = matches!(value.content, ValueContent::Short { .. }).then(|| texts.mark());
         let text = texts.open(value.content);
         let origin = Origin { variable, name, value: texts.span(text), is_count: false };
         Some(Candidate { variable, name, text, list: Some(list), origin })
@@ -75,7 +75,7 @@ impl Run<'_> {
         target: &Target,
         parameter: &[u8],
         derived: &'d mut Derived,
-    ) -> Result<&'d [Candidate], Paused> {
+    ) -> Result<&'d [Candidate], Yielded> {
         if !derived.is_complete {
             match (target.source, &target.selector) {
                 (Source::Request(lists), _) => self.count_values(target, lists, derived)?,
@@ -97,7 +97,12 @@ impl Run<'_> {
         Ok(&derived.candidates)
     }
 
-    fn count_values(&mut self, target: &Target, lists: &[List], derived: &mut Derived) -> Result<(), Paused> {
+    fn count_values(
+        &mut self,
+        target: &Target,
+        lists: &[List],
+        derived: &mut Derived,
+    ) -> Result<(), Yielded> {
         let State { texts, values, .. } = &mut *self.state;
         // The lists of a variable were added in this order, so the indexes rise.
         for range in lists.iter().map(|list| values.range(*list)) {
@@ -118,7 +123,7 @@ impl Run<'_> {
         all: bool,
         names: bool,
         derived: &mut Derived,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         let State { texts, matches, .. } = &mut *self.state;
         let first = if all { derived.next } else { matches.len().saturating_sub(1) };
         derived.candidates.reserve(matches.len() - first);
@@ -134,7 +139,7 @@ impl Run<'_> {
     }
 
     /// Adds the variables whose names a pattern selects.
-    fn add_variables(&mut self, target: &Target, derived: &mut Derived) -> Result<(), Paused> {
+    fn add_variables(&mut self, target: &Target, derived: &mut Derived) -> Result<(), Yielded> {
         let State { texts, variables, .. } = &mut *self.state;
         for (index, name, content, origin) in variables.changed(&self.program.names, derived.next) {
             texts.work.check().inspect_err(|_| derived.next = index)?;

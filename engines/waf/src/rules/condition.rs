@@ -44,10 +44,10 @@ enum Matches {
 
 impl Condition {
     /// Returns the condition for a match of an operator. It is weaker once the budget is used up.
-    pub(super) fn of_operator(operator: &Operator, budget: &Budget) -> Self {
+    pub(super) fn from_operator(operator: &Operator, budget: &Budget) -> Self {
         match operator {
             Operator::Regex(pattern) => {
-                pattern.tree().map_or(Self::Always, |tree| Self::of_pattern(&tree, budget))
+                pattern.tree().map_or(Self::Always, |tree| Self::from_pattern(&tree, budget))
             }
             Operator::Phrases(phrases) => Self::any(
                 phrases.phrases.iter().map(|phrase| Self::from_text(phrase.to_ascii_lowercase())).collect(),
@@ -61,8 +61,8 @@ impl Condition {
                 let letters = ByteSet::range(b'a', b'z').union(ByteSet::range(b'A', b'Z'));
                 Self::Byte(letters.union(ByteSet::range(b'0', b'9')).complement())
             }
-            Operator::Script => Self::Byte(ByteSet::of(b"<=")),
-            Operator::UrlEncoding => Self::Byte(ByteSet::of(b"%")),
+            Operator::Script => Self::Byte(ByteSet::from_const(b"<=")),
+            Operator::UrlEncoding => Self::Byte(ByteSet::from_const(b"%")),
             Operator::Utf8 => Self::Byte(ByteSet::range(0x80, 0xff)),
             Operator::Text(..) | Operator::Number(..) | Operator::ClientIn(_) | Operator::Always => {
                 Self::Always
@@ -70,8 +70,8 @@ impl Condition {
         }
     }
 
-    pub(super) fn of_pattern(pattern: &Hir, budget: &Budget) -> Self {
-        Matches::of(pattern, budget).into_condition()
+    pub(super) fn from_pattern(pattern: &Hir, budget: &Budget) -> Self {
+        Matches::from_hir(pattern, budget).into_condition()
     }
 
     /// Returns the condition for containing a text that is in lower case.
@@ -176,14 +176,14 @@ fn joining_cost(starts: &[Vec<u8>], ends: &[Vec<u8>]) -> usize {
 }
 
 impl Matches {
-    fn of(pattern: &Hir, budget: &Budget) -> Self {
+    fn from_hir(pattern: &Hir, budget: &Budget) -> Self {
         match pattern.kind() {
             HirKind::Empty | HirKind::Look(_) => Self::text(Vec::new()),
             HirKind::Literal(literal) => Self::text(literal.0.to_ascii_lowercase()),
-            HirKind::Class(class) => Self::of_class(class),
-            HirKind::Capture(capture) => Self::of(&capture.sub, budget),
+            HirKind::Class(class) => Self::from_class(class),
+            HirKind::Capture(capture) => Self::from_hir(&capture.sub, budget),
             HirKind::Repetition(repetition) => {
-                let inner = Self::of(&repetition.sub, budget);
+                let inner = Self::from_hir(&repetition.sub, budget);
                 if repetition.min > 0 {
                     let is_once = repetition.max == Some(1);
                     return if is_once { inner } else { Self::Many(inner.into_condition()) };
@@ -193,8 +193,8 @@ impl Matches {
                     None => inner.or_nothing(repetition.max),
                 }
             }
-            HirKind::Concat(parts) => Self::of_sequence(parts, budget),
-            HirKind::Alternation(parts) => Self::of_alternatives(parts, budget),
+            HirKind::Concat(parts) => Self::from_sequence(parts, budget),
+            HirKind::Alternation(parts) => Self::from_alternatives(parts, budget),
         }
     }
 
@@ -202,7 +202,7 @@ impl Matches {
         Self::Texts(vec![text], ByteSet::EMPTY)
     }
 
-    fn of_class(class: &Class) -> Self {
+    fn from_class(class: &Class) -> Self {
         let Class::Bytes(class) = class else { return Self::Many(Condition::Always) };
         let ranges = class.ranges().iter().map(|range| ByteSet::range(range.start(), range.end()));
         let set = ranges.fold(ByteSet::EMPTY, ByteSet::union);
@@ -216,11 +216,11 @@ impl Matches {
         }
     }
 
-    fn of_alternatives(parts: &[Hir], budget: &Budget) -> Self {
+    fn from_alternatives(parts: &[Hir], budget: &Budget) -> Self {
         let (mut texts, mut signs) = (Vec::new(), ByteSet::EMPTY);
         let mut conditions = Vec::new();
         for part in parts {
-            match Self::of(part, budget) {
+            match Self::from_hir(part, budget) {
                 Self::Texts(more, more_signs) => {
                     texts.extend(more);
                     signs = signs.union(more_signs);
@@ -239,11 +239,11 @@ impl Matches {
     }
 
     /// Joins the texts of neighbours, since long literals are rare in usual values.
-    fn of_sequence(parts: &[Hir], budget: &Budget) -> Self {
+    fn from_sequence(parts: &[Hir], budget: &Budget) -> Self {
         let mut conditions = Vec::new();
         let (mut joined, mut signs) = (vec![Vec::new()], ByteSet::EMPTY);
         for part in parts {
-            let next = match Self::of(part, budget) {
+            let next = match Self::from_hir(part, budget) {
                 Self::Texts(texts, more_signs)
                     if texts.len() * joined.len() <= ALTERNATIVES_MAX
                         && budget.spend(joining_cost(&joined, &texts)).is_ok() =>

@@ -20,7 +20,7 @@ const REGEX_COST: usize = 256 << 10;
 
 /// What is known of a TX variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Known {
+pub(super) enum TxValue {
     Absent,
     Value(Vec<u8>),
     /// Each request sets it, to a value of its own.
@@ -35,7 +35,7 @@ pub(super) struct Constants {
     /// Once it is used up, the results of all methods are incomplete.
     pub budget: Budget,
     names: Names,
-    now: Vec<Known>,
+    now: Vec<TxValue>,
     /// The values with which each request begins.
     initial: Vec<Option<Vec<u8>>>,
     /// Variables that rules can't change.
@@ -52,20 +52,20 @@ impl Constants {
         let mut constants = Self {
             budget: Budget::default(),
             names,
-            now: vec![Known::Absent; count],
+            now: vec![TxValue::Absent; count],
             initial: vec![None; count],
             pinned: vec![false; count],
             removed: Vec::new(),
             excluded: Vec::new(),
         };
         for group in (0..CAPTURES as usize).filter_map(TxId::capture) {
-            constants.set(group, Known::No);
+            constants.set(group, TxValue::No);
         }
         for (id, value) in pinned {
             if let Some(value) = value {
                 constants.begin_with(id, value.clone().into_bytes());
             } else {
-                constants.set(id, Known::Present);
+                constants.set(id, TxValue::Present);
             }
             if let Some(pinned) = constants.pinned.get_mut(id.index()) {
                 *pinned = true;
@@ -74,7 +74,7 @@ impl Constants {
         constants
     }
 
-    fn set(&mut self, id: TxId, known: Known) {
+    fn set(&mut self, id: TxId, known: TxValue) {
         if self.pinned.get(id.index()) == Some(&false)
             && let Some(now) = self.now.get_mut(id.index())
         {
@@ -86,13 +86,13 @@ impl Constants {
         if let Some(initial) = self.initial.get_mut(id.index()) {
             *initial = Some(value.clone());
         }
-        self.set(id, Known::Value(value));
+        self.set(id, TxValue::Value(value));
     }
 
-    fn get(&self, target: &Target) -> &Known {
+    fn get(&self, target: &Target) -> &TxValue {
         match (&target.selector, target.source) {
-            (Selector::Tx(id), Source::Tx) => self.now.get(id.index()).unwrap_or(&Known::No),
-            _ => &Known::No,
+            (Selector::Tx(id), Source::Tx) => self.now.get(id.index()).unwrap_or(&TxValue::No),
+            _ => &TxValue::No,
         }
     }
 
@@ -122,8 +122,8 @@ impl Constants {
     /// Replaces macros whose values are known.
     pub(super) fn fold(&self, link: &mut Link) {
         let known = |target: &Target| match (target.is_count, self.get(target)) {
-            (false, Known::Value(value)) => self.budget.spend(value.len()).ok().map(|()| value.clone()),
-            (false, Known::Absent) => Some(Vec::new()),
+            (false, TxValue::Value(value)) => self.budget.spend(value.len()).ok().map(|()| value.clone()),
+            (false, TxValue::Absent) => Some(Vec::new()),
             _ => None,
         };
         if let Some(parameter) = link.operator.parameter_mut() {
@@ -152,12 +152,14 @@ impl Constants {
         let mut values = Vec::new();
         for target in &link.targets {
             match (self.get(target), target.is_count) {
-                (Known::No, _) | (Known::Present, false) => return None,
-                (Known::Absent, false) => {}
-                (known, true) => {
-                    values.push(if *known == Known::Absent { Cow::from(&b"0"[..]) } else { b"1"[..].into() })
-                }
-                (Known::Value(value), false) => values.push(Cow::from(value)),
+                (TxValue::No, _) | (TxValue::Present, false) => return None,
+                (TxValue::Absent, false) => {}
+                (known, true) => values.push(if *known == TxValue::Absent {
+                    Cow::from(&b"0"[..])
+                } else {
+                    b"1"[..].into()
+                }),
+                (TxValue::Value(value), false) => values.push(Cow::from(value)),
             }
         }
         if values.is_empty() {
@@ -190,15 +192,15 @@ impl Constants {
                 if self.pinned.get(id.index()) == Some(&true) {
                     return true;
                 }
-                let before = self.now.get(id.index()).cloned().unwrap_or(Known::No);
+                let before = self.now.get(id.index()).cloned().unwrap_or(TxValue::No);
                 let Some(after) = Self::changed(&before, change) else {
-                    self.set(id, Known::No);
+                    self.set(id, TxValue::No);
                     return false;
                 };
                 // A request begins with the first value. Rules change it later, in their order.
-                let is_first = before == Known::Absent && self.initial.get(id.index()) == Some(&None);
+                let is_first = before == TxValue::Absent && self.initial.get(id.index()) == Some(&None);
                 match after {
-                    Known::Value(value) if is_first => {
+                    TxValue::Value(value) if is_first => {
                         self.begin_with(id, value);
                         true
                     }
@@ -225,24 +227,24 @@ impl Constants {
     }
 
     /// Returns the value of a variable after a change, or `None` if it depends on the request.
-    fn changed(before: &Known, change: &Change) -> Option<Known> {
+    fn changed(before: &TxValue, change: &Change) -> Option<TxValue> {
         let value = |template: &Template| template.constant().map(<[u8]>::to_vec);
         let sum = |template: &Template, sign: i64| {
             let before = match before {
-                Known::No | Known::Present => return None,
-                Known::Absent => 0,
-                Known::Value(value) => number(value),
+                TxValue::No | TxValue::Present => return None,
+                TxValue::Absent => 0,
+                TxValue::Value(value) => number(value),
             };
             let sum = before.saturating_add(sign * number(&value(template)?));
-            Some(Known::Value(sum.to_string().into_bytes()))
+            Some(TxValue::Value(sum.to_string().into_bytes()))
         };
         match change {
             Change::Set(template) => {
-                value(template).filter(|value| value.len() <= VALUE_BYTES_MAX).map(Known::Value)
+                value(template).filter(|value| value.len() <= VALUE_BYTES_MAX).map(TxValue::Value)
             }
             Change::Add(template) => sum(template, 1),
             Change::Subtract(template) => sum(template, -1),
-            Change::Unset => Some(Known::Absent),
+            Change::Unset => Some(TxValue::Absent),
         }
     }
 
@@ -250,13 +252,13 @@ impl Constants {
     pub(super) fn forget(&mut self, effect: &Effect) {
         let Effect::Variable { name, .. } = effect else { return };
         match name {
-            VariableName::Fixed(id) => self.set(*id, Known::No),
+            VariableName::Fixed(id) => self.set(*id, TxValue::No),
             VariableName::Template(_) if self.budget.spend(self.names.len()).is_err() => {}
             VariableName::Template(template) => {
                 let prefix = template.prefix().to_ascii_lowercase();
                 let names = self.names.all().filter(|(_, name)| name.starts_with(&prefix));
                 let ids: Vec<_> = names.map(|(id, _)| id).collect();
-                ids.into_iter().for_each(|id| self.set(id, Known::No));
+                ids.into_iter().for_each(|id| self.set(id, TxValue::No));
             }
         }
     }

@@ -11,7 +11,7 @@ use super::{
     literals::Literals,
     problem::Problem,
 };
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The most conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
@@ -250,7 +250,7 @@ impl Filter {
         text: &[u8],
         search: &mut LiteralSearch,
         work: &mut Work,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         let LiteralSearch { position, groups } = search;
         let mut count = 0;
         let searched = self.searcher.search(text, position, work, |found| {

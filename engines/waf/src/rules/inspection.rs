@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     request::Request,
-    work::{Paused, Progress},
+    work::{Progress, Yielded},
 };
 
 /// The inspection of one request. Begin a phase, and then call [`advance`](Self::advance) until the
@@ -88,7 +88,7 @@ impl Inspection {
         self.next_step = match run.run() {
             Ok(true) => step.next.unwrap_or(at + 1),
             Ok(false) => at + 1,
-            Err(Paused) => at,
+            Err(Yielded) => at,
         };
     }
 

@@ -7,7 +7,7 @@
 use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::NFA};
 
 use super::bytes::{ByteSet, bits};
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The time for a place in each of the two tables, for entering the trie, and for a byte in the
 /// trie, in nanoseconds.
@@ -83,7 +83,7 @@ impl Literals {
         position: &mut usize,
         work: &mut Work,
         mut visit: impl FnMut(Occurrence) -> bool,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         while let Some(rest) = text.get(*position..).filter(|rest| !rest.is_empty()) {
             work.check()?;
             let len = rest.len().min(BLOCK);

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     html::ScriptSearch,
     sql::SqlSearch,
-    work::{Paused, Work},
+    work::{Work, Yielded},
 };
 
 /// The cost of the tables that each list of phrases has.
@@ -154,7 +154,7 @@ impl Operator {
         parameter: &[u8],
         position: &mut OperatorPosition,
         work: &mut Work,
-    ) -> Result<Option<Range<usize>>, Paused> {
+    ) -> Result<Option<Range<usize>>, Yielded> {
         let found = match self {
             Self::Phrases(phrases) => phrases.find(value, &mut position.phrases, work)?,
             Self::Sql => position.sql.advance(value, work)?,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{literals::Literals, problem::Problem};
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 #[derive(Debug)]
 pub(super) struct Phrases {
@@ -56,7 +56,7 @@ impl Phrases {
         value: &[u8],
         position: &mut usize,
         work: &mut Work,
-    ) -> Result<Option<Range<usize>>, Paused> {
+    ) -> Result<Option<Range<usize>>, Yielded> {
         let mut first = None;
         self.searcher.search(value, position, work, |found| {
             first = Some(found.start..found.end);

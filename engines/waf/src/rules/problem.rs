@@ -4,14 +4,14 @@ use std::{fmt, sync::Arc};
 
 /// The line of a rule file. In a directive of several lines, it is the first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct SourceLocation {
     /// The name of the file in the rule set: `rules/own.conf`.
     pub file: Arc<str>,
     /// From 1 on.
     pub line: u32,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for SourceLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }
@@ -21,7 +21,7 @@ impl fmt::Display for Place {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// `None` if the problem is not in one line.
-    pub place: Option<Place>,
+    pub location: Option<SourceLocation>,
     /// The id of the rule, if it can be left out.
     pub rule: Option<u32>,
     /// Says what is wrong, and what to do.
@@ -32,22 +32,22 @@ pub struct Problem {
 
 impl Problem {
     pub(super) fn new(message: impl Into<String>) -> Self {
-        Self { place: None, rule: None, message: message.into(), is_unsupported: false }
+        Self { location: None, rule: None, message: message.into(), is_unsupported: false }
     }
 
     pub(super) fn unsupported(message: impl Into<String>) -> Self {
         Self { is_unsupported: true, ..Self::new(message) }
     }
 
-    pub(super) fn at(self, place: &Place) -> Self {
-        Self { place: Some(place.clone()), ..self }
+    pub(super) fn at(self, location: &SourceLocation) -> Self {
+        Self { location: Some(location.clone()), ..self }
     }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            Some(place) => write!(f, "{place}: {}", self.message),
+        match &self.location {
+            Some(location) => write!(f, "{location}: {}", self.message),
             None => f.write_str(&self.message),
         }
     }

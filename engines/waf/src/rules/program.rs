@@ -243,7 +243,7 @@ impl Compiler<'_> {
         if is_always && rule.decision == Decision::Deny {
             let message = rule.message.constant().map(String::from_utf8_lossy).unwrap_or_default();
             self.problems.push(
-                Problem::new(format!("rule {} refuses each request: {message}", rule.id)).at(&rule.place),
+                Problem::new(format!("rule {} refuses each request: {message}", rule.id)).at(&rule.location),
             );
             return Match::Never;
         }
@@ -258,7 +258,7 @@ impl Compiler<'_> {
     fn add_step(&mut self, mut rule: Rule) -> Result<(), Match> {
         if let Some(problem) = rule.links.iter().find_map(|link| link.unsupported.clone()) {
             let message = format!("rule {}: {}", rule.id, problem.message);
-            let problem = Problem { rule: Some(rule.id), message, ..problem }.at(&rule.place);
+            let problem = Problem { rule: Some(rule.id), message, ..problem }.at(&rule.location);
             let list = if self.settings.skips_unsupported { &mut self.skipped } else { &mut self.problems };
             list.push(problem);
             return Err(Match::Never);
@@ -270,7 +270,7 @@ impl Compiler<'_> {
         let needs_groups = self.shares_groups || rule.reads_groups();
         let regexes = rule.links.iter().map(|link| self.regex(link, needs_groups)).collect::<Result<_, _>>();
         let regexes = regexes.map_err(|problem| {
-            self.problems.push(problem.at(&rule.place));
+            self.problems.push(problem.at(&rule.location));
             Match::Never
         })?;
         self.steps.push(Step { rule, bit: None, regexes, next: None });
@@ -302,7 +302,7 @@ impl Compiler<'_> {
                 break;
             }
             let Some(link) = step.rule.links.first().filter(|link| is_filtered(link)) else { continue };
-            let condition = Condition::of_operator(&link.operator, &budget);
+            let condition = Condition::from_operator(&link.operator, &budget);
             if condition != Condition::Always {
                 step.bit = Some(conditions.len());
                 conditions.push(condition);

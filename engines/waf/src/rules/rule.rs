@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::{
     effect::Effect,
     operator::Operator,
-    problem::Place,
     problem::Problem,
+    problem::SourceLocation,
     target::{Source, Target},
     template::Template,
     transform::{Transform, TransformSet},
@@ -44,7 +44,7 @@ pub(super) enum Decision {
 /// A rule.
 #[derive(Debug, Clone)]
 pub(super) struct Rule {
-    pub place: Place,
+    pub location: SourceLocation,
     /// 0 if it has none.
     pub id: u32,
     pub phase: Phase,

@@ -9,7 +9,7 @@ use super::{
     effect::RuleFilter,
     names::Names,
     operator::Operator,
-    problem::{Place, Problem},
+    problem::{Problem, SourceLocation},
     rule::{Decision, Link, Phase, Rule},
     syntax::{Directive, directives},
     target::{Target, parse_targets},
@@ -88,16 +88,16 @@ impl RuleSet {
                 Vec::new()
             });
             for directive in directives {
-                let place = directive.place.clone();
-                problems.extend(parser.add(directive).err().map(|problem| problem.at(&place)));
-                parser.budget.check().map_err(|problem| vec![problem.at(&place)])?;
+                let location = directive.location.clone();
+                problems.extend(parser.add(directive).err().map(|problem| problem.at(&location)));
+                parser.budget.check().map_err(|problem| vec![problem.at(&location)])?;
             }
             if parser.budget.check().is_err() {
                 return Err(problems);
             }
             if let Some(rule) = parser.chain.take() {
                 problems
-                    .push(Problem::new("the rule ends with `chain`, but no rule follows").at(&rule.place));
+                    .push(Problem::new("the rule ends with `chain`, but no rule follows").at(&rule.location));
             }
         }
         if problems.is_empty() { parser.finish().map_err(|problem| vec![problem]) } else { Err(problems) }
@@ -106,7 +106,7 @@ impl RuleSet {
 
 impl Parser<'_> {
     fn add(&mut self, directive: Directive) -> Result<(), Problem> {
-        let Directive { place, name, arguments } = directive;
+        let Directive { location, name, arguments } = directive;
         let mut arguments = arguments.iter().map(String::as_str);
         let mut next = || arguments.next().unwrap_or_default();
         match name.to_ascii_lowercase().as_str() {
@@ -114,11 +114,11 @@ impl Parser<'_> {
                 let (targets, operator, actions) = (next(), next(), next());
                 let actions = Actions::parse(actions, &mut self.names)?;
                 let link = self.link(targets, operator)?;
-                self.add_link(place, link, actions)?;
+                self.add_link(location, link, actions)?;
             }
             "secaction" => {
                 let actions = Actions::parse(next(), &mut self.names)?;
-                self.add_link(place, Link::always(), actions)?;
+                self.add_link(location, Link::always(), actions)?;
             }
             "secmarker" => self.items.push(Item::Marker(next().to_owned())),
             "secdefaultaction" => {
@@ -179,7 +179,12 @@ impl Parser<'_> {
         Ok(link)
     }
 
-    fn add_link(&mut self, place: Place, mut link: Link, actions: Actions) -> Result<(), Problem> {
+    fn add_link(
+        &mut self,
+        location: SourceLocation,
+        mut link: Link,
+        actions: Actions,
+    ) -> Result<(), Problem> {
         let is_first = self.chain.is_none();
         let phase = self.chain.as_ref().map_or(actions.phase.unwrap_or(Phase::Body), |rule| rule.phase);
         self.budget.spend(self.skips.len())?;
@@ -193,7 +198,7 @@ impl Parser<'_> {
         link.effects = actions.effects;
         link.unsupported = link.unsupported.or(actions.unsupported);
         let mut rule = self.chain.take().unwrap_or_else(|| Rule {
-            place,
+            location,
             id: actions.id,
             phase,
             message: actions.message,

@@ -13,14 +13,14 @@ use super::{
     program::{Program, Step},
     rule::{Decision, Link},
     scratch::Scratch,
-    search::{Found, Groups, Search},
+    search::{FirstMatch, Groups, Search},
     survey::Survey,
     target::{List, Source, Target},
     texts::{Mark, Span, TextId, Texts},
     values::Values,
     variables::{Content, Variables},
 };
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The time for looking at a value, and for comparing it, in nanoseconds.
 const VALUE_COST: usize = 8;
@@ -159,7 +159,7 @@ pub(super) struct Run<'a> {
 
 impl Run<'_> {
     /// Runs the rule, or continues it after a pause. Returns true if all of its links match.
-    pub(super) fn run(&mut self) -> Result<bool, Paused> {
+    pub(super) fn run(&mut self) -> Result<bool, Yielded> {
         let rule = &self.step.rule;
         let first = match self.state.position.link.take() {
             Some(number) => number,
@@ -192,7 +192,7 @@ impl Run<'_> {
     }
 
     /// Compares all values of a link. Returns true if one matches.
-    fn run_link(&mut self, number: usize, link: &Link) -> Result<bool, Paused> {
+    fn run_link(&mut self, number: usize, link: &Link) -> Result<bool, Yielded> {
         let mut comparison = Comparison { number, link, parameter: Cow::default() };
         if link.is_always() {
             self.succeed(&comparison, None);
@@ -207,14 +207,14 @@ impl Run<'_> {
                     self.state.position.target = index;
                     self.state.position.parameter =
                         link.operator.parameter().map(|_| comparison.parameter.into_owned());
-                    return Err(Paused);
+                    return Err(Yielded);
                 }
             }
         }
         Ok(take(&mut self.state.position.has_match))
     }
 
-    fn compare_target(&mut self, comparison: &Comparison<'_>, target: &Target) -> Result<(), Paused> {
+    fn compare_target(&mut self, comparison: &Comparison<'_>, target: &Target) -> Result<(), Yielded> {
         if let (false, Source::Request(lists)) = (target.is_count, target.source) {
             for (index, list) in lists.iter().enumerate().skip(take(&mut self.state.position.list)) {
                 self.compare_list(comparison, target, *list)
@@ -233,7 +233,7 @@ impl Run<'_> {
         comparison: &Comparison<'_>,
         target: &Target,
         derived: &mut Derived,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         let candidates = self.derive(comparison.link, target, &comparison.parameter, derived)?;
         for (index, candidate) in candidates.iter().enumerate().skip(take(&mut self.state.position.value)) {
             self.compare(comparison, *candidate).inspect_err(|_| self.state.position.value = index)?;
@@ -246,7 +246,7 @@ impl Run<'_> {
         comparison: &Comparison<'_>,
         target: &Target,
         list: List,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         let values = self.state.values.range(list);
         let bit = self.step.bit.filter(|_| comparison.number == 0);
         let mut rest = values.start.max(take(&mut self.state.position.value))..values.end;
@@ -269,7 +269,7 @@ impl Run<'_> {
         target: &Target,
         list: List,
         index: usize,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         self.state.texts.work.check()?;
         let selected = self.state.position.candidate.take().or_else(|| self.candidate(target, list, index));
         let Some(candidate) = selected else { return Ok(()) };
@@ -283,7 +283,7 @@ impl Run<'_> {
 
     /// Transforms and compares a value. Transformations are remembered, so they cost nothing after
     /// a pause.
-    fn compare(&mut self, comparison: &Comparison<'_>, candidate: Candidate) -> Result<(), Paused> {
+    fn compare(&mut self, comparison: &Comparison<'_>, candidate: Candidate) -> Result<(), Yielded> {
         let (link, mut text) = (comparison.link, candidate.text);
         // A text can turn out to be unchanged just before a pause. The next value must still begin
         // at 0.
@@ -312,7 +312,7 @@ impl Run<'_> {
         comparison: &Comparison<'_>,
         candidate: Candidate,
         text: TextId,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         let Comparison { number, link, .. } = comparison;
         let bit = self.step.bit.filter(|_| *number == 0);
         let value = self.state.texts.span(text);
@@ -326,9 +326,9 @@ impl Run<'_> {
         }
         let found =
             self.search(comparison, value).inspect_err(|_| self.state.position.is_included = is_long)?;
-        let Found { range, groups } = match (found, link.is_negated) {
+        let FirstMatch { range, groups } = match (found, link.is_negated) {
             (Some(found), false) => found,
-            (None, true) => Found { range: 0..value.len(), groups: Groups::new() },
+            (None, true) => FirstMatch { range: 0..value.len(), groups: Groups::new() },
             _ => return Ok(()),
         };
         if !is_long && self.is_excluded(link, candidate) {
@@ -341,7 +341,7 @@ impl Run<'_> {
     }
 
     /// Runs the operator on a text, or continues it.
-    fn search(&mut self, comparison: &Comparison<'_>, value: Span) -> Result<Option<Found>, Paused> {
+    fn search(&mut self, comparison: &Comparison<'_>, value: Span) -> Result<Option<FirstMatch>, Yielded> {
         let State { texts, position, searches, .. } = &mut *self.state;
         let (bytes, work) = texts.bytes_and_work(value);
         work.check()?;
@@ -356,7 +356,7 @@ impl Run<'_> {
                 &mut position.operator,
                 work,
             )?;
-            found.map(|range| Found { range, groups: Groups::new() })
+            found.map(|range| FirstMatch { range, groups: Groups::new() })
         };
         work.add(COMPARISON_COST);
         Ok(found)

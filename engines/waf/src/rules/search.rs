@@ -22,7 +22,7 @@ use self::{
 };
 pub(super) use self::{groups::Groups, table::Tables};
 use super::problem::Problem;
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The most memory for the NFA of one regular expression, in bytes.
 pub(super) const NFA_BYTES_MAX: usize = 10 << 20;
@@ -47,7 +47,7 @@ pub(super) struct Regex {
 
 /// The first match in a text.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct FirstMatch {
     pub range: Range<usize>,
     pub groups: Groups,
 }
@@ -91,7 +91,7 @@ impl Regex {
         paused: &mut Option<Search>,
         tables: &mut Tables,
         work: &mut Work,
-    ) -> Result<Option<Found>, Paused> {
+    ) -> Result<Option<FirstMatch>, Yielded> {
         if paused.is_none() && is_known_mismatch(&self.forward, text, tables, work) {
             return Ok(None);
         }
@@ -110,7 +110,7 @@ impl Regex {
         text: &[u8],
         tables: &mut Tables,
         work: &mut Work,
-    ) -> Result<Option<Found>, Paused> {
+    ) -> Result<Option<FirstMatch>, Yielded> {
         loop {
             let range = match (&mut *search, &self.backward) {
                 (Search::End(scan), backward) => {
@@ -138,7 +138,7 @@ impl Regex {
                 // The match counts, but later links and rules would miss its groups.
                 work.exhaust();
             }
-            return Ok(Some(Found { range, groups: Groups::new() }));
+            return Ok(Some(FirstMatch { range, groups: Groups::new() }));
         }
     }
 }

@@ -9,10 +9,10 @@ use super::{
     readers::Group,
     recent::{Key, Recent, is_shared},
     scratch::Scratch,
-    texts::{Mark, Stored, TextId, Texts},
+    texts::{Mark, TextId, Texts, ValueContent},
     values::Value,
 };
-use crate::work::Paused;
+use crate::work::Yielded;
 
 /// The fixed time for a value, for a sequence of transformations, and for checking a text, in
 /// nanoseconds.
@@ -106,7 +106,7 @@ impl Survey {
         texts: &mut Texts,
         program: &Program,
         scratch: &mut Scratch,
-    ) -> Result<(), Paused> {
+    ) -> Result<(), Yielded> {
         self.words.resize((self.len / WORD_VALUES + 1) * self.width, 0);
         let readers = program.readers.get(value.list as usize);
         if let Some((number, group)) = readers.map(|readers| readers.group(texts.bytes(value.name))) {
@@ -137,11 +137,11 @@ impl ValueSurvey {
     /// Returns the conditions that a value or one of its transformations meets.
     fn advance(
         &mut self,
-        value: Stored,
+        value: ValueContent,
         group: &Group,
         texts: &mut Texts,
         filter: &Filter,
-    ) -> Result<Bits, Paused> {
+    ) -> Result<Bits, Yielded> {
         let is_kept = texts.value_span(value).len() >= KEPT_BYTES_MIN;
         if self.text.is_none() && !is_kept {
             self.mark = Some(texts.mark());
@@ -185,7 +185,7 @@ impl ValueSurvey {
 
     /// Applies all sequences of transformations, and notes which conditions to check for their
     /// results.
-    fn transform(&mut self, value: TextId, group: &Group, texts: &mut Texts) -> Result<(), Paused> {
+    fn transform(&mut self, value: TextId, group: &Group, texts: &mut Texts) -> Result<(), Yielded> {
         if self.next_sequence == 0
             && group.len > 0
             && !texts.changed_by(value).intersects(group.transform_set)

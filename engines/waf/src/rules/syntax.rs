@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     budget::Budget,
-    problem::{Place, Problem},
+    problem::{Problem, SourceLocation},
 };
 
 /// The longest directive, with its continued lines. Parsing a regular expression takes some 200 times its
@@ -17,7 +17,7 @@ const BYTE_COST: usize = 32;
 /// One directive, such as `SecRule ARGS "@rx a" "id:1"`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Directive {
-    pub place: Place,
+    pub location: SourceLocation,
     pub name: String,
     /// Without their quotes.
     pub arguments: Vec<String>,
@@ -41,16 +41,18 @@ pub(super) fn directives(file: &str, text: &str, budget: &Budget) -> Result<Vec<
             part = lines.next().map_or("", |(_, next)| next);
         }
         text.push_str(part);
-        let place = Place { file: file.clone(), line };
-        budget.spend(DIRECTIVE_COST + text.len() * BYTE_COST).map_err(|problem| vec![problem.at(&place)])?;
+        let location = SourceLocation { file: file.clone(), line };
+        budget
+            .spend(DIRECTIVE_COST + text.len() * BYTE_COST)
+            .map_err(|problem| vec![problem.at(&location)])?;
         match split(&text) {
             Ok(words) => {
                 let mut words = words.into_iter();
                 if let Some(name) = words.next() {
-                    directives.push(Directive { place, name, arguments: words.collect() });
+                    directives.push(Directive { location, name, arguments: words.collect() });
                 }
             }
-            Err(problem) => problems.push(problem.at(&place)),
+            Err(problem) => problems.push(problem.at(&location)),
         }
     }
     if problems.is_empty() { Ok(directives) } else { Err(problems) }

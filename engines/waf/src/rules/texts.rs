@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     conversion::Conversion,
-    work::{Paused, Work},
+    work::{Work, Yielded},
 };
 
 /// The time for storing a text, and for each of its bytes, in nanoseconds.
@@ -20,7 +20,7 @@ const BYTE_COST: usize = 1;
 const TEXT_COST_MIN: usize = 90;
 /// The most bytes of a text that are stored without a pause.
 pub(super) const STORED_BYTES_MAX: usize = 8 << 10;
-/// The time for noting a [`Stored::Short`], in nanoseconds.
+/// The time for noting a [`ValueContent::Short`], in nanoseconds.
 const SHORT_COST: usize = 20;
 /// The offset from which a [`Span`] is in the arguments of the body.
 const ARGUMENTS_START: usize = 1 << 31;
@@ -49,7 +49,7 @@ pub(super) struct TextId(u32);
 
 /// The content of a value.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Stored {
+pub(super) enum ValueContent {
     Text(TextId),
     /// One of many short values. It has a [`Text`] only while it is inspected, since that takes
     /// much more memory than the value.
@@ -194,7 +194,7 @@ impl Texts {
 
     /// Stores and adds a text. After a pause, call it again before anything else is stored.
     #[inline]
-    pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Paused> {
+    pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Yielded> {
         let (mut span, mut bytes) =
             self.paused_insert.take().unwrap_or_else(|| (self.store(b""), ByteSet::EMPTY));
         for chunk in text.get(span.len()..).unwrap_or_default().chunks(STORED_BYTES_MAX) {
@@ -219,24 +219,24 @@ impl Texts {
     }
 
     /// Adds one of many values, which is stored already.
-    pub(super) fn add_compactly(&mut self, span: Span) -> Stored {
-        let Ok(len) = u8::try_from(span.len()) else { return Stored::Text(self.add(span)) };
+    pub(super) fn add_compactly(&mut self, span: Span) -> ValueContent {
+        let Ok(len) = u8::try_from(span.len()) else { return ValueContent::Text(self.add(span)) };
         self.work.add(SHORT_COST + span.len() / 4);
-        Stored::Short { start: span.start, len }
+        ValueContent::Short { start: span.start, len }
     }
 
     /// Returns the text of a value. A short value gets a new one, which the caller should drop.
-    pub(super) fn open(&mut self, value: Stored) -> TextId {
+    pub(super) fn open(&mut self, value: ValueContent) -> TextId {
         match value {
-            Stored::Text(id) => id,
-            Stored::Short { .. } => self.add(self.value_span(value)),
+            ValueContent::Text(id) => id,
+            ValueContent::Short { .. } => self.add(self.value_span(value)),
         }
     }
 
-    pub(super) fn value_span(&self, value: Stored) -> Span {
+    pub(super) fn value_span(&self, value: ValueContent) -> Span {
         match value {
-            Stored::Text(id) => self.span(id),
-            Stored::Short { start, len } => Span { start, end: start.saturating_add(len.into()) },
+            ValueContent::Text(id) => self.span(id),
+            ValueContent::Short { start, len } => Span { start, end: start.saturating_add(len.into()) },
         }
     }
 
@@ -274,7 +274,7 @@ impl Texts {
 
     /// Returns the transformation of a text. After a pause, call it again to continue.
     #[inline]
-    pub(super) fn transform(&mut self, id: TextId, transform: Transform) -> Result<TextId, Paused> {
+    pub(super) fn transform(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
         let Some(text) = self.texts.get(id.0 as usize) else { return Ok(id) };
         if !text.changed_by.contains(transform) {
             return Ok(id);
@@ -291,7 +291,7 @@ impl Texts {
 
     /// Applies a transformation, and remembers the result.
     #[inline(never)]
-    fn compute(&mut self, id: TextId, transform: Transform) -> Result<TextId, Paused> {
+    fn compute(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
         let Some(text) = self.texts.get_mut(id.0 as usize) else { return Ok(id) };
         let before = self.buffer.get(text.span);
         if self.paused_transform.take() != Some((id, transform)) {
@@ -332,7 +332,7 @@ impl Texts {
         &mut self,
         mut id: TextId,
         transforms: &[Transform],
-    ) -> Result<TextId, Paused> {
+    ) -> Result<TextId, Yielded> {
         let mut changed_by = self.changed_by(id);
         for transform in transforms {
             if changed_by.contains(*transform) {

@@ -61,35 +61,35 @@ macro_rules! transforms {
 transforms! {
     Lowercase "lowercase", ByteSet::range(b'A', b'Z'), text::lowercase;
     Uppercase "uppercase", ByteSet::range(b'a', b'z'), text::uppercase;
-    UrlDecode "urldecode", ByteSet::of(b"%+"), decode::url::<false>;
-    UrlDecodeUni "urldecodeuni", ByteSet::of(b"%+"), decode::url::<true>;
+    UrlDecode "urldecode", ByteSet::from_const(b"%+"), decode::url::<false>;
+    UrlDecodeUni "urldecodeuni", ByteSet::from_const(b"%+"), decode::url::<true>;
     UrlEncode "urlencode", ByteSet::ALL, decode::url_encode;
-    HtmlEntityDecode "htmlentitydecode", ByteSet::of(b"&"), decode::html;
-    JsDecode "jsdecode", ByteSet::of(b"\\"), escape::javascript;
-    CssDecode "cssdecode", ByteSet::of(b"\\"), escape::css;
-    EscapeSeqDecode "escapeseqdecode", ByteSet::of(b"\\"), escape::c;
+    HtmlEntityDecode "htmlentitydecode", ByteSet::from_const(b"&"), decode::html;
+    JsDecode "jsdecode", ByteSet::from_const(b"\\"), escape::javascript;
+    CssDecode "cssdecode", ByteSet::from_const(b"\\"), escape::css;
+    EscapeSeqDecode "escapeseqdecode", ByteSet::from_const(b"\\"), escape::c;
     Utf8ToUnicode "utf8tounicode", ByteSet::range(0x80, 0xff), decode::utf8;
     Base64Decode "base64decode", ByteSet::ALL, decode::base64;
     Base64DecodeExt "base64decodeext", ByteSet::ALL, decode::base64_among_others;
     Base64Encode "base64encode", ByteSet::ALL, decode::base64_encode;
     HexDecode "hexdecode", ByteSet::ALL, decode::hex;
     HexEncode "hexencode", ByteSet::ALL, decode::hex_encode;
-    SqlHexDecode "sqlhexdecode", ByteSet::of(b"xX"), decode::sql_hex;
+    SqlHexDecode "sqlhexdecode", ByteSet::from_const(b"xX"), decode::sql_hex;
     Sha1 "sha1", ByteSet::ALL, decode::sha1;
     Length "length", ByteSet::ALL, |value, _, output| append_whole(value, value.len().to_string().as_bytes(), output);
-    RemoveNulls "removenulls", ByteSet::of(b"\0"), text::remove_nulls;
-    ReplaceNulls "replacenulls", ByteSet::of(b"\0"), text::replace_nulls;
-    RemoveWhitespace "removewhitespace", ByteSet::of(SPACES_AND_NBSP), text::remove_spaces;
-    CompressWhitespace "compresswhitespace", ByteSet::of(SPACES_AND_NBSP), text::compress_spaces;
-    Trim "trim", ByteSet::of(SPACES), |value, _, output| append_whole(value, value.trim_ascii(), output);
-    TrimLeft "trimleft", ByteSet::of(SPACES), |value, _, output| append_whole(value, value.trim_ascii_start(), output);
-    TrimRight "trimright", ByteSet::of(SPACES), |value, _, output| append_whole(value, value.trim_ascii_end(), output);
-    ReplaceComments "replacecomments", ByteSet::of(b"/"), text::replace_comments;
-    RemoveComments "removecomments", ByteSet::of(b"/<-#"), text::remove_comments;
-    RemoveCommentsChar "removecommentschar", ByteSet::of(b"/*<-#"), text::remove_comment_signs;
+    RemoveNulls "removenulls", ByteSet::from_const(b"\0"), text::remove_nulls;
+    ReplaceNulls "replacenulls", ByteSet::from_const(b"\0"), text::replace_nulls;
+    RemoveWhitespace "removewhitespace", ByteSet::from_const(SPACES_AND_NBSP), text::remove_spaces;
+    CompressWhitespace "compresswhitespace", ByteSet::from_const(SPACES_AND_NBSP), text::compress_spaces;
+    Trim "trim", ByteSet::from_const(SPACES), |value, _, output| append_whole(value, value.trim_ascii(), output);
+    TrimLeft "trimleft", ByteSet::from_const(SPACES), |value, _, output| append_whole(value, value.trim_ascii_start(), output);
+    TrimRight "trimright", ByteSet::from_const(SPACES), |value, _, output| append_whole(value, value.trim_ascii_end(), output);
+    ReplaceComments "replacecomments", ByteSet::from_const(b"/"), text::replace_comments;
+    RemoveComments "removecomments", ByteSet::from_const(b"/<-#"), text::remove_comments;
+    RemoveCommentsChar "removecommentschar", ByteSet::from_const(b"/*<-#"), text::remove_comment_signs;
     CommandLine "cmdline", text::COMMAND_LINE_TRIGGERS, text::command_line;
-    NormalizePath "normalizepath" | "normalisepath", ByteSet::of(b"/."), text::normalize_path::<false>;
-    NormalizePathWin "normalizepathwin" | "normalisepathwin", ByteSet::of(b"/.\\"), text::normalize_path::<true>;
+    NormalizePath "normalizepath" | "normalisepath", ByteSet::from_const(b"/."), text::normalize_path::<false>;
+    NormalizePathWin "normalizepathwin" | "normalisepathwin", ByteSet::from_const(b"/.\\"), text::normalize_path::<true>;
 }
 
 impl Transform {
@@ -108,7 +108,7 @@ impl Transform {
     /// False if the transformation leaves a value unchanged, although one of its triggers occurs.
     /// `bytes` are the bytes of the value.
     pub(super) fn may_change(self, value: &[u8], bytes: ByteSet) -> bool {
-        let has = |signs: &[u8]| bytes.intersects(ByteSet::of(signs));
+        let has = |signs: &[u8]| bytes.intersects(ByteSet::from_const(signs));
         match self {
             Self::ReplaceComments => has(b"*"),
             Self::RemoveCommentsChar => has(b"#*") || (has(b"-") && has_pair(value, b'-')),

@@ -7,12 +7,12 @@ use ahash::AHashMap;
 use super::{
     rule::Phase,
     target::List,
-    texts::{STORED_BYTES_MAX, Span, Stored, Texts},
+    texts::{STORED_BYTES_MAX, Span, Texts, ValueContent},
 };
 use crate::{
     escapes::decode_path,
     request::{Field, Fields, Request, Syntax},
-    work::{Paused, Work},
+    work::{Work, Yielded},
 };
 
 /// The time for a segment that is not added, and for each byte of a name that is shortened, in
@@ -44,7 +44,7 @@ const RESPONSE_BODY: &[List] = &[List::ResponseBody];
 pub(super) struct Value {
     pub list: List,
     pub name: Span,
-    pub content: Stored,
+    pub content: ValueContent,
 }
 
 /// All values of a request, by list.
@@ -101,7 +101,7 @@ impl Values {
     }
 
     /// Adds the missing values.
-    pub(super) fn advance(&mut self, request: &Request, texts: &mut Texts) -> Result<(), Paused> {
+    pub(super) fn advance(&mut self, request: &Request, texts: &mut Texts) -> Result<(), Yielded> {
         while let Some((list, rest)) = self.missing.split_first() {
             texts.work.check()?;
             self.add_list(*list, request, texts)?;
@@ -114,7 +114,7 @@ impl Values {
         Ok(())
     }
 
-    fn add_list(&mut self, list: List, request: &Request, texts: &mut Texts) -> Result<(), Paused> {
+    fn add_list(&mut self, list: List, request: &Request, texts: &mut Texts) -> Result<(), Yielded> {
         let Request { body, response, .. } = request;
         let mut adder = Adder { values: self, texts, list };
         match list {
@@ -182,28 +182,28 @@ struct Adder<'a> {
 impl Adder<'_> {
     fn push(&mut self, name: Span, value: Span) {
         let content = if self.values.len() < COMPACT_VALUES_MIN {
-            Stored::Text(self.texts.add(value))
+            ValueContent::Text(self.texts.add(value))
         } else {
             self.texts.add_compactly(value)
         };
         self.values.values.push(Value { list: self.list, name, content });
     }
 
-    fn add_one(&mut self, value: &[u8]) -> Result<(), Paused> {
+    fn add_one(&mut self, value: &[u8]) -> Result<(), Yielded> {
         self.add_named(b"", value)
     }
 
     /// Adds a value without a pause, after which it would have to be computed again.
-    fn add_computed(&mut self, value: &[u8]) -> Result<(), Paused> {
+    fn add_computed(&mut self, value: &[u8]) -> Result<(), Yielded> {
         self.texts.work.check()?;
         let value = self.texts.store(value);
         self.push(Span::default(), value);
         Ok(())
     }
 
-    fn add_named(&mut self, name: &[u8], value: &[u8]) -> Result<(), Paused> {
+    fn add_named(&mut self, name: &[u8], value: &[u8]) -> Result<(), Yielded> {
         if value.len() > STORED_BYTES_MAX {
-            let content = Stored::Text(self.texts.insert(value)?);
+            let content = ValueContent::Text(self.texts.insert(value)?);
             self.values.values.push(Value { list: self.list, name: self.texts.store(name), content });
         } else {
             let (name, value) = (self.texts.store(name), self.texts.store(value));
@@ -212,21 +212,21 @@ impl Adder<'_> {
         Ok(())
     }
 
-    fn add_number(&mut self, number: usize) -> Result<(), Paused> {
+    fn add_number(&mut self, number: usize) -> Result<(), Yielded> {
         self.add_computed(number.to_string().as_bytes())
     }
 
-    fn add_fields(&mut self, fields: &[Field]) -> Result<(), Paused> {
+    fn add_fields(&mut self, fields: &[Field]) -> Result<(), Yielded> {
         self.add_all(fields, Field::parts)
     }
 
     /// Adds a name and a value for each item.
-    fn add_all<T>(&mut self, items: &[T], read: impl Fn(&T) -> (&[u8], &[u8])) -> Result<(), Paused> {
+    fn add_all<T>(&mut self, items: &[T], read: impl Fn(&T) -> (&[u8], &[u8])) -> Result<(), Yielded> {
         self.add_each(|index| items.get(index).map(&read))
     }
 
     /// Adds the name and the value that `get` returns for each index.
-    fn add_each<'f>(&mut self, get: impl Fn(usize) -> Option<(&'f [u8], &'f [u8])>) -> Result<(), Paused> {
+    fn add_each<'f>(&mut self, get: impl Fn(usize) -> Option<(&'f [u8], &'f [u8])>) -> Result<(), Yielded> {
         while let Some((name, value)) = get(self.values.read) {
             self.texts.work.check()?;
             self.add_named(name, value)?;
@@ -236,13 +236,14 @@ impl Adder<'_> {
     }
 
     /// Adds the arguments of the body. Only long values are copied, since that can pause.
-    fn add_arguments(&mut self, fields: &Fields) -> Result<(), Paused> {
+    fn add_arguments(&mut self, fields: &Fields) -> Result<(), Yielded> {
         self.texts.share_arguments(fields.bytes().clone());
         while let Some((name, value)) = fields.ranges(self.values.read) {
             self.texts.work.check()?;
             let name = Span::in_arguments(&name);
             if value.len() > STORED_BYTES_MAX {
-                let content = Stored::Text(self.texts.insert(fields.bytes().get(value).unwrap_or_default())?);
+                let content =
+                    ValueContent::Text(self.texts.insert(fields.bytes().get(value).unwrap_or_default())?);
                 self.values.values.push(Value { list: self.list, name, content });
             } else {
                 self.push(name, Span::in_arguments(&value));
@@ -254,7 +255,7 @@ impl Adder<'_> {
 
     /// Adds the names of a list as values. Names that differ only in the indexes of JSON lists are
     /// added once, since bulk requests have thousands of them.
-    fn add_names(&mut self, list: List) -> Result<(), Paused> {
+    fn add_names(&mut self, list: List) -> Result<(), Yielded> {
         for index in self.values.range(list).skip(self.values.read) {
             self.texts.work.check()?;
             self.values.read += 1;
@@ -286,7 +287,7 @@ impl Adder<'_> {
     /// Adds the last segment of the path. Since many applications have values in their paths, it
     /// also adds the segments before that could be an attack, which ModSecurity does not inspect by
     /// themselves.
-    fn add_segments(&mut self) -> Result<(), Paused> {
+    fn add_segments(&mut self) -> Result<(), Yielded> {
         let is_usual =
             |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~:@,+".contains(byte) || *byte >= 0x80;
         let Some(path) = self.values.get(self.values.range(List::Path).start) else { return Ok(()) };

@@ -8,7 +8,7 @@ use super::{
     token::{Kind, Token},
     words,
 };
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The time for reading a token, for each of its bytes, and for each dot in a word, at which a
 /// keyword may end. In nanoseconds.
@@ -84,13 +84,13 @@ pub(super) struct Fold<'a> {
 
 /// A [`Fold`] that has paused. It does not borrow the value.
 #[derive(Debug)]
-pub(super) struct PausedFold {
+pub(super) struct SuspendedFold {
     fold: Fold<'static>,
     /// The texts of the tokens, and then the text of the comment.
     texts: Vec<Vec<u8>>,
 }
 
-impl PausedFold {
+impl SuspendedFold {
     /// Continues with the same value.
     pub(super) fn resume<'a>(&'a self, value: &'a [u8]) -> Fold<'a> {
         self.fold.with_memory(value, self.texts.iter().map(Vec::as_slice))
@@ -110,9 +110,9 @@ impl<'a> Fold<'a> {
         }
     }
 
-    pub(super) fn pause(&self) -> PausedFold {
+    pub(super) fn yield_now(&self) -> SuspendedFold {
         let texts = self.tokens.iter().chain(&self.comment).map(|token| token.text().to_vec()).collect();
-        PausedFold { fold: self.with_memory(&[], std::iter::empty()), texts }
+        SuspendedFold { fold: self.with_memory(&[], std::iter::empty()), texts }
     }
 
     /// Returns the same state, with the value and the texts of the tokens from other memory.
@@ -124,7 +124,7 @@ impl<'a> Fold<'a> {
     }
 
     /// Continues until no further token can change the result.
-    pub(super) fn advance(&mut self, work: &mut Work) -> Result<(), Paused> {
+    pub(super) fn advance(&mut self, work: &mut Work) -> Result<(), Yielded> {
         self.run(work)?;
         self.len = self.len.min(TOKENS_MAX);
         // PHP applications often have a backtick at the end, which begins nothing.
@@ -142,7 +142,7 @@ impl<'a> Fold<'a> {
         Folded { tokens, count: self.lexer.count, depends_on_database: self.lexer.depends_on_database }
     }
 
-    fn run(&mut self, work: &mut Work) -> Result<(), Paused> {
+    fn run(&mut self, work: &mut Work) -> Result<(), Yielded> {
         loop {
             let stage = self.stage;
             self.stage = match stage {
@@ -203,7 +203,7 @@ impl<'a> Fold<'a> {
     }
 
     /// Reads tokens until this number can be reduced. Returns `false` if there are too few.
-    fn fetch(&mut self, wanted: usize, work: &mut Work) -> Result<bool, Paused> {
+    fn fetch(&mut self, wanted: usize, work: &mut Work) -> Result<bool, Yielded> {
         while !self.is_at_end && self.len <= TOKENS_MAX && self.len < self.done + wanted {
             work.check()?;
             match self.read(work) {

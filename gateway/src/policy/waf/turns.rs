@@ -113,7 +113,7 @@ pub(super) async fn decompress(
             return Ok(Some(body.into()));
         }
         time += cpu_time().saturating_sub(began);
-        ::waf::pause().await;
+        ::waf::yield_now().await;
     }
     Ok(None)
 }

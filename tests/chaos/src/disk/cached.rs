@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use phalanx_tests::dice::Dice;
+use phalanx_tests::rng::Rng;
 
 use super::Loss;
 
@@ -17,7 +17,7 @@ pub(super) trait Content: Clone + Default {
     /// Applies a change.
     fn apply(&mut self, change: &Self::Change);
     /// Returns the part of a change that an interruption leaves. `None` if the change is atomic.
-    fn torn(change: &Self::Change, dice: &mut Dice) -> Option<Self::Change>;
+    fn torn(change: &Self::Change, rng: &mut Rng) -> Option<Self::Change>;
 }
 
 /// Data, of which some changes may not be durable yet.
@@ -70,27 +70,27 @@ impl<T: Content> Cached<T> {
     }
 
     /// Simulates a power loss: only durable data remains, and the changes that `loss` keeps.
-    pub(super) fn lose(&mut self, loss: Loss, dice: &mut Dice) {
+    pub(super) fn lose(&mut self, loss: Loss, rng: &mut Rng) {
         let changes = std::mem::take(&mut self.pending);
         let kept = match loss {
             Loss::All => 0,
-            Loss::Tail(_) | Loss::Any(_) => dice.below(changes.len() as u64 + 1),
+            Loss::Tail(_) | Loss::Any(_) => rng.below(changes.len() as u64 + 1),
         };
         for (place, (_, change)) in (0..).zip(&changes) {
             let is_kept = match loss {
                 Loss::All => false,
-                Loss::Any(_) if T::CAN_REORDER => dice.percent(50),
+                Loss::Any(_) if T::CAN_REORDER => rng.percent(50),
                 Loss::Tail(_) | Loss::Any(_) => place < kept,
             };
             let is_torn = match loss {
                 Loss::All => false,
-                Loss::Any(_) if T::CAN_REORDER => dice.percent(50),
-                Loss::Tail(_) | Loss::Any(_) => place == kept && dice.percent(50),
+                Loss::Any(_) if T::CAN_REORDER => rng.percent(50),
+                Loss::Tail(_) | Loss::Any(_) => place == kept && rng.percent(50),
             };
             match is_kept {
                 true => self.durable.apply(change),
                 false if is_torn => {
-                    if let Some(part) = T::torn(change, dice) {
+                    if let Some(part) = T::torn(change, rng) {
                         self.durable.apply(&part);
                     }
                 }

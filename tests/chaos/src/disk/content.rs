@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ffi::OsString};
 
-use phalanx_tests::dice::Dice;
+use phalanx_tests::rng::Rng;
 
 use super::cached::Content;
 
@@ -35,10 +35,10 @@ impl Content for Bytes {
         }
     }
 
-    fn torn(change: &Write, dice: &mut Dice) -> Option<Write> {
+    fn torn(change: &Write, rng: &mut Rng) -> Option<Write> {
         match change {
             Write::At(at, bytes) => {
-                let there = usize::try_from(dice.below(bytes.len().max(1) as u64)).unwrap_or_default();
+                let there = usize::try_from(rng.below(bytes.len().max(1) as u64)).unwrap_or_default();
                 (there > 0).then(|| Write::At(*at, bytes[..there].to_vec()))
             }
             Write::Length(_) => None,
@@ -66,7 +66,7 @@ impl Content for Names {
         }
     }
 
-    fn torn(_: &NameChange, _: &mut Dice) -> Option<NameChange> {
+    fn torn(_: &NameChange, _: &mut Rng) -> Option<NameChange> {
         None
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use fuser::{Errno, FileAttr, FileType};
-use phalanx_tests::dice::Dice;
+use phalanx_tests::rng::Rng;
 
 use super::{
     Loss,
@@ -257,10 +257,10 @@ impl Tree {
     /// Simulates a power loss.
     pub(super) fn lose_power(&mut self, loss: Loss) {
         for (number, inode) in &mut self.inodes {
-            let mut dice = Dice::new(loss.seed(), *number);
+            let mut rng = Rng::new(loss.seed(), *number);
             match &mut inode.kind {
-                Kind::File(bytes) => bytes.lose(loss, &mut dice),
-                Kind::Folder(names) => names.lose(loss, &mut dice),
+                Kind::File(bytes) => bytes.lose(loss, &mut rng),
+                Kind::Folder(names) => names.lose(loss, &mut rng),
                 Kind::Socket => {}
             }
         }

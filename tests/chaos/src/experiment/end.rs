@@ -11,7 +11,7 @@ use phalanx_tests::{
 };
 
 /// The results of a run.
-pub struct Ended {
+pub struct RunResult {
     /// The metrics.
     pub metrics: Metrics,
     /// The observations.
@@ -24,7 +24,7 @@ pub struct Ended {
 
 impl Experiment {
     /// Stops all clients, reads the final state, and checks the promises.
-    pub fn end(mut self) -> Ended {
+    pub fn end(mut self) -> RunResult {
         let now_us = self.recording.now_us();
         self.impaired_periods.iter_mut().for_each(|period| period.to_us = period.to_us.min(now_us));
         let extra = self.nodes.term().saturating_sub(self.first_term + self.expected_elections);
@@ -70,7 +70,7 @@ impl Experiment {
             metrics.add(Metric::Revoked, std::time::Duration::from_micros(us).as_secs_f64() * 1_000.0);
         }
         let violations = observed.violations();
-        Ended { metrics, observed, violations, logs }
+        RunResult { metrics, observed, violations, logs }
     }
 }
 

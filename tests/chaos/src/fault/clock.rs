@@ -48,7 +48,7 @@ pub(super) const FAULTS: &[Fault] = &[
             let since = Instant::now();
             while since.elapsed() < DURATION {
                 for index in indexes {
-                    let shift = if experiment.dice.percent(50) { "+3600" } else { "-3600" };
+                    let shift = if experiment.rng.percent(50) { "+3600" } else { "-3600" };
                     set(experiment, index, shift);
                 }
                 experiment.wait(JUMP_INTERVAL);

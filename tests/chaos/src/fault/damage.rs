@@ -7,8 +7,8 @@ use std::{
 };
 
 use phalanx_tests::{
-    dice::Dice,
     invariant::{DamagedStart, Impairment},
+    rng::Rng,
 };
 
 use super::Fault;
@@ -28,9 +28,9 @@ pub(super) const FAULTS: &[Fault] = &[
         requires: &[],
         limits: LIMITS,
         inject: |experiment| {
-            damage(experiment, "its tail torn", |bytes, dice| {
+            damage(experiment, "its tail torn", |bytes, rng| {
                 let used = used_length(bytes);
-                let torn = usize::try_from(1 + dice.below(512)).unwrap_or(1).min(used);
+                let torn = usize::try_from(1 + rng.below(512)).unwrap_or(1).min(used);
                 bytes[used - torn..used].fill(0);
             });
         },
@@ -40,9 +40,9 @@ pub(super) const FAULTS: &[Fault] = &[
         requires: &[],
         limits: LIMITS,
         inject: |experiment| {
-            damage(experiment, "a bit flipped", |bytes, dice| {
-                let at = usize::try_from(dice.below(used_length(bytes) as u64)).unwrap_or_default();
-                bytes[at] ^= 1 << dice.below(8);
+            damage(experiment, "a bit flipped", |bytes, rng| {
+                let at = usize::try_from(rng.below(used_length(bytes) as u64)).unwrap_or_default();
+                bytes[at] ^= 1 << rng.below(8);
             });
         },
     },
@@ -51,8 +51,8 @@ pub(super) const FAULTS: &[Fault] = &[
         requires: &[],
         limits: LIMITS,
         inject: |experiment| {
-            damage(experiment, "cut short", |bytes, dice| {
-                bytes.truncate(usize::try_from(dice.below(used_length(bytes) as u64)).unwrap_or_default());
+            damage(experiment, "cut short", |bytes, rng| {
+                bytes.truncate(usize::try_from(rng.below(used_length(bytes) as u64)).unwrap_or_default());
             });
         },
     },
@@ -65,7 +65,7 @@ fn used_length(bytes: &[u8]) -> usize {
 
 /// Damages the files of a follower, and starts it with each of them. If it does not start, the
 /// original file is restored. That is safe, because the node has not run since.
-fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut Dice)) {
+fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut Rng)) {
     let follower = experiment.nodes.follower();
     let (data, folder) =
         (experiment.nodes.data(follower).to_owned(), experiment.nodes.folder(follower).to_owned());
@@ -78,7 +78,7 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
             continue;
         }
         let mut bytes = original.clone();
-        change(&mut bytes, &mut experiment.dice);
+        change(&mut bytes, &mut experiment.rng);
         fs::write(&path, bytes).expect("write the damaged file");
         let (before, log) = (contents(&data), experiment.nodes.log(follower).len());
         let exit = match experiment.nodes.try_start(follower) {

@@ -48,7 +48,7 @@ pub(super) const FAULTS: &[Fault] = &[
             let index = add(experiment);
             let id = join(experiment, index, others[0]);
             // It becomes a voter after about 200 ms as a learner.
-            let moment = experiment.dice.ms(0..500);
+            let moment = experiment.rng.ms(0..500);
             experiment.wait(moment);
             experiment.begin_impairment(leader, Impairment::Down);
             experiment.nodes.kill(&[leader]);

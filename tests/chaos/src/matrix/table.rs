@@ -4,11 +4,11 @@ use super::Row;
 use crate::{fault::Fault, metrics::Metric};
 
 /// A fault that can't run here, and the reason.
-pub type NotRun = (&'static Fault, &'static str);
+pub type SkippedFault = (&'static Fault, &'static str);
 
 /// Returns a table with a row for each fault: the number of passed runs, median and worst value of
 /// each metric, limits, and the verdict. Faults that were not run follow at the end.
-pub fn table(rows: &[Row], not_run: &[NotRun]) -> String {
+pub fn table(rows: &[Row], not_run: &[SkippedFault]) -> String {
     let mut table = "| fault | passed | median (worst) | limits | |\n|---|---|---|---|---|\n".to_owned();
     for row in rows {
         let passed = row.runs.iter().filter(|run| run.problems.is_empty()).count();

@@ -9,7 +9,7 @@ use crate::rules::{bytes::ByteSet, pattern::is_word};
 
 /// What `^`, `$` and `\b` must know about the byte before a position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Before {
+pub(super) enum PreviousByte {
     /// The text begins here.
     Nothing,
     Word,
@@ -17,7 +17,7 @@ pub(super) enum Before {
     Other,
 }
 
-impl Before {
+impl PreviousByte {
     pub(super) const ALL: [Self; 4] = [Self::Nothing, Self::Word, Self::LineBreak, Self::Other];
 
     fn example(self) -> Option<u8> {
@@ -75,7 +75,7 @@ impl Automaton {
         let kind = |kind| {
             (0..=u8::MAX).filter(|byte| self.before(*byte) == kind).fold(ByteSet::EMPTY, ByteSet::with)
         };
-        let mut sets = ahash::AHashSet::from([kind(Before::Word), kind(Before::LineBreak)]);
+        let mut sets = ahash::AHashSet::from([kind(PreviousByte::Word), kind(PreviousByte::LineBreak)]);
         for transitions in self.nfa.states().iter().map(transitions) {
             for target in transitions {
                 let same = transitions.iter().filter(|other| other.next == target.next);
@@ -95,20 +95,26 @@ impl Automaton {
     }
 
     /// Returns the kind of a byte, as far as this automaton cares.
-    pub(super) fn before(&self, byte: u8) -> Before {
+    pub(super) fn before(&self, byte: u8) -> PreviousByte {
         let looks = self.nfa.look_set_any();
         if looks.contains_word() && is_word(byte) {
-            Before::Word
+            PreviousByte::Word
         } else if looks.contains_anchor_line() && byte == b'\n' {
-            Before::LineBreak
+            PreviousByte::LineBreak
         } else {
-            Before::Other
+            PreviousByte::Other
         }
     }
 
     /// Follows some states over the next byte, which is `None` at the end of the text. Returns true if a match
     /// ends before this byte.
-    pub(super) fn step(&self, states: &[u32], before: Before, byte: Option<u8>, step: &mut Step) -> bool {
+    pub(super) fn step(
+        &self,
+        states: &[u32],
+        before: PreviousByte,
+        byte: Option<u8>,
+        step: &mut Step,
+    ) -> bool {
         step.begin(self.nfa.states().len());
         step.stack.extend(states.iter().rev().filter_map(|state| StateID::new(*state as usize).ok()));
         let mut is_match = false;
@@ -132,7 +138,7 @@ impl Automaton {
         is_match
     }
 
-    fn holds(&self, look: Look, before: Before, byte: Option<u8>) -> bool {
+    fn holds(&self, look: Look, before: PreviousByte, byte: Option<u8>) -> bool {
         let matcher = self.nfa.look_matcher();
         match (before.example(), byte) {
             (Some(before), Some(byte)) => matcher.matches(look, &[before, byte], 1),

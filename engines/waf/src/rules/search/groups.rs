@@ -9,9 +9,9 @@ use regex_automata::{
 };
 use smallvec::SmallVec;
 
-use super::{Found, automaton::follow};
+use super::{FirstMatch, automaton::follow};
 use crate::rules::names::CAPTURES;
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The longest match in which groups are searched, in bytes.
 const BYTES_MAX: usize = 16 << 10;
@@ -60,7 +60,7 @@ impl GroupSearch {
         Some(Self { range, tasks, tried: vec![0; pairs.div_ceil(64)], slots: Default::default() })
     }
 
-    pub(super) fn advance(&mut self, nfa: &NFA, text: &[u8], work: &mut Work) -> Result<Found, Paused> {
+    pub(super) fn advance(&mut self, nfa: &NFA, text: &[u8], work: &mut Work) -> Result<FirstMatch, Yielded> {
         while let Some(task) = self.tasks.pop() {
             match task {
                 Task::Try { state, position } => {
@@ -77,7 +77,7 @@ impl GroupSearch {
         }
         let groups = self.slots.as_chunks().0.iter().take(nfa.group_info().all_group_len()).skip(1);
         let groups = groups.map(|[start, end]| Some((*start)?..(*end)?)).collect();
-        Ok(Found { range: self.range.clone(), groups })
+        Ok(FirstMatch { range: self.range.clone(), groups })
     }
 
     /// Returns true if a state is tried at this position for the first time.

@@ -1,10 +1,10 @@
 //! One pass of an automaton over a text, forwards or backwards.
 
 use super::{
-    automaton::{Automaton, Before},
+    automaton::{Automaton, PreviousByte},
     table::{ENDS, MATCHES, Tables, UNKNOWN},
 };
-use crate::work::{Paused, Work};
+use crate::work::{Work, Yielded};
 
 /// The time for a byte whose transition is known, in nanoseconds.
 const BYTE_COST: usize = 2;
@@ -46,7 +46,7 @@ impl Scan {
         text: &[u8],
         tables: &mut Tables,
         work: &mut Work,
-    ) -> Result<Option<usize>, Paused> {
+    ) -> Result<Option<usize>, Yielded> {
         let is_backward = automaton.nfa.is_reverse();
         let byte_at = |position: usize| {
             text.get(if is_backward { text.len().checked_sub(position + 1)? } else { position }).copied()
@@ -55,7 +55,11 @@ impl Scan {
             Some(key) => tables.state(automaton, &key, work),
             None => {
                 let before = self.position.checked_sub(1).and_then(byte_at);
-                tables.first(automaton, before.map_or(Before::Nothing, |byte| automaton.before(byte)), work)
+                tables.first(
+                    automaton,
+                    before.map_or(PreviousByte::Nothing, |byte| automaton.before(byte)),
+                    work,
+                )
             }
         };
         loop {
@@ -106,7 +110,7 @@ pub(super) fn is_known_mismatch(
     work: &mut Work,
 ) -> bool {
     let Some(mut state) =
-        tables.known_first(automaton, Before::Nothing).filter(|_| text.len() < SHORT_BYTES_MAX)
+        tables.known_first(automaton, PreviousByte::Nothing).filter(|_| text.len() < SHORT_BYTES_MAX)
     else {
         return false;
     };

@@ -5,7 +5,7 @@
 
 use ahash::{AHashMap, RandomState};
 
-use super::automaton::{Automaton, Before, Step};
+use super::automaton::{Automaton, PreviousByte, Step};
 use crate::work::Work;
 
 /// The most memory for all tables of a thread, in bytes. A table can exceed it by growing once.
@@ -22,7 +22,7 @@ pub(super) const MATCHES: u32 = 1 << 31;
 pub(super) const ENDS: u32 = 1 << 30;
 /// A transition that was not computed yet.
 pub(super) const UNKNOWN: u32 = u32::MAX;
-/// In the first word of a key: further matches may begin. The lower bits are a [`Before`].
+/// In the first word of a key: further matches may begin. The lower bits are a [`PreviousByte`].
 const MAY_BEGIN: u32 = 4;
 
 /// The tables of one thread.
@@ -46,8 +46,8 @@ struct Table {
     words: Vec<u32>,
     /// The states by the hashes of their keys.
     states: AHashMap<u64, u32>,
-    /// The states in which scans begin, for each [`Before`].
-    first: [Option<u32>; Before::ALL.len()],
+    /// The states in which scans begin, for each [`PreviousByte`].
+    first: [Option<u32>; PreviousByte::ALL.len()],
 }
 
 impl Table {
@@ -79,12 +79,12 @@ impl Tables {
 
     /// Returns the state in which a scan begins, if the table has it.
     #[inline]
-    pub(super) fn known_first(&self, automaton: &Automaton, before: Before) -> Option<u32> {
+    pub(super) fn known_first(&self, automaton: &Automaton, before: PreviousByte) -> Option<u32> {
         *self.tables.get(automaton.number)?.first.get(before as usize)?
     }
 
     /// Returns the state in which a scan begins.
-    pub(super) fn first(&mut self, automaton: &Automaton, before: Before, work: &mut Work) -> u32 {
+    pub(super) fn first(&mut self, automaton: &Automaton, before: PreviousByte, work: &mut Work) -> u32 {
         self.known_first(automaton, before).unwrap_or_else(|| {
             let key: &[u32] = if automaton.is_anchored {
                 &[before as u32, automaton.nfa.start_anchored().as_u32()]
@@ -154,7 +154,8 @@ impl Tables {
         }
         let key = self.key(automaton, state);
         let flags = key.first().copied().unwrap_or_default();
-        let before = Before::ALL.get((flags % MAY_BEGIN) as usize).copied().unwrap_or(Before::Other);
+        let before =
+            PreviousByte::ALL.get((flags % MAY_BEGIN) as usize).copied().unwrap_or(PreviousByte::Other);
         // The matches that begin at this byte are the same for all states, and are most of the
         // work. So they are taken from the state without any begun match.
         let beginning = (flags & MAY_BEGIN != 0 && key.len() > 1).then(|| {

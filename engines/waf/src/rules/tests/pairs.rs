@@ -21,32 +21,32 @@ use crate::rules::{
     search::{Detail, Regex},
 };
 
-fn below(dice: &mut TestRng, limit: usize) -> usize {
-    dice.next_u32() as usize % limit
+fn below(rng: &mut TestRng, limit: usize) -> usize {
+    rng.next_u32() as usize % limit
 }
 
 /// Appends a text that matches, unless `^`, `$` or `\b` prevent it.
-fn build(pattern: &Hir, dice: &mut TestRng, text: &mut Vec<u8>) {
+fn build(pattern: &Hir, rng: &mut TestRng, text: &mut Vec<u8>) {
     match pattern.kind() {
         HirKind::Literal(literal) => text.extend(&literal.0),
         HirKind::Class(Class::Bytes(class)) if !class.ranges().is_empty() => {
-            let range = class.ranges()[below(dice, class.ranges().len())];
-            text.extend((range.start()..=range.end()).nth(below(dice, range.len())));
+            let range = class.ranges()[below(rng, class.ranges().len())];
+            text.extend((range.start()..=range.end()).nth(below(rng, range.len())));
         }
         HirKind::Repetition(repetition) => {
-            let count = repetition.min + [0, 0, 1, 2][below(dice, 4)];
-            (0..count.min(repetition.max.unwrap_or(count))).for_each(|_| build(&repetition.sub, dice, text));
+            let count = repetition.min + [0, 0, 1, 2][below(rng, 4)];
+            (0..count.min(repetition.max.unwrap_or(count))).for_each(|_| build(&repetition.sub, rng, text));
         }
-        HirKind::Capture(capture) => build(&capture.sub, dice, text),
-        HirKind::Concat(parts) => parts.iter().for_each(|part| build(part, dice, text)),
-        HirKind::Alternation(parts) => build(&parts[below(dice, parts.len())], dice, text),
+        HirKind::Capture(capture) => build(&capture.sub, rng, text),
+        HirKind::Concat(parts) => parts.iter().for_each(|part| build(part, rng, text)),
+        HirKind::Alternation(parts) => build(&parts[below(rng, parts.len())], rng, text),
         HirKind::Empty | HirKind::Look(_) | HirKind::Class(_) => {}
     }
 }
 
-fn damage(text: &mut Vec<u8>, dice: &mut TestRng) {
-    let (at, byte) = (below(dice, text.len() + 1), dice.next_u32().to_le_bytes()[0]);
-    match below(dice, 4) {
+fn damage(text: &mut Vec<u8>, rng: &mut TestRng) {
+    let (at, byte) = (below(rng, text.len() + 1), rng.next_u32().to_le_bytes()[0]);
+    match below(rng, 4) {
         0 => text.truncate(at),
         1 => text.insert(at, byte),
         2 => text.extend_from_within(..at),
@@ -63,18 +63,18 @@ fn no_match_of_a_regex_is_lost() {
         .filter_map(|link| if let Operator::Regex(pattern) = &link.operator { Some(pattern) } else { None })
         .collect();
     let rounds = std::env::var("PAIRS").map_or(10_000, |pairs| pairs.parse().unwrap()) / patterns.len();
-    let (mut dice, mut matches) = (TestRng::deterministic_rng(RngAlgorithm::XorShift), 0);
+    let (mut rng, mut matches) = (TestRng::deterministic_rng(RngAlgorithm::XorShift), 0);
     for pattern in &patterns {
         let (tree, other) = (pattern.tree().unwrap(), pattern.for_values().unwrap());
         let regex = Regex::new(&tree, Detail::Range, 0).unwrap();
         let filter =
-            Filter::new(&[Condition::of_pattern(&tree, &Budget::default())], &Budget::default()).unwrap();
-        let is_filtered = Condition::of_pattern(&tree, &Budget::default()) != Condition::Always;
+            Filter::new(&[Condition::from_pattern(&tree, &Budget::default())], &Budget::default()).unwrap();
+        let is_filtered = Condition::from_pattern(&tree, &Budget::default()) != Condition::Always;
         let (mut tables, mut text) = (Default::default(), Vec::new());
         for _ in 0..rounds {
             text.clear();
-            build(&tree, &mut dice, &mut text);
-            damage(&mut text, &mut dice);
+            build(&tree, &mut rng, &mut text);
+            damage(&mut text, &mut rng);
             let expected = other.find(&text).map(|found| found.range());
             let found = find(&regex, &text, usize::MAX, &mut tables).map(|found| found.range);
             let is_dropped = found.is_some() && is_filtered && !meets(&filter, &text);

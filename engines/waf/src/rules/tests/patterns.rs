@@ -65,7 +65,7 @@ fn patterns_that_need_backtracking_are_refused() {
 
 /// Returns true if the text meets the condition of the pattern.
 fn may_match(pattern: &Pattern, value: &[u8]) -> bool {
-    let condition = Condition::of_pattern(&pattern.tree().unwrap(), &Budget::default());
+    let condition = Condition::from_pattern(&pattern.tree().unwrap(), &Budget::default());
     condition == Condition::Always || meets(&Filter::new(&[condition], &Budget::default()).unwrap(), value)
 }
 

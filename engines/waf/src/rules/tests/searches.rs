@@ -6,12 +6,12 @@ use proptest::{prop_assert_eq, proptest};
 use super::*;
 use crate::rules::{
     pattern::Pattern,
-    search::{Detail, Found, Regex, Tables},
+    search::{Detail, FirstMatch, Regex, Tables},
 };
 use crate::work::Work;
 
 /// Searches in turns of this work. Every second turn has other tables, as on another thread.
-pub(super) fn find(regex: &Regex, text: &[u8], turn: usize, tables: &mut [Tables; 2]) -> Option<Found> {
+pub(super) fn find(regex: &Regex, text: &[u8], turn: usize, tables: &mut [Tables; 2]) -> Option<FirstMatch> {
     let (mut paused, mut work) = (None, Work::unlimited());
     loop {
         work.begin_turn(turn);
@@ -23,10 +23,10 @@ pub(super) fn find(regex: &Regex, text: &[u8], turn: usize, tables: &mut [Tables
 }
 
 /// Returns the first match according to the crate `regex`.
-fn expected(regex: &regex::bytes::Regex, text: &[u8]) -> Option<Found> {
+fn expected(regex: &regex::bytes::Regex, text: &[u8]) -> Option<FirstMatch> {
     let captures = regex.captures(text)?;
     let groups = captures.iter().take(10).skip(1).map(|group| Some(group?.range())).collect();
-    Some(Found { range: captures.get_match().range(), groups })
+    Some(FirstMatch { range: captures.get_match().range(), groups })
 }
 
 /// Returns `a` and `b` in an order that never repeats.

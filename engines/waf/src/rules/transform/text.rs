@@ -112,7 +112,7 @@ pub(super) fn remove_comment_signs(value: &[u8], chunk: Range<usize>, output: &m
 }
 
 pub(super) const COMMAND_LINE_TRIGGERS: ByteSet =
-    ByteSet::of(b"\"'\\^,;\t\r\n ").union(ByteSet::range(b'A', b'Z'));
+    ByteSet::from_const(b"\"'\\^,;\t\r\n ").union(ByteSet::range(b'A', b'Z'));
 
 /// Removes signs that shells ignore: `c^m'd' , /C` becomes `cmd/c`.
 pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {

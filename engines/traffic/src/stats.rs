@@ -77,7 +77,7 @@ impl Breakdown {
 
 /// The figures of a route, or of all requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct RequestStats {
     /// Numbers of requests, bytes and time.
     pub tally: Tally,
     /// From the request head to the end of the response.
@@ -87,7 +87,7 @@ pub struct Figures {
     pub(crate) codes: Breakdown,
 }
 
-impl Figures {
+impl RequestStats {
     /// Adds a request. `code` is the id of its code, or 0.
     pub(crate) fn count(&mut self, tally: &Tally, bucket: usize, status: u16, code: u32) {
         self.tally.merge(tally);
@@ -99,7 +99,7 @@ impl Figures {
     }
 }
 
-impl Figures {
+impl RequestStats {
     /// Adds figures whose codes have other ids: `codes` has the id here for each id there.
     pub(crate) fn merge_with(&mut self, other: &Self, codes: &[u32]) {
         self.merge_counts(other, |code| codes.get(code as usize).copied().unwrap_or(OTHERS_ID));
@@ -113,7 +113,7 @@ impl Figures {
     }
 }
 
-impl Sums for Figures {
+impl Sums for RequestStats {
     fn requests(&self) -> u64 {
         self.tally.requests
     }
@@ -178,7 +178,7 @@ impl Sums for Target {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
     /// The requests that were counted.
-    pub figures: Figures,
+    pub stats: RequestStats,
     /// The time until the response of a target began.
     pub response_times: Histogram,
     /// When revisions of the config were installed, in seconds since 1970.
@@ -188,7 +188,7 @@ pub struct Totals {
 impl Totals {
     /// Adds the totals of another thread. `codes` has the id here for each id of a code there.
     pub(crate) fn merge(&mut self, other: &Self, codes: &[u32]) {
-        self.figures.merge_with(&other.figures, codes);
+        self.stats.merge_with(&other.stats, codes);
         self.response_times.merge(&other.response_times);
         other.installs.iter().for_each(|(revision, at_s)| self.install(*revision, *at_s));
     }

@@ -14,37 +14,37 @@ const STEP_BYTES: usize = 1 << 10;
 
 /// Pauses a parser at regular distances in its input.
 #[derive(Debug, Default)]
-pub(crate) struct Pace {
-    paused_at: usize,
+pub(crate) struct YieldPoints {
+    yielded_at: usize,
 }
 
-impl Pace {
+impl YieldPoints {
     /// Notes the position of the parser, and pauses if it is far from the last pause.
     #[inline]
     pub(crate) fn reach(&mut self, position: usize) -> impl Future<Output = ()> + use<> {
-        let is_due = position >= self.paused_at + STEP_BYTES;
+        let is_due = position >= self.yielded_at + STEP_BYTES;
         if is_due {
-            self.paused_at = position;
+            self.yielded_at = position;
         }
-        pause_if(is_due)
+        yield_if(is_due)
     }
 }
 
 /// The input of a parser from a library. It pauses the parser at regular distances.
 #[derive(Debug)]
-pub(crate) struct PacedInput<'a> {
+pub(crate) struct YieldingInput<'a> {
     rest: &'a [u8],
     /// The bytes until the next pause.
     left: usize,
 }
 
-impl<'a> PacedInput<'a> {
+impl<'a> YieldingInput<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, left: STEP_BYTES }
     }
 }
 
-impl AsyncBufRead for PacedInput<'_> {
+impl AsyncBufRead for YieldingInput<'_> {
     fn poll_fill_buf(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
         let input = self.get_mut();
         if input.left == 0 {
@@ -60,7 +60,7 @@ impl AsyncBufRead for PacedInput<'_> {
     }
 }
 
-impl AsyncRead for PacedInput<'_> {
+impl AsyncRead for YieldingInput<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -76,12 +76,12 @@ impl AsyncRead for PacedInput<'_> {
 }
 
 /// Lets the caller of the future do other work. The future can be polled again at once.
-pub fn pause() -> impl Future<Output = ()> {
-    pause_if(true)
+pub fn yield_now() -> impl Future<Output = ()> {
+    yield_if(true)
 }
 
 #[inline]
-fn pause_if(mut is_due: bool) -> impl Future<Output = ()> {
+fn yield_if(mut is_due: bool) -> impl Future<Output = ()> {
     poll_fn(move |context| {
         if std::mem::take(&mut is_due) {
             context.waker().wake_by_ref();
@@ -91,7 +91,7 @@ fn pause_if(mut is_due: bool) -> impl Future<Output = ()> {
     })
 }
 
-/// Runs a future to its end. If it waits for anything except [`pause`], this function spins.
+/// Runs a future to its end. If it waits for anything except [`yield_now`], this function spins.
 pub fn run_to_end<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     loop {

@@ -5,16 +5,16 @@ use std::{ops::Range, time::Duration};
 /// A random number generator: SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom
 /// Number Generators", 2014).
 #[derive(Debug, Clone)]
-pub struct Dice {
+pub struct Rng {
     state: u64,
 }
 
-impl Dice {
+impl Rng {
     /// Creates a generator. Each `stream` of a seed has a sequence of its own.
     pub fn new(seed: u64, stream: u64) -> Self {
-        let mut dice = Self { state: seed };
-        dice.state = dice.next() ^ stream.wrapping_mul(0xD1B5_4A32_D192_ED03);
-        dice
+        let mut rng = Self { state: seed };
+        rng.state = rng.next() ^ stream.wrapping_mul(0xD1B5_4A32_D192_ED03);
+        rng
     }
 
     fn next(&mut self) -> u64 {
@@ -53,8 +53,8 @@ mod tests {
     #[test]
     fn a_seed_repeats_its_choices_and_streams_differ() {
         let choices = |seed, stream| {
-            let mut dice = Dice::new(seed, stream);
-            (0..100).map(|_| dice.below(1_000)).collect::<Vec<_>>()
+            let mut rng = Rng::new(seed, stream);
+            (0..100).map(|_| rng.below(1_000)).collect::<Vec<_>>()
         };
         assert_eq!(choices(7, 1), choices(7, 1));
         assert_ne!(choices(7, 1), choices(7, 2));
@@ -63,8 +63,8 @@ mod tests {
 
     #[test]
     fn events_occur_with_their_probability() {
-        let mut dice = Dice::new(1, 0);
-        let times = (0..10_000).filter(|_| dice.percent(30)).count();
+        let mut rng = Rng::new(1, 0);
+        let times = (0..10_000).filter(|_| rng.percent(30)).count();
         assert!((2_800..3_200).contains(&times), "{times} of 10,000");
     }
 }

@@ -13,15 +13,15 @@ pub(crate) const VALUE_BYTES: usize = 64;
 
 /// The memory that a stage has left, in bytes. `None` after it has asked for more.
 #[derive(Debug)]
-pub(crate) struct Allowance(Cell<Option<usize>>);
+pub(crate) struct MemoryBudget(Cell<Option<usize>>);
 
-impl Default for Allowance {
+impl Default for MemoryBudget {
     fn default() -> Self {
         Self(Cell::new(Some(BYTES_MAX)))
     }
 }
 
-impl Allowance {
+impl MemoryBudget {
     /// Counts memory. Returns `false` if the allowance is used up, and the stage should skip its work.
     pub(crate) fn spend(&self, bytes: usize) -> bool {
         self.0.set(self.0.get().and_then(|left| left.checked_sub(bytes)));
