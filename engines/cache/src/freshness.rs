@@ -1,4 +1,4 @@
-//! How old a response is, and how long it can be used (RFC 9111, section 4.2).
+//! The age and freshness lifetime of a response (RFC 9111, section 4.2).
 
 use http::{HeaderMap, header};
 
@@ -13,7 +13,7 @@ pub struct Times {
     pub received_ms: u64,
 }
 
-/// What decided how long a response is fresh.
+/// The source of a response's freshness lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     /// `max-age` in `CDN-Cache-Control`, or `s-maxage` or `max-age` in `Cache-Control`.

@@ -12,7 +12,7 @@ use crate::{
 /// Responses whose last change was long ago are not fresh for longer than this, in seconds.
 const HEURISTIC_S_MAX: u64 = 24 * 60 * 60;
 
-/// What happens to responses that set cookies.
+/// How to handle responses that set cookies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Cookies {
     /// They are not stored.
@@ -30,7 +30,7 @@ pub struct Rules {
     /// How many seconds responses with a status are fresh if the target does not say it. Must not have 206
     /// and 304, which are never stored.
     pub ttl: Vec<(StatusCode, u32)>,
-    /// True if `ttl` and the two durations below replace what the target says.
+    /// True if `ttl` and the two durations below override the target's headers.
     pub overrides: bool,
     /// True if responses are the same for all callers.
     pub is_public: bool,
@@ -41,7 +41,7 @@ pub struct Rules {
     pub while_revalidate_s: u32,
     /// For how many seconds stale responses are used if the target fails.
     pub if_error_s: u32,
-    /// What happens to responses that set cookies.
+    /// How responses that set cookies are handled.
     pub cookies: Cookies,
 }
 

@@ -1,4 +1,4 @@
-//! The header `Cache-Status`, which says what the cache has done (RFC 9211).
+//! The header `Cache-Status`, which reports how the cache handled a request (RFC 9211).
 
 use http::{HeaderName, HeaderValue};
 
@@ -37,7 +37,7 @@ impl Forwarded {
     }
 }
 
-/// What the cache has done for a request.
+/// How the cache handled a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CacheStatus {
     /// The stored response was used. It is fresh for this many seconds, or stale if the number is

@@ -7,9 +7,9 @@ use crate::judge::Unstorable;
 
 /// The header whose tags clients see too (RFC 9875).
 const CACHE_GROUPS: HeaderName = HeaderName::from_static("cache-groups");
-/// The most tags of a response.
+/// The maximum number of tags of a response.
 const TAGS_MAX: usize = 256;
-/// The longest tag, in bytes.
+/// The maximum length of a tag, in bytes.
 const TAG_BYTES_MAX: usize = 1024;
 
 /// Returns the tags in these headers. `Cache-Groups` is a list of strings (RFC 9651). The other headers

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, header};
 
 use crate::language;
 
-/// The most request headers on which a stored response can depend.
+/// The maximum number of request headers on which a stored response can depend.
 const NAMES_MAX: usize = 16;
 
 /// Returns the request headers on which a response depends. Returns `None` if they can't be compared:
@@ -229,7 +229,7 @@ mod tests {
         }
         assert!(!fits(&names, &selected_by, None, &headers(&[("accept-language", "de"), ("a", "1")])));
         assert!(!fits(&names, &selected_by, german.as_deref(), &headers(&[])));
-        // What a client has sent besides languages can be in the page.
+        // The page may reflect parts of the header that are not languages.
         let strange = headers(&[("accept-language", "de, <script>")]);
         assert_eq!(language::of_response(&strange, &headers(&[("content-language", "de")])), None);
         assert_eq!(

@@ -11,7 +11,7 @@ use crate::{
     validators::{Validators, Values},
 };
 
-/// The most fields of a form.
+/// The maximum number of fields of a form.
 const FIELDS_MAX: usize = 10_000;
 /// The memory for a field and for a bracket in its name, in bytes.
 const FIELD_BYTES: usize = 400;

@@ -1,6 +1,6 @@
 //! Limits the time, the memory and the stack of a check.
 //!
-//! The validator can't be told to stop. But it reads a message only through [`Cursor`](crate::cursor),
+//! The validator can't be cancelled. But it reads a message only through [`Cursor`](crate::cursor),
 //! which counts each access. At a limit, the check unwinds to [`attempt`].
 
 #[cfg(not(panic = "unwind"))]
@@ -16,7 +16,7 @@ const STEPS_MAX: usize = 2_000_000;
 const STEPS_FOR_EACH_BYTE: usize = 32;
 /// The budget is asked after this many steps.
 const STEPS_BETWEEN_QUERIES: usize = 4_096;
-/// The most stack that a check may use, in bytes.
+/// The maximum stack that a check may use, in bytes.
 const STACK_BYTES_MAX: usize = 1 << 20;
 
 /// The time and memory that the caller grants to a check. If a method returns `false`, the check ends

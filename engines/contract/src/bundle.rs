@@ -65,7 +65,7 @@ const COPIED: [&str; 21] = [
     "dependentRequired",
 ];
 
-/// The most levels of `allOf` in which members are searched.
+/// The maximum number of levels of `allOf` in which members are searched.
 const PARTS_DEPTH_MAX: usize = 4;
 
 /// Converted schemas.
@@ -209,7 +209,7 @@ impl<'d> Bundle<'d> {
         json!({ "properties": members, "$defs": definitions })
     }
 
-    /// Returns the place in the document for a place in the schema that `finish` returned.
+    /// Converts a pointer into the schema that `finish` returned to a location in the document.
     pub(crate) fn place(&self, pointer: &str) -> String {
         let mut parts = pointer.splitn(4, '/').skip(1);
         let (kind, name, rest) = (parts.next(), parts.next().unwrap_or_default(), parts.next());

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-/// The most references that lead from one to another.
+/// The maximum length of a chain of references.
 const CHAIN_MAX: usize = 16;
-/// The longest URL of a server, in bytes. Longer ones are ignored.
+/// The maximum length of a URL of a server, in bytes. Longer ones are ignored.
 const URL_BYTES_MAX: usize = 2_048;
 
 /// A document before it is compiled.

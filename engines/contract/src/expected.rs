@@ -1,4 +1,4 @@
-//! Describes violations: the place and the expectation. The value itself is left out, because it can
+//! Describes violations: the path and the expectation. The value itself is left out, because it can
 //! be secret.
 
 use jsonschema::{
@@ -10,12 +10,12 @@ use serde_json::Value;
 
 use crate::{VIOLATIONS_MAX, Violation};
 
-/// The longest name or constant in a description, in characters.
+/// The maximum length of a name or constant in a description, in characters.
 const TEXT_MAX: usize = 100;
-/// The longest place, in bytes.
+/// The maximum length of a path, in bytes.
 const PLACE_MAX: usize = 500;
 
-/// Returns the place of a value within another one, such as `body.items[0].price`.
+/// Returns the path of a value within another one, such as `body.items[0].price`.
 pub(crate) fn place<'s>(outer: &str, segments: impl Iterator<Item = LocationSegment<'s>>) -> String {
     let mut place = outer.to_owned();
     for segment in segments {
@@ -50,7 +50,7 @@ fn shorten(text: &str) -> String {
     }
 }
 
-/// Adds the violations that an error describes. `place` returns the place for a location.
+/// Adds the violations that an error describes. `place` returns the path for a location.
 pub(crate) fn add(
     error: &ValidationError<'_>,
     place: &dyn Fn(&Location) -> String,

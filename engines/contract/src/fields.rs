@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::{Violation, expected, shape::Shape, table::decode};
 
-/// The most brackets in a name, and in all names together.
+/// The maximum number of brackets in a name, and in all names together.
 const LEVELS_MAX: usize = 16;
 pub(crate) const BRACKETS_MAX: usize = 10_000;
 

@@ -1,8 +1,8 @@
 //! Checks requests and responses by an OpenAPI document (3.0 or 3.1), or bodies by a JSON Schema.
 //!
 //! A [`Contract`] is compiled once. For each request, [`Contract::find`] returns its [`Operation`],
-//! which checks the parameters, headers and bodies. A [`Violation`] has the place of a wrong value and
-//! the expectation, but never the value.
+//! which checks the parameters, headers and bodies. A [`Violation`] has the path of a wrong value
+//! and the expectation, but never the value.
 //!
 //! ```
 //! use contract::{Contract, Options, Unlimited};
@@ -46,7 +46,7 @@ pub use operation::Operation;
 
 use crate::{document::Document, table::Table, validators::Validators};
 
-/// The most violations that are reported for a message.
+/// The maximum number of violations that are reported for a message.
 pub const VIOLATIONS_MAX: usize = 20;
 
 /// How a document is compiled.
@@ -78,7 +78,7 @@ enum Kind {
 /// A value that a document does not allow.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The place of the value, such as `query.limit` or `body.items[0].price`.
+    /// The path of the value, such as `query.limit` or `body.items[0].price`.
     pub place: String,
     /// The expectation, such as `must be a whole number`.
     pub expected: String,
@@ -102,7 +102,7 @@ impl Contract {
     ///
     /// # Errors
     ///
-    /// All problems that were found, each with its place in the document.
+    /// All problems that were found, each with its location in the document.
     pub fn compile(document: &[u8], options: &Options) -> Result<Self, Vec<String>> {
         let document = Document::parse(document).map_err(|problem| vec![problem])?;
         if !document.is_open_api() {

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use serde_json::Value;
 
-/// The most memory for each stage: reading, converting and compiling.
+/// The maximum memory for each stage: reading, converting and compiling.
 const BYTES_MAX: usize = 256 << 20;
 /// The memory of an object without its members, in bytes.
 pub(crate) const OBJECT_BYTES: usize = 640;

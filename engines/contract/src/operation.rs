@@ -160,7 +160,7 @@ impl Responses {
     }
 }
 
-/// Checks the part of a message at this place, which has this many bytes.
+/// Checks the part of a message at this path, which has this many bytes.
 fn metered(
     place: &str,
     bytes: usize,

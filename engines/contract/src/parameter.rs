@@ -20,7 +20,7 @@ use crate::{
 pub(crate) struct Parameter {
     pub(crate) name: String,
     pub(crate) location: Location,
-    /// The place in violations, such as `query.limit`.
+    /// The path in violations, such as `query.limit`.
     pub(crate) place: String,
     /// The name of its schema.
     pub(crate) schema: String,

@@ -9,7 +9,7 @@ use std::{
 use jsonschema::{Draft, ReferencingError, Registry, uri};
 use serde_json::Value;
 
-/// The most schemas in a chain.
+/// The maximum number of schemas in a chain.
 const CHAIN_MAX: usize = 100;
 
 /// Schemas by their addresses, each with the schemas that it applies to the same value.
@@ -55,7 +55,7 @@ pub(crate) fn check_chains(root: &Value, draft: Draft) -> Result<(), String> {
             open.push(target.into_inner());
         }
     }
-    // All nodes must find the same lengths, so the order is not that of the map.
+    // All nodes must find the same lengths, so the order must not depend on the map.
     let mut lengths = HashMap::new();
     if order.into_iter().all(|schema| chain_length(&graph, schema, CHAIN_MAX, &mut lengths).is_some()) {
         return Ok(());

@@ -5,14 +5,14 @@ use std::collections::HashMap;
 
 use serde_json::{Number, Value};
 
-/// The most schemas that are read for one parameter, and the most within each other.
+/// The maximum number of schemas that are read for one parameter, and their maximum depth.
 const SCHEMAS_MAX: usize = 5_000;
 const DEPTH_MAX: usize = 64;
 /// The levels of members and elements that are read. If that takes too many schemas, the next number
 /// counts.
 const LEVELS: [usize; 3] = [8, 4, 2];
 
-/// What a schema says about types.
+/// The types that a schema allows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Shape {
     pub(crate) is_list: bool,

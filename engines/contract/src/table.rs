@@ -4,7 +4,7 @@ use std::{borrow::Cow, collections::HashMap};
 
 use percent_encoding::percent_decode_str;
 
-/// The most segments of a template. The table is as deep.
+/// The maximum number of segments of a template. The table is as deep.
 pub(crate) const SEGMENTS_MAX: usize = 64;
 
 /// The path templates of a document, by their segments.

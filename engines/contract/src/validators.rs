@@ -45,7 +45,7 @@ pub(crate) struct Validators {
     is_whole: bool,
 }
 
-/// What schemas cost.
+/// The cost of schemas.
 #[derive(Debug, Default)]
 struct Size {
     schemas: usize,
@@ -58,7 +58,7 @@ struct Size {
 #[derive(Debug, Default)]
 pub(crate) struct Values<'v> {
     tree: Tree,
-    /// The names of the schemas with the places of the values, such as `query.limit`.
+    /// The names of the schemas with the paths of the values, such as `query.limit`.
     places: Vec<(&'v str, &'v str)>,
     /// True if the values come from a query or a form.
     has_fields: bool,
@@ -141,7 +141,7 @@ impl Validators {
         violations.truncate(VIOLATIONS_MAX);
     }
 
-    /// Returns the place in the message for a path in the checked tree.
+    /// Returns the reported path for a path in the checked tree.
     fn place<'s>(
         &self,
         places: &[(&str, &str)],
@@ -237,7 +237,7 @@ fn options() -> Options {
         .should_validate_formats(true)
         .with_number_format("int32", move |number| is_int(number, 32))
         .with_number_format("int64", move |number| is_int(number, 64))
-        // Compiling a pattern of a stranger takes too long.
+        // Compiling a pattern from a client could take too long.
         .with_format("regex", |_| true)
         // The validator itself would build a tree.
         .with_content_media_type("application/json", |text| serde_json::from_str::<IgnoredAny>(text).is_ok())

@@ -18,7 +18,7 @@ pub enum Absence {
     NullElements,
 }
 
-/// What happens to an expression if values are absent.
+/// The effect of absent values on an expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AbsenceEffect {
     /// The expression fails.
@@ -32,12 +32,12 @@ pub struct AbsenceEffect {
 /// Functions that accept null.
 const ACCEPT_NULL: [&str; 5] = ["dyn", "optional.of", "optional.ofNonZeroValue", "toJson", "type"];
 
-/// What is known about a value.
+/// The static knowledge about a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Value,
     Null,
-    /// An optional value without content, as that of `a.?b`.
+    /// An empty optional, such as the result of `a.?b`.
     Nothing,
     /// A list with null elements.
     NullElements,
@@ -46,7 +46,7 @@ enum Presence {
 /// The expression fails.
 struct Fails;
 
-/// Returns what happens to code if values of these names are absent.
+/// Returns the effect on the code if the values of these names are absent.
 pub(crate) fn effect(
     code: &Code,
     names: &[Name],
@@ -291,8 +291,8 @@ impl Check<'_> {
         })
     }
 
-    /// Checks code that may use these additional variables. Its questions about them tell nothing
-    /// about other values.
+    /// Checks code that may use these additional variables. Presence tests on these variables imply
+    /// nothing about other values.
     fn within(
         &mut self,
         variables: &[Presence],

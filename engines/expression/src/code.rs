@@ -54,7 +54,7 @@ pub(crate) struct Loop {
     pub(crate) at: Span,
 }
 
-/// What a loop does with the results.
+/// How a loop combines its results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoopKind {
     All,

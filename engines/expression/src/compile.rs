@@ -1,4 +1,4 @@
-//! Compiles a syntax tree: resolves names and functions, and reports mistakes.
+//! Compiles a syntax tree: resolves names and functions, and reports errors.
 
 mod call;
 mod hint;
@@ -16,12 +16,12 @@ use crate::{
     syntax::{Element, Form, Relation, SourceError, Tree},
 };
 
-/// Where an expression stands in the config. Hints depend on it.
+/// How an expression is embedded in the config. Error hints depend on this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Embedding {
     /// It is the whole value of a field.
     Field,
-    /// It stands in braces within a text.
+    /// It is in braces within a template.
     Braces,
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn compile(
         return Ok((code, compiler.names));
     }
     compiler.errors.sort_by_key(|error| error.offset);
-    // Both names in `blue-pen` are unknown, but that is one mistake.
+    // Both names in `blue-pen` are unknown, but they get one error.
     compiler.errors.dedup_by(|a, b| a.message == b.message);
     Err(compiler.errors)
 }
@@ -58,7 +58,7 @@ struct Compiler<'c> {
 }
 
 impl<'c> Compiler<'c> {
-    /// Notes a mistake. The returned code is never run.
+    /// Records an error. The returned code is never run.
     fn wrong(&mut self, at: Span, message: impl Into<String>) -> Code {
         self.errors.push(SourceError::new(at.start.into(), message));
         Code::Constant(Value::null())
@@ -144,7 +144,7 @@ impl<'c> Compiler<'c> {
         }
     }
 
-    /// Compiles the key of a member. A name without quotes is a frequent mistake.
+    /// Compiles the key of a member. A name without quotes is a frequent error.
     fn key(&mut self, tree: &'c Tree) -> Code {
         if let Form::Name(name) = &tree.form
             && !self.variables.contains(&name.as_str())

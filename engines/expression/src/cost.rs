@@ -2,9 +2,9 @@
 
 use crate::Failure;
 
-/// The most that a run may cost, in units of about 0.2 µs or 64 bytes.
+/// The maximum cost of a run, in units of about 0.2 µs or 64 bytes.
 ///
-/// This is a number, or `&mut` a number. In the second form, the run subtracts what it has used, so that
+/// This is a number, or `&mut` a number. In the second form, the run subtracts its cost, so that
 /// several runs can share one limit:
 ///
 /// ```
@@ -22,7 +22,7 @@ pub trait CostLimit {
     /// Returns the units that a run may use.
     fn units(&self) -> u64;
 
-    /// Is told the units that a run has left.
+    /// Receives the number of unused units after a run.
     fn set_left(&mut self, units: u64);
 }
 
@@ -55,9 +55,9 @@ pub(crate) trait Supervisor {
 /// The remaining budget of a run. It is counted in ticks of about 25 ns, because
 /// most steps of a run are much shorter than a unit of 0.2 µs.
 pub(crate) struct Cost<'f> {
-    /// What remains until the run next asks whether it is cancelled.
+    /// The ticks until the next check for cancellation.
     ticks: u64,
-    /// What remains after that.
+    /// The ticks that remain after that check.
     rest: u64,
     /// Memory that is counted, but not yet reserved with the supervisor.
     unreserved_bytes: usize,

@@ -107,8 +107,8 @@ impl Edit {
         Cost::limit(cost_max, &facts, |cost| self.apply_within(document, None, facts, cost))
     }
 
-    /// Like [`apply`](Self::apply), for a document from a client. Also removes the members that a target
-    /// can take for a changed one, such as `Owner` beside `owner`.
+    /// Like [`apply`](Self::apply), for a document from a client. Also removes the members that a
+    /// target could confuse with a changed member, such as `Owner` with `owner`.
     ///
     /// # Errors
     ///

@@ -21,15 +21,15 @@ pub trait Facts {
         Ok(None)
     }
 
-    /// Returns about how many bytes [`entry`](Self::entry) goes through to find an entry, as of a long
-    /// query. A run counts the time for them.
+    /// Estimates how many bytes [`entry`](Self::entry) scans to find an entry, for example in a
+    /// long query. The run is charged for them.
     fn search_size(&self, name: &Name) -> usize {
         let _ = name;
         0
     }
 
-    /// Returns true if nobody needs the result any more, because the client has left or a deadline has
-    /// passed. A long run asks about each millisecond, and then fails with
+    /// Returns true if the result is no longer needed, because the client has left or a deadline
+    /// has passed. A long run checks this about once per millisecond, and then fails with
     /// [`Reason::Cancelled`](crate::Reason::Cancelled).
     fn is_cancelled(&self) -> bool {
         false

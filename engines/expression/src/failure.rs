@@ -50,7 +50,7 @@ pub(crate) struct Span {
     pub(crate) end: u16,
 }
 
-/// The longest part of an expression that is quoted, in bytes.
+/// The maximum length of a part of an expression that is quoted, in bytes.
 const QUOTE_MAX: usize = 60;
 
 impl Failure {
@@ -91,13 +91,13 @@ impl Failure {
         self.0.reason
     }
 
-    /// Returns the names of the scope whose values can have caused the failure: that of a missing
-    /// value, or else all names that the expression reads.
+    /// Returns the names of the scope whose values can have caused the failure: the name of a
+    /// missing value, or else all names that the expression reads.
     pub fn names(&self) -> &[Name] {
         &self.0.names
     }
 
-    /// Notes the names whose values can have caused the failure, unless they are known.
+    /// Records the names whose values can have caused the failure, unless they are known.
     #[cold]
     #[must_use]
     pub fn with_names(mut self, names: &[Name]) -> Self {
@@ -107,7 +107,7 @@ impl Failure {
         self
     }
 
-    /// Notes the part of the expression that failed, unless a smaller part is known.
+    /// Records the part of the expression that failed, unless a smaller part is known.
     #[cold]
     pub(crate) fn at(mut self, span: Span) -> Self {
         self.0.at.get_or_insert(span);

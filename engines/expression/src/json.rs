@@ -1,4 +1,4 @@
-//! Checks JSON documents, and notes where their values are.
+//! Validates JSON documents, and indexes their values.
 
 mod document;
 mod text;
@@ -16,7 +16,7 @@ use crate::JSON_LEVELS_MAX;
 pub struct InvalidJson {
     /// The position of the first wrong byte.
     pub offset: usize,
-    /// What is wrong.
+    /// The error message.
     pub message: &'static str,
 }
 
@@ -28,9 +28,9 @@ impl fmt::Display for InvalidJson {
 
 impl std::error::Error for InvalidJson {}
 
-/// The largest document: positions have 30 bits.
+/// The maximum size of a document: offsets have 30 bits.
 const SIZE_MAX: usize = 1 << 30;
-/// The largest document whose tokens are not counted before it is read.
+/// The tokens of larger documents are counted before parsing.
 const UNCOUNTED_SIZE_MAX: usize = 64 << 10;
 
 /// A token of a document: a scalar, a name, or the start or end of a list or object.

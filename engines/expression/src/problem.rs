@@ -1,13 +1,13 @@
-//! Mistakes in the text of an expression, for the author of the config.
+//! Errors in the text of an expression, for the author of the config.
 
 use std::fmt;
 
-/// A mistake in an expression, a template or a path.
+/// An error in an expression, a template or a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The column of the mistake: the number of characters before it, plus one.
+    /// The column of the error: the number of characters before it, plus one.
     pub column: usize,
-    /// What is wrong, and what to write instead.
+    /// The error, and how to fix it.
     pub message: String,
 }
 

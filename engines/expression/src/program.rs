@@ -37,12 +37,12 @@ impl Program {
     ///
     /// # Errors
     ///
-    /// All mistakes that were found, at least one, in the order of their columns.
+    /// All errors that were found, at least one, in the order of their columns.
     pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
         Self::compile_at(Embedding::Field, text, scope)
     }
 
-    /// Compiles an expression, with hints for its place in the config.
+    /// Compiles an expression, with hints for the way it is embedded in the config.
     pub(crate) fn compile_at(embedding: Embedding, text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
         let problem = |error: SourceError| error.into_problem(text);
         let compiled = parse(text)
@@ -70,8 +70,8 @@ impl Program {
         if let Code::Constant(value) = &self.0.code { Some(value) } else { None }
     }
 
-    /// Returns what happens to the expression if values of these names are absent, as far as this can
-    /// be seen without running it.
+    /// Returns the effect on the expression if the values of these names are absent, as far as
+    /// static analysis can tell.
     pub fn absence_effect(&self, absence: &dyn Fn(&Name) -> Option<Absence>) -> AbsenceEffect {
         absence::effect(&self.0.code, &self.0.names, absence)
     }
@@ -138,7 +138,7 @@ impl Program {
     }
 }
 
-/// Adds what the author of a text that is no expression probably meant.
+/// Adds a hint to the error for a text that is not an expression.
 fn explain(error: SourceError, text: &str, scope: &Scope) -> SourceError {
     let trimmed = text.trim();
     let inner = trimmed.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));

@@ -30,7 +30,7 @@ pub(crate) struct Run<'r, 'f> {
     pub(crate) variables: SmallVec<[Value; 2]>,
 }
 
-/// What selects a member or element.
+/// The selector of a member or element.
 #[derive(Clone, Copy)]
 enum Key<'k> {
     /// A fixed name, as in `a.b`.
@@ -156,8 +156,8 @@ impl Run<'_, '_> {
         failure.map_or(Ok((!decisive).into()), Err)
     }
 
-    /// Returns a member or element, or `None` if it is missing. That of an optional value is optional,
-    /// too.
+    /// Returns a member or element, or `None` if it is missing. Members of an optional value are
+    /// optional too.
     fn member(&mut self, of: &Value, key: Key<'_>) -> Result<Option<Value>, Failure> {
         if let Kind::Optional(of) = &of.0 {
             let found = of.as_ref().map(|of| self.select(of, key));

@@ -9,7 +9,7 @@ pub(crate) use parser::parse;
 
 use crate::{Problem, Value, failure::Span, value::Operation};
 
-/// A mistake at a position in the text.
+/// An error at a position in the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SourceError {
     /// The position of the first wrong byte.
@@ -22,7 +22,7 @@ impl SourceError {
         Self { offset, message: message.into() }
     }
 
-    /// Returns the mistake with its column in this text.
+    /// Returns the error with its column in this text.
     pub(crate) fn into_problem(self, text: &str) -> Problem {
         let before = text.char_indices().take_while(|(at, _)| *at < self.offset).count();
         Problem { column: before + 1, message: self.message }

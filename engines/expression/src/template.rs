@@ -31,7 +31,7 @@ impl Template {
     ///
     /// # Errors
     ///
-    /// All mistakes that were found, at least one. Columns count from the start of the template.
+    /// All errors that were found, at least one. Columns count from the start of the template.
     pub fn compile(text: &str, scope: &Scope) -> Result<Self, Vec<Problem>> {
         let problem = |offset, message: &str| vec![SourceError::new(offset, message).into_problem(text)];
         if text.len() > TEXT_MAX {
@@ -191,7 +191,7 @@ impl Template {
         }
     }
 
-    /// Returns the text, and reports the place of each value in it. `part` can replace values by
+    /// Returns the text, and reports the range of each value in it. `part` can replace values by
     /// parts of a path, which are not reported.
     fn fill<'t>(
         &'t self,

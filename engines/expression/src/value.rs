@@ -93,7 +93,7 @@ impl Value {
         Self(Kind::Object(Arc::new(members)))
     }
 
-    /// Returns the place of a value in a JSON document, or `None` for other forms.
+    /// Returns a view of the value in its JSON document, or `None` if it is not part of a document.
     #[inline]
     pub(crate) fn view(&self) -> Option<View<'_>> {
         if let Kind::Json(index, document) = &self.0 { Some(View::new(document, *index)) } else { None }

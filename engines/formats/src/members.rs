@@ -11,7 +11,7 @@ use crate::shape::Shape;
 #[derive(Debug)]
 pub(crate) struct Members<'a, V> {
     groups: Vec<(Cow<'a, str>, SmallVec<[V; 1]>)>,
-    /// The places of the groups. It is empty while there are few.
+    /// The indexes of the groups. It is empty while there are few.
     places: HashMap<Cow<'a, str>, usize>,
 }
 

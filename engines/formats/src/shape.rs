@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use expression::{Problem, Step, parse_path, write_json_text};
 
-/// What the config says about a value and the values within it.
+/// The configured type of a value and of the values within it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Shape {
     pub(crate) is_list: bool,

@@ -67,7 +67,7 @@ pub struct Imported {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{position}: {message}")]
 pub struct Error {
-    /// Where the error is.
+    /// The position of the error.
     pub position: SourcePosition,
     /// The error.
     pub message: String,

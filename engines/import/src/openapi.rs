@@ -85,7 +85,7 @@ pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Re
     Ok(output.finish())
 }
 
-/// Where clients find the API.
+/// The host and base path of the API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Server {
     host: Option<String>,

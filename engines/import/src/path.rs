@@ -95,7 +95,7 @@ impl Path {
         }
     }
 
-    /// True if every path that fits `other` also fits this condition. It may be false by mistake.
+    /// True if every path that fits `other` also fits this condition. False negatives are possible.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         match self {
             _ if self == other => true,
@@ -131,7 +131,7 @@ impl Path {
         }
     }
 
-    /// False if no path fits both conditions. It may be true by mistake.
+    /// False if no path fits both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         // This decides most pairs without parsing an expression, and each pair of routes is compared.
         let (one, two) = (self.plain_start(), other.plain_start());

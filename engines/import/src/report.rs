@@ -1,4 +1,4 @@
-//! What the user must know about a translation.
+//! The report on the parts of a config that were not translated exactly.
 
 use std::{fmt, sync::Arc};
 
@@ -17,7 +17,7 @@ impl fmt::Display for SourcePosition {
     }
 }
 
-/// What a [`Finding`] means for requests.
+/// The effect of a [`Finding`] on requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     /// `gwctl apply` refuses the document until the user changes this.
@@ -35,7 +35,7 @@ pub enum Effect {
 /// A part of the old config that was not translated, or not completely.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// What this means for requests.
+    /// The effect on requests.
     pub effect: Effect,
     /// The part without an equivalent, the reason, and the nearest way to do it by hand.
     pub text: String,
@@ -45,7 +45,7 @@ pub struct Finding {
     pub routes: Vec<String>,
 }
 
-/// Collects findings. Equal ones are reported once, with all their places.
+/// Collects findings. Equal ones are reported once, with all their positions.
 #[derive(Debug, Default)]
 pub(crate) struct Report(Vec<Finding>);
 
@@ -75,7 +75,7 @@ impl Report {
         finding
     }
 
-    /// Returns the findings by their importance, and then by their first place.
+    /// Returns the findings by their importance, and then by their first position.
     pub(crate) fn into_sorted(mut self) -> Vec<Finding> {
         self.0.iter_mut().for_each(|finding| finding.positions.sort());
         self.0.sort_by(|one, other| (one.effect, &one.positions).cmp(&(other.effect, &other.positions)));

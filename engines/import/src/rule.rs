@@ -57,7 +57,7 @@ pub(crate) struct Condition {
     pub(crate) query: BTreeMap<String, Value>,
 }
 
-/// What happens to the requests of a route.
+/// How a route handles its requests.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Treatment {
     /// Names of policies.
@@ -213,7 +213,7 @@ impl Condition {
         Self { path: Path::ANY, ..self.clone() } == Self { path: Path::ANY, ..other.clone() }
     }
 
-    /// False if no request fits both conditions. It may be true by mistake.
+    /// False if no request fits both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         let methods = self.methods.is_empty()
             || other.methods.is_empty()

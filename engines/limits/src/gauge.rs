@@ -21,7 +21,7 @@ use crossbeam_queue::ArrayQueue;
 use self::pusher::{FIRST_DIVISOR, GaugePusher};
 use crate::Scope;
 
-/// How often a lookup is repeated while another thread claims or frees the slot.
+/// The maximum number of attempts at a lookup while another thread claims or frees the slot.
 const TRIES_MAX: usize = 64;
 /// The number of slots in a bucket. A key can be in either of two buckets.
 const BUCKET_SLOTS: usize = 8;
@@ -34,7 +34,7 @@ pub struct ConcurrencyLimit {
 }
 
 impl ConcurrencyLimit {
-    /// The largest limit.
+    /// The maximum limit.
     pub const LIMIT_MAX: u32 = (1 << 30) - 1;
 
     /// Returns `None` if `limit` is 0 or too large.

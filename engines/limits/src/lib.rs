@@ -40,7 +40,7 @@ pub use record::Record;
 pub use rule::{Rule, Scope};
 pub use usage::{PeerCount, PeriodUsage, Usage};
 
-/// The longest time for which a node uses the same ceiling for a key, in microseconds.
+/// The maximum time for which a node uses the same ceiling for a key, in microseconds.
 pub const EPOCH_MAX_US: u64 = 5_000;
 /// The average time between two pushes of the same key, in microseconds.
 pub const PUSH_INTERVAL_US: u64 = 12_000;

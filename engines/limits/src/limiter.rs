@@ -36,7 +36,7 @@ pub struct Settings {
     pub keys: usize,
     /// The number of keys that nodes can share at the same time.
     pub shared_keys: usize,
-    /// The maximum number of peers. A peer that restarts takes a second place for a while.
+    /// The maximum number of peers. A peer that restarts takes a second slot for a while.
     pub peers: usize,
     /// The seed for random rounding. It must differ between nodes.
     pub seed: u64,
@@ -341,8 +341,8 @@ impl Limiter {
             Some(_) => (f64::from(slot.previous.load(Relaxed)), 0.0),
             None => (0.0, f64::from(slot.previous.load(Relaxed))),
         };
-        // An isolated group of nodes gets its fraction of what the other nodes have left of a
-        // period.
+        // An isolated group of nodes gets its fraction of the quota that the other nodes have not
+        // used.
         let others = || base + blocks.peer_reports(block, window, now).map(|peer| peer.current).sum::<f64>();
         let limit = match rule.period() {
             Some(_) if self.is_cut_off() => {

@@ -4,10 +4,10 @@
 /// Which nodes share a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Scope {
-    /// All members of the cluster together. A minority that is cut off gets only its fraction.
+    /// All members of the cluster together. A partitioned minority gets only its fraction.
     #[default]
     Cluster,
-    /// All nodes that reach each other. A group that is cut off has the full limit for itself.
+    /// All nodes that reach each other. A partitioned group has the full limit for itself.
     Reachable,
     /// Each node has the full limit for itself.
     Node,
@@ -38,9 +38,9 @@ const SCOPE_BIT_OF_WINDOW: u32 = 1 << 27;
 const PERIOD_US: u64 = 100 * 366 * 86_400_000_000;
 
 impl Rule {
-    /// The largest limit, in requests.
+    /// The maximum limit, in requests.
     pub const LIMIT_MAX: u32 = 1 << 30;
-    /// The longest window, in milliseconds: one day.
+    /// The maximum window, in milliseconds: one day.
     pub const WINDOW_MS_MAX: u32 = 86_400_000;
     /// The bits that [`Self::pack`] leaves unused in the second word.
     pub(crate) const FREE_BITS: u32 = !((SCOPE_BIT_OF_WINDOW << 1) - 1);

@@ -76,14 +76,14 @@ pub(crate) struct KeyState {
     pub(crate) nodes: f64,
 }
 
-/// What this node may admit until the next computation.
+/// The number of requests that this node may admit until the next computation.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Share {
     /// The number of requests that it may admit at once.
     pub(crate) budget: f64,
     /// Additional requests per microsecond, as the previous window loses weight.
     pub(crate) slope: f64,
-    /// What remains of the limit for all nodes together.
+    /// The remaining limit for all nodes together.
     pub(crate) remaining: f64,
     /// This node's fraction of the remainder, from 0 to 1.
     pub(crate) weight: f64,
@@ -100,7 +100,7 @@ impl KeyState {
         // A sliding window: the previous window counts with the fraction that still overlaps.
         let reported_remaining = self.limit - current - previous * (1.0 - self.elapsed);
         let refill = previous / self.window_us;
-        // The most that a node admits without a push.
+        // The maximum number of requests that a node admits without a push.
         let unpushed_max = reported_remaining.max(0.0) / (PUSH_DIVISOR * self.nodes);
         let peers = peers.map(|peer| peer.bounded_by_silence(unpushed_max));
         let (mut peer_rate, mut upcoming) = (0.0, 0.0);

@@ -68,7 +68,7 @@ struct StoredReport {
     replicated: AtomicU32,
 }
 
-/// A fixed number of blocks, each with a place for every peer.
+/// A fixed number of blocks, each with a slot for every peer.
 #[derive(Debug)]
 pub(crate) struct SyncBlocks {
     peers: usize,
@@ -99,7 +99,7 @@ impl SyncBlocks {
         self.free.len()
     }
 
-    /// True if there is a place for the reports of this peer.
+    /// True if there is a slot for the reports of this peer.
     pub(crate) fn has_peer(&self, peer: usize) -> bool {
         peer < self.peers
     }

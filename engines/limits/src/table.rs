@@ -1,8 +1,8 @@
 //! A hash table of fixed size that maps keys to slots. Each key can be in either of two buckets.
 //!
 //! A new key goes into the emptier of its two buckets. This fills the table evenly (Azar, Broder,
-//! Karlin and Upfal, "Balanced allocations", 1999), so almost all slots are used before a key
-//! finds no place.
+//! Karlin and Upfal, "Balanced allocations", 1999), so almost all slots are used before a key finds
+//! both buckets full.
 
 use std::{
     num::NonZeroU64,
@@ -16,8 +16,8 @@ use crate::{
 
 /// The number of slots in a bucket.
 const BUCKET_SLOTS: usize = 8;
-/// How often a lookup is repeated while other threads are claiming slots in the same buckets. After
-/// `SPINS_MAX` attempts, the thread yields.
+/// The maximum number of attempts at a lookup while other threads are claiming slots in the same
+/// buckets. After `SPINS_MAX` attempts, the thread yields.
 const TRIES_MAX: usize = 300;
 const SPINS_MAX: usize = 100;
 

@@ -15,7 +15,7 @@ pub struct Usage {
     pub admitted: u32,
     /// Requests that this node refused since it started to track the key. Wraps around.
     pub refused: u32,
-    /// What remains of the limit for all nodes that share it.
+    /// The remaining limit for all nodes that share it.
     pub remaining: u32,
     /// Requests that each peer reported for this window.
     pub peers: Vec<PeerCount>,

@@ -117,10 +117,11 @@ pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace
     found.into_iter().map(|(_, trace)| trace).collect()
 }
 
-/// Returns routes with errors for which the hour is no measure, because it has hardly any of their
-/// requests: new routes, and all routes of a new cluster. Those with the most errors come first.
+/// Returns routes with errors that have no baseline, because the hour has hardly any of their
+/// requests: new routes, and all routes of a new cluster. They are sorted by errors, descending.
 ///
-/// The arguments are those of [`find_changes`]. [`Trace::confirm`] tells whether a route has become worse.
+/// Takes the same arguments as [`find_changes`]. [`Trace::confirm`] checks whether a route has
+/// become worse.
 #[must_use]
 pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace> {
     let mut found: Vec<(u64, Trace)> = Vec::new();

@@ -98,7 +98,7 @@ impl Counts {
         }
     }
 
-    /// Notes when a revision of the config was installed, in seconds since 1970.
+    /// Records when a revision of the config was installed, in seconds since 1970.
     pub fn install(&mut self, revision: u64, at_s: u64) {
         self.totals.install(revision, at_s);
     }
@@ -111,13 +111,13 @@ impl Counts {
         self.callers.entry(key).or_default().merge(caller);
     }
 
-    /// The figures of all requests.
+    /// The statistics of all requests.
     #[must_use]
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
 
-    /// The figures of a route. `None` if it had no requests.
+    /// The statistics of a route. `None` if it had no requests.
     #[must_use]
     pub fn route(&self, name: &str) -> Option<&RequestStats> {
         self.routes.find(name).filter(|stats| stats.tally.requests > 0)

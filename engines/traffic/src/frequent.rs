@@ -1,4 +1,4 @@
-//! Finds the most frequent client addresses and paths in limited memory. Strangers can invent any
+//! Finds the most frequent client addresses and paths in limited memory. An attacker can invent any
 //! number of both.
 
 use std::cmp::Reverse;
@@ -7,9 +7,9 @@ use ahash::HashMap;
 
 /// The number of names that [`Frequent`] keeps when it makes room. It holds at most twice as many.
 const KEPT: usize = 1_000;
-/// The most segments of a path that [`path_shape`] keeps.
+/// The maximum number of segments of a path that [`path_shape`] keeps.
 const SEGMENTS_MAX: usize = 6;
-/// The longest segment of a path that is not taken for an id, in bytes.
+/// The maximum length of a segment of a path that is not taken for an id, in bytes.
 const WORD_BYTES_MAX: usize = 24;
 
 /// The numbers that come from samples of the requests, and are therefore approximate.

@@ -50,9 +50,10 @@ pub use recorder::{Batch, Recorder};
 pub use stats::{RequestStats, Tally, Totals};
 pub use summary::{InvalidSummary, Parts, Summary};
 
-/// The most rows of one kind that [`Counts`] adds up, such as pairs of route and consumer. Further
-/// rows count as [`OTHERS`].
+/// The maximum number of rows of one kind that [`Counts`] adds up, such as pairs of route and
+/// consumer. Further rows count as [`OTHERS`].
 pub const ROWS_MAX: usize = 100_000;
-/// The most rows of one kind in a [`Summary`]. These are the busiest, and the rest counts as
-/// [`OTHERS`]. The others of each route have a row of their own, so the sums of routes stay exact.
+/// The maximum number of rows of one kind in a [`Summary`]. These are the busiest, and the rest
+/// counts as [`OTHERS`]. The others of each route have a row of their own, so the sums of routes
+/// stay exact.
 pub const SUMMARY_ROWS_MAX: usize = 20_000;

@@ -1,4 +1,4 @@
-//! Traces and log lines in the format of OpenTelemetry (OTLP). The numbers of the fields are those of
+//! Traces and log lines in the format of OpenTelemetry (OTLP). The field numbers come from
 //! `opentelemetry-proto`.
 //!
 //! Spans and log records are written directly into a buffer. Building messages first would take about 60
@@ -11,7 +11,7 @@ pub type TraceId = [u8; 16];
 /// The id of a span.
 pub type SpanId = [u8; 8];
 
-/// What a span stands for.
+/// The role of a span in a trace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SpanKind {
     /// Work within the program.

@@ -33,7 +33,7 @@ pub struct Answer {
     pub more: usize,
 }
 
-/// The figures of requests with something in common.
+/// The statistics of requests with something in common.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
     /// A value for each word in [`By`], such as the names of the route and the consumer.

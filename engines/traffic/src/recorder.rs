@@ -1,7 +1,8 @@
 //! Records requests on one thread, so that another thread can add them up.
 //!
-//! Adding a request to its sums touches a dozen places in memory. Between two system calls, few of these
-//! are in the CPU cache. Recording only appends to a list, and a whole list is added up in one loop.
+//! Adding a request to its sums touches a dozen cache lines. Between two system calls, few of these
+//! are in the CPU cache. Recording only appends to a list, and a whole list is added up in one
+//! loop.
 
 use crate::{
     Counts, Record,

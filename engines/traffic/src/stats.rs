@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::{Histogram, Record, histogram, names::OTHERS_ID};
 
-/// The most statuses of one route that are counted on their own.
+/// The maximum number of statuses of one route that are counted on their own.
 const KEYS_MAX: usize = 64;
-/// The most revisions that a summary names. They are the newest.
+/// The maximum number of revisions that a summary names. They are the newest.
 const INSTALLS_MAX: usize = 64;
 
 /// Something that can be added up.
@@ -75,7 +75,7 @@ impl Breakdown {
     }
 }
 
-/// The figures of a route, or of all requests.
+/// The statistics of a route, or of all requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestStats {
     /// Numbers of requests, bytes and time.
@@ -100,7 +100,7 @@ impl RequestStats {
 }
 
 impl RequestStats {
-    /// Adds figures whose codes have other ids: `codes` has the id here for each id there.
+    /// Adds statistics whose codes have other ids: `codes` has the id here for each id there.
     pub(crate) fn merge_with(&mut self, other: &Self, codes: &[u32]) {
         self.merge_counts(other, |code| codes.get(code as usize).copied().unwrap_or(OTHERS_ID));
     }
@@ -123,7 +123,7 @@ impl Sums for RequestStats {
     }
 }
 
-/// The figures of a consumer on a route.
+/// The statistics of a consumer on a route.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) tally: Tally,
@@ -142,7 +142,7 @@ impl Sums for Caller {
     }
 }
 
-/// The figures of a target.
+/// The statistics of a target.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) requests: u64,
@@ -174,7 +174,7 @@ impl Sums for Target {
     }
 }
 
-/// The figures of all requests.
+/// The statistics of all requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Totals {
     /// The requests that were counted.
@@ -193,7 +193,7 @@ impl Totals {
         other.installs.iter().for_each(|(revision, at_s)| self.install(*revision, *at_s));
     }
 
-    /// Notes when a revision was installed. Other nodes may have installed it earlier.
+    /// Records when a revision was installed. Other nodes may have installed it earlier.
     pub(crate) fn install(&mut self, revision: u64, at_s: u64) {
         let first_s = self.installs.entry(revision).or_insert(at_s);
         *first_s = at_s.min(*first_s);

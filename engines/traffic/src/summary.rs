@@ -16,9 +16,9 @@ use self::{
 
 /// The version of the format. It changes only if older versions would read wrong numbers.
 const FORMAT: u32 = 1;
-/// The largest size of a part before compression, in bytes. 20,000 routes need some 6 MB.
+/// The maximum size of a part before compression, in bytes. 20,000 routes need about 6 MB.
 const PART_BYTES_MAX: usize = 16 << 20;
-/// The largest size of all parts together.
+/// The maximum size of all parts together.
 const BYTES_MAX: u64 = 32 << 20;
 /// The default level of zstd.
 const LEVEL: i32 = 3;
@@ -26,11 +26,11 @@ const LEVEL: i32 = 3;
 /// The parts of a summary besides the totals. Reading only some parts is faster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Parts {
-    /// The figures of each route.
+    /// The statistics of each route.
     pub routes: bool,
     /// The consumers of each route.
     pub consumers: bool,
-    /// The figures of each target.
+    /// The statistics of each target.
     pub targets: bool,
     /// The busiest client addresses, and the paths that no route has taken.
     pub sampled: bool,
@@ -39,7 +39,7 @@ pub struct Parts {
 impl Parts {
     /// Every part.
     pub const ALL: Self = Self { routes: true, consumers: true, targets: true, sampled: true };
-    /// Only the figures of each route.
+    /// Only the statistics of each route.
     pub const ROUTES: Self = Self { routes: true, consumers: false, targets: false, sampled: false };
 }
 

@@ -1,4 +1,4 @@
-//! Where a gRPC method is offered, by its `google.api.http` option.
+//! The HTTP binding of a gRPC method, from its `google.api.http` option.
 
 use std::sync::Arc;
 
@@ -114,7 +114,7 @@ impl Rule {
         Self { method, path, body: text(rule, "body"), response_body: text(rule, "response_body") }
     }
 
-    /// Compiles the rule. The error names the mistake.
+    /// Compiles the rule, or returns an error message.
     pub(crate) fn compile(&self, method: &MethodDescriptor, types: &Arc<Types>) -> Result<Binding, String> {
         let indexes = types.index(method.input().full_name()).zip(types.index(method.output().full_name()));
         let (input, output) = indexes.ok_or("its types are unknown")?;

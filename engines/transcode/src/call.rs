@@ -23,13 +23,13 @@ pub struct Call {
 /// How requests are read.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
-    /// What happens to query parameters that the method lacks.
+    /// How unknown query parameters are handled.
     pub unknown_query: UnknownQuery,
     /// True if fields have only their names in JSON, and not also their names in the `.proto` file.
     pub has_strict_names: bool,
 }
 
-/// What happens to query parameters that the method lacks.
+/// How to handle query parameters that match no field of the request message.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum UnknownQuery {
     /// The request is refused.

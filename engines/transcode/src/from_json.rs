@@ -1,7 +1,7 @@
 //! Writes JSON, and the values in a path and a query, as a message in the wire format.
 //!
-//! Each field gets its value from one place. Otherwise a rule of the route could judge one value, while
-//! the service reads another.
+//! Each field gets its value from one source. Otherwise a rule of the route could check one value,
+//! while the service reads another.
 
 mod parameters;
 mod scalar;

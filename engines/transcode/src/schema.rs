@@ -16,9 +16,9 @@ use crate::{
     types::Types,
 };
 
-/// The most reported problems.
+/// The maximum number of reported problems.
 const PROBLEMS_MAX: usize = 20;
-/// The most paths of all methods. Adding a path compares it with similar ones.
+/// The maximum number of paths of all methods. Adding a path compares it with similar ones.
 const BINDINGS_MAX: usize = 5_000;
 
 /// Files that most services import, with their names.

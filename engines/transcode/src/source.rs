@@ -8,19 +8,21 @@ use std::collections::HashMap;
 use prost_reflect::prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use protox::file::File;
 
-/// The most files.
+/// The maximum number of files.
 const FILES_MAX: usize = 2_000;
-/// The maximum depth of brackets, and of imports. It is also the most parts of a name.
+/// The maximum depth of brackets, and of imports. It also limits the parts of a name.
 const DEPTH_MAX: usize = 32;
-/// The most tokens of a file. A field has about six.
+/// The maximum number of tokens of a file. A field has about six.
 const FILE_TOKENS_MAX: usize = 100_000;
-/// The most tokens of all files. Compiling needs up to 1.7 KB for each token, on all nodes at once.
+/// The maximum number of tokens of all files. Compiling needs up to 1.7 KB for each token, on all
+/// nodes at once.
 const TOKENS_MAX: usize = 200_000;
 /// The maximum size of a word, and of the full name of a type or service, in bytes.
 const NAME_BYTES_MAX: usize = 512;
 /// The maximum size of a string, in bytes.
 const STRING_BYTES_MAX: usize = 64 << 10;
-/// The most steps for following public imports. The compiler follows each path by which it reaches a file.
+/// The maximum number of steps for following public imports. The compiler follows each path by
+/// which it reaches a file.
 const IMPORT_STEPS_MAX: usize = 1_000_000;
 
 /// Parses files with their names.
@@ -67,9 +69,9 @@ struct Scanner<'s> {
 }
 
 impl Scanner<'_> {
-    /// Returns the source with spaces in place of its comments. So the compiler can't find code where this
-    /// scanner has seen a comment. Strings get escapes for characters outside ASCII, because the compiler's
-    /// lexer recurses for each of these in a debug build.
+    /// Returns the source with spaces in place of its comments. So the compiler can't find code
+    /// where this scanner has seen a comment. Strings get escapes for characters outside ASCII,
+    /// because the compiler's lexer recurses for each such character in a debug build.
     fn scan(&mut self) -> Result<String, String> {
         let (mut text, mut closers, mut dots) = (String::with_capacity(self.source.len()), Vec::new(), 0);
         let is_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::{Budget, Schema, budget::Output, to_json::Decoder, wire};
 
-/// The most details of an error.
+/// The maximum number of details of an error.
 const DETAILS_MAX: usize = 100;
 /// The work for all details, which is also their maximum size in bytes. A worker thread converts them.
 const DETAILS_WORK_MAX: usize = 256 << 10;

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 
-/// The most segments of a template. The table of templates is as deep.
+/// The maximum number of segments of a template. The table of templates is as deep.
 const SEGMENTS_MAX: usize = 64;
 
 /// A path template.
@@ -37,7 +37,7 @@ pub(crate) struct Variable {
 }
 
 impl Template {
-    /// Parses a template. The error names the mistake.
+    /// Parses a template, or returns an error message.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let mut template = Self { segments: Vec::new(), verb: None, variables: Vec::new() };
         let mut rest = text.strip_prefix('/').ok_or("it must begin with a slash")?;

@@ -15,7 +15,7 @@ use crate::{
     wire::{self, Record, WireType},
 };
 
-/// The most runs of a message and its parents. Encoders write one run for each field.
+/// The maximum number of runs of a message and its parents. Encoders write one run for each field.
 const RUNS_MAX: usize = 1 << 16;
 
 type Result<T = ()> = std::result::Result<T, InvalidReply>;

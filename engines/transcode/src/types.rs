@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
-/// The most fields on a path such as `book.id`.
+/// The maximum number of fields on a path such as `book.id`.
 const LEVELS_MAX: usize = 32;
 
 /// All message types. They refer to each other by their indexes.

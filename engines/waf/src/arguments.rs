@@ -2,13 +2,14 @@
 
 use crate::{escapes::decode_text, request::Fields, unclear::Unclear};
 
-/// The most fields of the query and of a form together. Many frameworks ignore further ones.
+/// The maximum number of fields of the query and of a form together. Many frameworks ignore further
+/// ones.
 pub const ARGUMENTS_MAX: usize = 1000;
-/// The most values of a JSON document, without lists of numbers.
+/// The maximum number of values of a JSON document, without lists of numbers.
 const JSON_VALUES_MAX: usize = 20_000;
 const TOO_MANY: Unclear = Unclear::Malformed("its body has more than 20,000 values");
-/// The most bytes that all names have together. Without it, a long member at the top of a JSON
-/// document would be repeated in the name of each value below.
+/// The maximum number of bytes that all names have together. Without it, a long member at the top
+/// of a JSON document would be repeated in the name of each value below.
 const NAME_BYTES_MAX: usize = 1 << 20;
 
 /// Collects arguments.

@@ -14,7 +14,7 @@ use crate::{
     unclear::Unclear,
 };
 
-/// The deepest nesting of JSON and XML.
+/// The maximum nesting depth of JSON and XML.
 const DEPTH_MAX: usize = 128;
 const TOO_DEEP: Unclear = Unclear::Malformed("its body is nested more than 128 levels deep");
 
@@ -28,7 +28,7 @@ impl Request {
         Ok(syntax(self.media_type()?.as_ref()))
     }
 
-    /// Reads the body, which is not compressed. The future does no I/O, but pauses often.
+    /// Reads the body, which is not compressed. The future does no I/O, but yields often.
     ///
     /// # Errors
     /// If applications may read the body in different ways.
@@ -69,8 +69,8 @@ impl Request {
         Ok(())
     }
 
-    /// Reads a body by its content, since `Content-Type` names a type that is not inspected.
-    /// Mistakes are allowed, because the body may really have that type.
+    /// Parses a body by its content, because `Content-Type` names a type that is not inspected.
+    /// Syntax errors are tolerated, since the body may really have the declared type.
     ///
     /// # Errors
     /// If the body exceeds a limit, or is XML with a document type or a charset that is not allowed.
@@ -100,7 +100,7 @@ impl Request {
     }
 }
 
-/// Reads a body that looks like JSON or XML. It may have mistakes.
+/// Parses a body that looks like JSON or XML, and tolerates syntax errors.
 async fn read_document(raw: &[u8], syntax: Syntax, body: &mut Body) -> Result<(), Unclear> {
     let wide = guess::decode_wide(raw).await;
     let text = wide.as_ref().map_or(raw, String::as_bytes);

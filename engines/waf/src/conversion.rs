@@ -1,4 +1,4 @@
-//! Decodes and transforms long values in chunks, so that an inspection can pause between them.
+//! Decodes and transforms long values in chunks, so that an inspection can yield between them.
 
 use std::ops::Range;
 
@@ -53,7 +53,7 @@ pub(crate) fn run(convert: Convert, value: &[u8]) -> Vec<u8> {
     output
 }
 
-/// Converts a value, and pauses between its chunks.
+/// Converts a value, and yields between its chunks.
 pub(crate) async fn run_with_pauses(convert: Convert, value: &[u8]) -> Vec<u8> {
     let mut conversion = Conversion::default();
     loop {

@@ -15,11 +15,11 @@ use crate::{
     work::{Progress, Work, Yielded},
 };
 
-/// The most findings of a request. The rest is then not inspected.
+/// The maximum number of findings of a request. The rest is then not inspected.
 pub const FINDINGS_MAX: usize = 100;
-/// The score of a finding: that of critical rules in CRS.
+/// The score of a finding. Critical rules in CRS have the same score.
 pub const CRITICAL: u32 = 5;
-/// The most bytes that are kept of a value.
+/// The maximum number of bytes that are kept of a value.
 const VALUE_MAX: usize = 100;
 /// The time for looking at a value, and for each of its bytes, in nanoseconds.
 const VALUE_COST: usize = 20;
@@ -30,7 +30,7 @@ const BYTE_COST: usize = 1;
 pub struct Finding {
     /// The id of the rule.
     pub rule: u32,
-    /// Where it was found, written as in exceptions: `ARGS:comment`.
+    /// The location of the value, in the syntax of exceptions: `ARGS:comment`.
     pub target: String,
     /// The part of the value around the match.
     pub value: String,

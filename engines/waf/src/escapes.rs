@@ -30,8 +30,8 @@ pub(crate) fn decode_path(text: &[u8]) -> Vec<u8> {
 }
 
 /// Returns a value after a second decoding, or `None` if that changes nothing. Some applications
-/// decode twice, know `%u0027`, ignore zeros, or replace wide characters such as `＜`. After a
-/// pause, call it again with the same value and conversion.
+/// decode twice, know `%u0027`, ignore zeros, or replace wide characters such as `＜`. If it yields,
+/// call it again with the same value and conversion.
 pub(crate) fn decode_again<'c>(
     value: &[u8],
     conversion: &'c mut Conversion,

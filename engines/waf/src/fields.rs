@@ -2,7 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-/// The size from which the buffer gets room for the longest names at once, in bytes.
+/// Above this size in bytes, the buffer reserves its maximum capacity at once.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 /// The room that it then gets, in bytes. Unused room takes no memory, but outgrown buffers do.
 const ROOM_BYTES: usize = 2 << 20;

@@ -16,9 +16,9 @@ pub struct Head<'a> {
     pub id: &'a str,
     /// The method.
     pub method: &'a str,
-    /// The path as it is forwarded.
+    /// The path that the target receives.
     pub path: &'a str,
-    /// The query as it is forwarded, without the `?`.
+    /// The query that the target receives, without the `?`.
     pub query: Option<&'a str>,
     /// `HTTP/1.1` or `HTTP/2.0`
     pub protocol: &'static str,
@@ -27,7 +27,7 @@ pub struct Head<'a> {
 }
 
 impl Request {
-    /// Reads the head of a request, without pauses. The names of the headers are in lower case.
+    /// Reads the head of a request, without yielding. The names of the headers are in lower case.
     pub fn from_head<'h>(head: Head<'_>, headers: impl Iterator<Item = (&'h str, &'h [u8])>) -> Self {
         let mut request = Self::copy_head(head, headers);
         run_to_end(request.read_head());
@@ -51,7 +51,7 @@ impl Request {
         }
     }
 
-    /// Reads the arguments and cookies. The future does no I/O, but pauses in long heads.
+    /// Reads the arguments and cookies. The future does no I/O, but yields in long heads.
     pub async fn read_head(&mut self) {
         let mut query = Arguments::new(0);
         let read = async {
@@ -78,7 +78,7 @@ impl Request {
         form::split_once(&self.target, b'?').map_or(b"", |(_, query)| query)
     }
 
-    /// The path as it is forwarded.
+    /// The path that the target receives.
     pub(crate) fn path(&self) -> &[u8] {
         form::split_once(&self.target, b'?').map_or(&self.target, |(path, _)| path)
     }
@@ -119,7 +119,7 @@ fn quoted_cookies_of(header: &[u8]) -> impl Iterator<Item = Field> {
     })
 }
 
-/// Returns the text up to the next quote, and what follows it.
+/// Returns the text up to the next quote, and the rest.
 fn unquote(text: &[u8]) -> (Vec<u8>, &[u8]) {
     let mut value = Vec::new();
     let mut rest = text;

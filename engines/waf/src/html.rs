@@ -20,7 +20,7 @@ use crate::work::{Work, Yielded};
 /// The time for a step through the HTML, and for each of its bytes, in nanoseconds.
 const STEP_COST: usize = 30;
 const BYTE_COST: usize = 2;
-/// The places in a page at which a value is read.
+/// The HTML contexts in which each value is parsed.
 const CONTEXTS: [Context; 5] = [
     Context::Text,
     Context::Attribute(0),
@@ -34,7 +34,7 @@ pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
     ScriptSearch::default().advance(value, &mut Work::unlimited()).unwrap_or_default()
 }
 
-/// A search for cross-site scripting. It can pause between two parts of the HTML.
+/// A search for cross-site scripting. It can yield between two parts of the HTML.
 #[derive(Debug, Default)]
 pub(crate) struct ScriptSearch {
     /// The index in [`CONTEXTS`].
@@ -45,7 +45,7 @@ pub(crate) struct ScriptSearch {
 }
 
 impl ScriptSearch {
-    /// Continues the search. After a pause, call it again with the same value.
+    /// Continues the search. If it yields, call it again with the same value.
     pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
         // An element needs `<`, and an attribute `=`.
         if self.paused.is_none() && memchr2(b'<', b'=', value).is_none() {

@@ -1,4 +1,4 @@
-//! What is inspected of a request.
+//! The parts of a request that the firewall inspects.
 
 pub use crate::fields::{Field, Fields};
 use crate::unclear::Unclear;
@@ -10,7 +10,7 @@ pub struct Request {
     pub id: String,
     /// The method.
     pub method: Vec<u8>,
-    /// The path and query as they are forwarded.
+    /// The path and query that the target receives.
     pub target: Vec<u8>,
     /// `HTTP/1.1`, `HTTP/2.0`
     pub protocol: &'static str,
@@ -33,7 +33,7 @@ pub struct Request {
 /// The syntax of a body.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Syntax {
-    /// No body, or one that is not inspected.
+    /// The body is missing or not inspected.
     #[default]
     None,
     /// A form of a web page.
@@ -51,13 +51,13 @@ pub enum Syntax {
 pub struct Body {
     /// The syntax by which the body was read.
     pub syntax: Syntax,
-    /// The body as it came. Empty if it is not inspected.
+    /// The raw body. Empty if it is not inspected.
     pub raw: Vec<u8>,
     /// The fields of a form, or the leaves of JSON, named as `json.items.0.name`.
     pub arguments: Fields,
     /// The files of a multipart body.
     pub files: Vec<File>,
-    /// The headers of the parts of a multipart body. The name is that of the field.
+    /// The headers of the parts of a multipart body, each under the name of its form field.
     pub part_headers: Fields,
     /// The texts of all XML elements.
     pub xml_texts: Vec<Vec<u8>>,

@@ -1,8 +1,8 @@
 //! Finds SQL injection.
 //!
-//! A value is read as a part of an SQL statement: as it is, and as if a quote stood before it. The
-//! kinds of its first tokens are its fingerprint: `1' OR 1=1 --` becomes `s&1c`. A table tells
-//! which fingerprints attacks have. This is the method of
+//! A value is read as a part of an SQL statement: once unchanged, and once as if it followed a
+//! quote. The kinds of its first tokens are its fingerprint: `1' OR 1=1 --` becomes `s&1c`. A table
+//! lists the fingerprints of attacks. This is the method of
 //! [libinjection](https://github.com/libinjection/libinjection) by Nick Galbreath, and the results
 //! agree with it. The code here can't panic, and takes a time that is linear in the length of a
 //! value.
@@ -48,7 +48,7 @@ pub(crate) struct SqlSearch {
 }
 
 impl SqlSearch {
-    /// Continues the search. After a pause, call it again with the same value.
+    /// Continues the search. If it yields, call it again with the same value.
     pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
         if self.paused.is_none() && value.iter().all(u8::is_ascii_alphanumeric) {
             work.add(value.len());

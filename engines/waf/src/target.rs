@@ -2,11 +2,11 @@
 
 use regex::bytes::{Regex, RegexBuilder};
 
-/// The deepest nesting of a regular expression. Compiling takes up to 14 KiB of stack for each level.
-/// The Core Rule Set 4 needs about 40.
+/// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
+/// each level. The Core Rule Set 4 needs about 40.
 pub(crate) const REGEX_LEVELS_MAX: u32 = 64;
 
-/// The most bytes of a name that a finding has.
+/// The maximum number of bytes of a name that a finding has.
 const NAME_BYTES_MAX: usize = 100;
 
 /// The kind of a value.
@@ -54,7 +54,7 @@ const NAMES: [(&str, &[Variable]); 15] = [
 ];
 
 impl Variable {
-    /// Returns the name of a value as it is written in exceptions.
+    /// Returns the name of a value in the syntax of exceptions.
     pub(crate) fn target(self, name: &[u8]) -> String {
         let variable =
             NAMES.iter().find(|(_, variables)| variables.contains(&self)).map_or("", |(name, _)| name);
@@ -104,7 +104,7 @@ enum Selector {
 }
 
 impl Target {
-    /// Parses a target. The error names the mistake.
+    /// Parses a target, or returns an error message.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let find =
             |name: &str| NAMES.iter().find(|(known, _)| *known == name).map(|(_, variables)| *variables);

@@ -1,13 +1,13 @@
-//! The work of an inspection: what it has done, when it pauses, and how much it may do.
+//! Counts the work of an inspection, which yields after each turn and stops at a limit.
 
-/// The most work for a request at level 1 of paranoia, in nanoseconds. Most harmless texts of 256
-/// KiB need up to three quarters of it if no transition is known yet. English texts with findings
-/// need nine tenths.
+/// The maximum work for a request at level 1 of paranoia, in nanoseconds. Most harmless texts of
+/// 256 KiB need up to three quarters of it if no transition is known yet. English texts with
+/// findings need nine tenths.
 const WORK_MAX: usize = 25_000_000;
 
 /// The size from which a list grows only once more, in bytes.
 const COPIED_BYTES_MAX: usize = 128 << 10;
-/// The most room that a list then gets, in bytes.
+/// The maximum capacity that such a list reserves, in bytes.
 const ROOM_BYTES_MAX: usize = 64 << 20;
 
 /// Whether an inspection has more to do.
@@ -42,12 +42,12 @@ impl Work {
         Self { max: WORK_MAX / 2 * (usize::from(paranoia) + 1), ..Self::default() }
     }
 
-    /// Returns a counter that never pauses.
+    /// Returns a counter that never yields.
     pub(crate) fn unlimited() -> Self {
         Self { done: 0, turn_end: usize::MAX, max: usize::MAX }
     }
 
-    /// Runs a search that pauses as often as it can.
+    /// Runs a search that yields as often as it can.
     #[cfg(test)]
     pub(crate) fn in_shortest_turns<T>(mut advance: impl FnMut(&mut Self) -> Result<T, Yielded>) -> T {
         let mut work = Self::unlimited();
@@ -71,7 +71,7 @@ impl Work {
         self.done = self.done.saturating_add(work);
     }
 
-    /// Allows this much work before the next pause.
+    /// Allows this much work until the inspection next yields.
     pub(crate) fn begin_turn(&mut self, work: usize) {
         self.turn_end = self.done.saturating_add(work).min(self.max);
     }
@@ -89,7 +89,7 @@ impl Work {
     /// Returns the room to reserve in a full list of `len` items, which needs `more`. Adding an
     /// item takes at least `cost` nanoseconds.
     ///
-    /// Growing copies a list and can't pause. So a large list gets room for all the items that the
+    /// Growing copies a list and can't yield. So a large list gets room for all the items that the
     /// remaining work can add. Unused room takes no memory.
     pub(crate) fn items_to_reserve<T>(&self, len: usize, more: usize, cost: usize) -> usize {
         if (len + more) * size_of::<T>() <= COPIED_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! Pauses for parsers. They are futures, so that their code need not save its position.
+//! Yield points for parsers. The parsers are futures, so they need not save their own state.
 
 use std::{
     future::poll_fn,
@@ -9,17 +9,17 @@ use std::{
 
 use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};
 
-/// The fewest bytes that a parser reads between two pauses.
+/// The minimum number of bytes that a parser reads before it yields again.
 const STEP_BYTES: usize = 1 << 10;
 
-/// Pauses a parser at regular distances in its input.
+/// Makes a parser yield at regular distances in its input.
 #[derive(Debug, Default)]
 pub(crate) struct YieldPoints {
     yielded_at: usize,
 }
 
 impl YieldPoints {
-    /// Notes the position of the parser, and pauses if it is far from the last pause.
+    /// Records the position of the parser, and yields if it has advanced far enough.
     #[inline]
     pub(crate) fn reach(&mut self, position: usize) -> impl Future<Output = ()> + use<> {
         let is_due = position >= self.yielded_at + STEP_BYTES;
@@ -30,11 +30,11 @@ impl YieldPoints {
     }
 }
 
-/// The input of a parser from a library. It pauses the parser at regular distances.
+/// The input for a third-party parser. Makes the parser yield at regular distances.
 #[derive(Debug)]
 pub(crate) struct YieldingInput<'a> {
     rest: &'a [u8],
-    /// The bytes until the next pause.
+    /// The number of bytes until the next yield.
     left: usize,
 }
 

@@ -34,7 +34,8 @@ pub fn install_hook() {
             print(info);
             std::process::abort();
         }
-        // Rust aborts if a destructor panics during unwinding. Then nobody else logs the cause.
+        // Rust aborts if a destructor panics during unwinding. The cause must be logged here, or it
+        // is lost.
         if !report::begin(info.location()) {
             print(info);
         }

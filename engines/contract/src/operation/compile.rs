@@ -21,7 +21,7 @@ const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "
 /// The method and path of each operation, and its rules.
 type Compiled = (Vec<(String, String)>, Vec<Rules>);
 
-/// Compiles all operations. The errors have their places in the document.
+/// Compiles all operations. The errors have their locations in the document.
 pub(crate) fn compile(document: &Document, has_responses: bool) -> Result<Compiled, Vec<String>> {
     let mut requests = Compiler::new(document, Direction::Request);
     let mut responses = Compiler::new(document, Direction::Response);

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use contract::{Budget, Contract, Options, Unlimited};
 use serde_json::{Map, Value, json};
 
-/// Counts what a check takes, and ends it after a number of steps.
+/// Counts the steps of a check, and stops it at a limit.
 #[derive(Default)]
 struct Counter {
     bytes: Cell<usize>,
@@ -143,7 +143,7 @@ fn chains_of_schemas_for_one_value_have_a_limit() {
 
 #[test]
 fn deep_schemas_are_compiled_and_dropped_on_a_small_stack() {
-    // Each schema is compiled after the one that it refers to, and owns it.
+    // Each schema is compiled after the schema that it refers to and owns.
     let mut chain = numbered(2_000, |number| json!({"items": reference(number.saturating_sub(1))}));
     chain["prefixItems"] = (0..2_000).map(reference).collect();
     let nested = numbered(10, |number| {

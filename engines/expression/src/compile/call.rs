@@ -12,9 +12,10 @@ use crate::{
     syntax::{Form, Tree},
 };
 
-/// The most memory for a compiled regex, in bytes.
+/// The maximum memory for a compiled regex, in bytes.
 const REGEX_SIZE_MAX: usize = 1 << 20;
-/// The deepest nesting of a regular expression. Compiling takes up to 14 KiB of stack for each level.
+/// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
+/// each level.
 const REGEX_LEVELS_MAX: u32 = 64;
 
 /// The macros with a target, the smallest and largest number of their arguments, and whether two
@@ -152,7 +153,7 @@ impl<'c> Compiler<'c> {
             Ok(regex) => Code::Matches(Box::new((target, regex, ticks_for_16_bytes(&pattern))), at),
             Err(regex::Error::CompiledTooBig(_)) => self.wrong(at, "this regular expression is too large"),
             Err(error) => {
-                // The last line of the error has the reason. The others show the place.
+                // The last line of the error has the reason. The others mark the position.
                 let reason = error.to_string();
                 let reason =
                     reason.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();

@@ -10,7 +10,7 @@ use crate::{
     value::{Kind, Type},
 };
 
-/// What a name or a member stands for.
+/// The result of resolving a name or member.
 enum Meaning {
     Value(Code),
     /// A name that is asked for one entry at a time, by its index in the scope.
@@ -150,7 +150,7 @@ impl<'c> Compiler<'c> {
         members
     }
 
-    /// Notes that the expression reads a name of the scope. Returns its index in the program.
+    /// Records that the expression reads a name of the scope. Returns its index in the program.
     fn name(&mut self, index: usize) -> usize {
         if let Some(known) = self.names.iter().position(|name| name.index() == index) {
             return known;

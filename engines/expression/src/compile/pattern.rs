@@ -13,8 +13,8 @@ pub(super) fn ticks_for_16_bytes(pattern: &str) -> u64 {
     if choices <= FEW_CHOICES { 4 } else { choices.saturating_mul(10) }
 }
 
-/// Returns the number of places where a text can match in several ways. A repetition counts as often as
-/// it can repeat.
+/// Returns the number of points at which a text can match in several ways. A repetition counts as
+/// often as it can repeat.
 fn choices(hir: &Hir) -> u64 {
     let sum = |parts: &[Hir]| parts.iter().map(choices).fold(0, u64::saturating_add);
     match hir.kind() {

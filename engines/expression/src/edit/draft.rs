@@ -9,7 +9,7 @@ use crate::{
     json::{RawText, View, position, write_text},
 };
 
-/// The most entries of a list that the allocator keeps in a pool.
+/// The maximum number of entries of a list that the allocator keeps in a pool.
 const SHORT_LIST_MAX: usize = 1_000;
 
 /// A document with changes.
@@ -35,7 +35,7 @@ struct Container<'d> {
 struct Entry<'d> {
     /// The text between the previous value and this one: a comma, the name, and the colon.
     before: &'d [u8],
-    /// The place of the name in `before`, with its quotes. It is empty for elements.
+    /// The range of the name in `before`, with its quotes. It is empty for elements.
     name: (u32, u32),
     /// The name of a member that was added or renamed.
     new_name: Option<Box<str>>,

@@ -11,7 +11,7 @@ use crate::{
 
 pub(super) const FUNCTIONS: [Function; 1] = [of_value("format", 1, 1, format)];
 
-/// The most digits after the point.
+/// The maximum number of digits after the point.
 const PRECISION_MAX: usize = 100;
 
 fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {

@@ -15,7 +15,7 @@ pub(super) const FUNCTIONS: [Function; 7] = [
     of_value("value", 0, 0, value),
 ];
 
-/// Returns what an optional value contains.
+/// Returns the content of an optional value.
 fn inner(value: &Value) -> Result<Option<&Value>, Failure> {
     match &value.0 {
         Kind::Optional(inner) => Ok(inner.as_deref()),

@@ -7,7 +7,7 @@ use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 1] = [of_value("formatTime", 1, 2, format_time)];
 
-/// The longest format, in bytes.
+/// The maximum length of a format, in bytes.
 const FORMAT_MAX: usize = 256;
 
 /// Formats seconds since 1970 in a time zone, by default UTC.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{ESCAPED, InvalidJson, RawText, Token, decode, position, scan};
 
-/// A checked JSON document with the places of its values.
+/// A validated JSON document with the offsets of its values.
 pub(crate) struct Document {
     json: Bytes,
     tokens: Vec<Token>,
@@ -51,12 +51,12 @@ impl<'d> View<'d> {
         self.document.tokens[self.index as usize]
     }
 
-    /// Returns true for the same place in the same document.
+    /// Returns true for the same position in the same document.
     pub(crate) fn is_same(self, other: Self) -> bool {
         self.index == other.index && Arc::ptr_eq(self.document, other.document)
     }
 
-    /// Returns the first byte of the value, which tells its type.
+    /// Returns the first byte of the value, which determines its type.
     #[inline]
     pub(crate) fn first_byte(self) -> u8 {
         self.document.json[self.token().start as usize]
@@ -79,7 +79,7 @@ impl<'d> View<'d> {
         (start, end)
     }
 
-    /// Returns the value as it stands in the document.
+    /// Returns the raw bytes of the value in the document.
     #[inline]
     pub(crate) fn raw(self) -> &'d [u8] {
         let (start, end) = self.range();

@@ -3,7 +3,7 @@
 use super::{SourceError, literal::quoted};
 use crate::Value;
 
-/// A token and its place in the text.
+/// A token and its position in the text.
 #[derive(Debug, Clone)]
 pub(super) struct Token<'t> {
     pub(super) kind: Kind<'t>,

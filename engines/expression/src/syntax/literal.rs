@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{Value, value::Kind};
 
-/// A mistake: its position and message.
+/// An error: its position and message.
 type Wrong = (usize, &'static str);
 
 /// Reads the text or bytes in quotes at the start of `text`, such as `'a'`, `r"\d"` or

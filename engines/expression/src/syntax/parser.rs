@@ -31,7 +31,7 @@ struct Parser<'t> {
     levels: usize,
 }
 
-/// What a binary operator does.
+/// The kind of a binary operator.
 #[derive(Clone, Copy)]
 enum Binary {
     Any,

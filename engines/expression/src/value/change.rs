@@ -67,7 +67,7 @@ impl Value {
     }
 
     /// Returns an object with the members of both objects. Members of `other` replace members with
-    /// the same name, at their place. If one of them is no object, this is `None`.
+    /// the same name, keeping their position. Returns `None` unless both values are objects.
     ///
     /// The time grows with the size of both values.
     #[must_use]
@@ -80,7 +80,7 @@ impl Value {
         let (Some(own), Some(others)) = (self.object_members(), other.object_members()) else {
             return Ok(None);
         };
-        // The new values by the place of their names in the index, until they are used.
+        // The new values by the position of their names in the index, until they are used.
         let (mut names, mut values) = (Index::default(), Vec::new());
         for (key, value) in others {
             match names.find(&key, cost)? {

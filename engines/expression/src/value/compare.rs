@@ -142,7 +142,7 @@ impl Sortable<'_> {
         }
     }
 
-    /// Orders two comparable values. `None`: one of the numbers is NaN.
+    /// Orders two comparable values. Returns `None` if either is NaN.
     pub(crate) fn order(&self, other: &Self) -> Option<Ordering> {
         match (self, other) {
             (Self::Number(a), Self::Number(b)) => a.compare(*b),

@@ -14,7 +14,7 @@ use crate::{Failure, cost::Cost};
 #[derive(Default)]
 pub(crate) struct Index {
     values: Vec<Value>,
-    /// The places of values by their hash. It is empty while there are few values.
+    /// The positions of values by their hash. It is empty while there are few values.
     places: HashMap<u64, SmallVec<[usize; 2]>>,
     state: RandomState,
 }
@@ -23,7 +23,7 @@ pub(crate) struct Index {
 const FEW: usize = 8;
 
 impl Index {
-    /// Returns the place of an equal value.
+    /// Returns the position of an equal value.
     pub(crate) fn find(&self, value: &Value, cost: &mut Cost<'_>) -> Result<Option<usize>, Failure> {
         if self.values.len() <= FEW {
             for (place, own) in self.values.iter().enumerate() {

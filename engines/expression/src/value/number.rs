@@ -23,7 +23,7 @@ pub(crate) enum Operation {
 
 const OVERFLOW: &str = "the result is too large or too small";
 
-/// The most characters of a whole number with 64 bits.
+/// The maximum number of characters of a whole number with 64 bits.
 const DIGITS_MAX: usize = 20;
 
 impl Number {
@@ -87,7 +87,7 @@ impl Number {
         }
     }
 
-    /// Compares two numbers by their exact values. `None` if one of them is not a number (NaN).
+    /// Compares two numbers by their exact values. Returns `None` if either is NaN.
     pub(crate) fn compare(self, other: Self) -> Option<Ordering> {
         match (self, other) {
             (Self::Int(a), Self::Int(b)) => Some(a.cmp(&b)),
@@ -98,7 +98,7 @@ impl Number {
         }
     }
 
-    /// Calculates with two numbers. The result is a double if one of them is a double.
+    /// Calculates with two numbers. The result is a double if either operand is a double.
     pub(crate) fn calculate(self, operation: Operation, other: Self) -> Result<Self, &'static str> {
         let result = match (self, other) {
             (Self::Int(a), Self::Int(b)) => match operation {

@@ -1,5 +1,5 @@
-//! Reads texts and numbers during a run. Strangers choose their length, so all of them count the
-//! time before they read.
+//! Reads texts and numbers during a run. Clients control their length, so every function charges
+//! its cost before it reads.
 
 use std::borrow::Cow;
 

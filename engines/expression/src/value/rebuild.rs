@@ -55,8 +55,8 @@ impl Value {
         true
     }
 
-    /// Returns about how much memory the value needs, in bytes: for a part of a JSON document, that of
-    /// the whole document. Objects that an expression has made are not counted.
+    /// Estimates the memory of the value, in bytes. A part of a JSON document counts as the whole
+    /// document. Objects that an expression has created are not counted.
     pub fn memory(&self) -> usize {
         match &self.0 {
             Kind::Json(index, document) => View::new(document, *index).document_memory(),

@@ -1,6 +1,6 @@
 //! Short texts without a heap allocation.
 
-/// The longest text that fits, in bytes.
+/// The maximum length of a text that fits, in bytes.
 const LENGTH_MAX: usize = 11;
 
 /// A text of up to 11 bytes.

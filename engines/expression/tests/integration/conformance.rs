@@ -1,4 +1,4 @@
-//! The rules of CEL that expressions here follow, and those that they don't.
+//! Conformance with CEL, and the deliberate deviations.
 //!
 //! The cases are our own. They cover the same rules as the tests of the specification
 //! (<https://github.com/google/cel-spec>, `tests/simple`). We have also run those, at commit

@@ -1,4 +1,4 @@
-//! The cost of a run covers work whose time depends on values that strangers choose.
+//! The cost of a run covers work whose time depends on values from an attacker.
 
 use std::cell::Cell;
 

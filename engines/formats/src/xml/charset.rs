@@ -2,7 +2,7 @@
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-/// The longest XML declaration that is searched for an encoding, in bytes.
+/// The maximum length of an XML declaration that is searched for an encoding, in bytes.
 const DECLARATION_MAX: usize = 256;
 
 /// Returns the encoding that the XML declaration names. It counts if the document has no byte order

@@ -7,9 +7,9 @@ use roxmltree::{Error, TextPos};
 /// Why bytes are not an XML document that can be converted. It never contains parts of the document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InvalidXml {
-    /// What is wrong.
+    /// The error message.
     pub message: &'static str,
-    /// The line and column of the mistake, if it is in one place. Both begin with 1.
+    /// The line and column of the error, if known. Both begin with 1.
     pub place: Option<(u32, u32)>,
 }
 

@@ -8,11 +8,11 @@ use memchr::{memchr, memchr2, memmem};
 use super::{InvalidXml, LEVELS_MAX};
 use crate::members::{NAME_BYTES, VALUE_BYTES};
 
-/// The most attributes of an element.
+/// The maximum number of attributes of an element.
 pub(super) const ATTRIBUTES_MAX: usize = 256;
-/// The most declarations of namespaces that count at one place.
+/// The maximum number of namespace declarations that are in scope at once.
 const NAMESPACES_MAX: usize = 512;
-/// The most copied declarations in a document. Each takes 2 bytes.
+/// The maximum number of copied declarations in a document. Each takes 2 bytes.
 const COPIES_MAX: usize = 1_000_000;
 
 /// The memory of an element, a text, a comment or an attribute in the tree, in bytes.

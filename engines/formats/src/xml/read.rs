@@ -8,7 +8,7 @@ use roxmltree::{Document, Node, ParsingOptions};
 use super::{InvalidXml, XSI, Xml, limits};
 use crate::{members::Members, shape::Shape};
 
-/// The most elements, texts and comments in a document.
+/// The maximum number of elements, texts and comments in a document.
 const NODES_MAX: u32 = 250_000;
 
 /// The content of an element.
@@ -127,7 +127,7 @@ impl<'c> Converter<'c> {
     {
         let has_elements = element.first_element_child().is_some();
         let mut text = text(element, has_elements);
-        // Types and places of schemas say nothing about the content.
+        // Types and locations of schemas say nothing about the content.
         let is_kept = |namespace: Option<&str>| namespace != Some(XSI) || self.xml.has_prefix("xsi");
         let mut attributes =
             element.attributes().filter(|attribute| is_kept(attribute.namespace())).peekable();

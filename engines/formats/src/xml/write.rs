@@ -39,7 +39,7 @@ pub(super) struct Writer<'w> {
     xml: &'w Xml,
     bytes: Vec<u8>,
     bytes_max: usize,
-    /// The place after the name of the root element, where namespaces are declared.
+    /// The offset after the name of the root element, where namespaces are declared.
     root_end: Option<usize>,
     has_null: bool,
 }

@@ -1,10 +1,10 @@
-//! What other objects than a route say about its requests: gateways, listeners, and attached policies.
+//! Translates the other objects that affect a route: gateways, listeners and attached policies.
 
 use super::{Manifests, name, refers_to};
 use crate::{Effect, node::Node, rule::Rule};
 
 impl Manifests<'_> {
-    /// Reports what the gateways need besides routes.
+    /// Reports the setup that gateways need besides routes.
     pub(super) fn report_gateways(&mut self) {
         let gateways = self.objects.iter().filter(|(kind, _)| *kind == "Gateway");
         for (at, (_, gateway)) in gateways.enumerate() {

@@ -11,7 +11,7 @@ use crate::{Effect, SourcePosition, node::Node, rule::Rule};
 pub(super) struct Logins {
     /// The policies of each plugin. A request needs one accepted credential for each plugin.
     plugins: Vec<Vec<String>>,
-    /// The consumer as which strangers pass, for each plugin that has one.
+    /// The anonymous consumer of each plugin that has one.
     anonymous: Vec<String>,
     /// The plugins whose credentials are API keys in Phalanx.
     keys: Vec<&'static str>,
@@ -94,7 +94,8 @@ impl Kong<'_> {
             rule.treatment.policies.push(only);
         }
         let policies = &mut rule.treatment.policies;
-        // If all plugins let strangers pass, one credential is enough. Otherwise, all are needed.
+        // If all plugins allow anonymous access, one credential is enough. Otherwise, all are
+        // needed.
         let groups = match optional {
             0 => plugins,
             _ if optional == plugins.len() => vec![plugins.concat()],

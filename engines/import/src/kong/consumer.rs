@@ -16,8 +16,8 @@ impl<'k> Kong<'k> {
         consumer.list(kind).iter().chain(own).collect()
     }
 
-    /// True if some consumers have passwords, and others keys. Phalanx has only keys, so groups must tell
-    /// where a consumer may use them.
+    /// True if some consumers have passwords, and others keys. Phalanx has only keys, so groups
+    /// must define where a consumer may use them.
     pub(super) fn has_passwords_and_keys(&self) -> bool {
         let has = |kind| {
             let consumers = self.root.list("consumers").iter();

@@ -100,7 +100,7 @@ impl Kong<'_> {
         Ok(policy)
     }
 
-    /// Returns a policy for the tokens of this issuer, in the places that the plugin reads.
+    /// Returns a policy for the tokens of this issuer, with the same token sources as the plugin.
     fn token_policy(&mut self, issuer: &str, config: &Node, position: &SourcePosition) -> Value {
         let audience = self.audience.clone().unwrap_or_else(|| {
             let text = "access tokens need an audience, which Kong does not check: import again with `--audience NAME`. \

@@ -101,8 +101,7 @@ pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
 }
 
 impl<'k> Kong<'k> {
-    /// Applies the plugins of a route. Of several with the same name, the one for the fewest requests
-    /// runs.
+    /// Applies the plugins of a route. Of several with the same name, the most specific runs.
     pub(super) fn apply_plugins(&mut self, route: &'k Node, service: Option<&'k Node>, rule: &mut Rule) {
         let mut chosen: BTreeMap<&str, Plugin<'k>> = BTreeMap::new();
         let rank = |plugin: &Plugin<'_>| (plugin.route.is_some(), plugin.service.is_some());

@@ -13,7 +13,7 @@ use model::Kind;
 
 /// The time limit for a response, if a service has none, in milliseconds.
 const TIMEOUT_MS: u64 = 60_000;
-/// The longest time limit of Phalanx for connections and responses, in milliseconds.
+/// The maximum time limit of Phalanx for connections and responses, in milliseconds.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
 
 /// Returns the path of a service without trailing slash.

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{Nginx, Scope, reply, syntax::Directive, upstream::time};
 use crate::{Effect, rule::Rule, text};
 
-/// The largest body that nginx accepts by default.
+/// The maximum size of a body that nginx accepts by default.
 const BODY_MAX: &str = "1m";
 
 impl<'n> Nginx<'n> {

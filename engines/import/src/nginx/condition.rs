@@ -11,7 +11,7 @@ use crate::{
     text::literal,
 };
 
-/// What an `if` does to the rule that contains it.
+/// The effect of an `if` on the rule that contains it.
 enum Branch {
     /// Requests that fit one of the conditions, and the host if there is one, get another treatment.
     Other(Vec<Condition>, Option<String>),

@@ -14,10 +14,10 @@ const DEPTH_MAX: usize = 10;
 /// The maximum number of directives with all files together.
 const DIRECTIVES_MAX: usize = 500_000;
 
-/// The name of the directive that stays in place of a missing file with probably no checks.
+/// The directive that replaces a missing file which probably has no access checks.
 pub(super) const MISSING: &str = "missing include";
 
-/// What Debian has in `proxy_params`, in case the file is missing.
+/// Debian's default `proxy_params`, in case the file is missing.
 const PROXY_PARAMS: &str = "proxy_set_header Host $http_host;";
 
 /// Parses a config with all files that it includes. Missing files stay as a directive `include`.

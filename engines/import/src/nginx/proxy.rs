@@ -1,4 +1,4 @@
-//! What a location does with its requests.
+//! Translates the action of a location, such as `proxy_pass`.
 
 use serde_json::{Map, json};
 

@@ -10,9 +10,9 @@ use crate::{
     text::milliseconds,
 };
 
-/// The longest time limit of Phalanx for connections and responses, in milliseconds.
+/// The maximum time limit of Phalanx for connections and responses, in milliseconds.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
-/// The pause within a response that Phalanx allows by default, in milliseconds.
+/// The default idle timeout of Phalanx within a response, in milliseconds.
 const IDLE_MS: u64 = 300_000;
 
 /// Parses a time such as `30s`, `5m` or `1h 30m` to milliseconds. A number without a unit has seconds.

@@ -22,7 +22,7 @@ impl Output {
         }
     }
 
-    /// Counts a route that has no place in the document.
+    /// Counts a route that is left out of the document.
     pub(crate) fn skip(&mut self, position: &SourcePosition, name: &str, text: &str) {
         self.routes += 1;
         self.closed += 1;
@@ -135,7 +135,7 @@ fn resolve_https_redirect(rule: &mut Rule) {
     }
 }
 
-/// Returns all fields of a route that say what happens to its requests.
+/// Returns the fields of a route that define how it handles requests.
 fn forwarding(rule: &Rule) -> Map<String, Value> {
     let treatment = &rule.treatment;
     let mut fields = treatment.action.clone();

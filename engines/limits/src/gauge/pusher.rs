@@ -28,7 +28,7 @@ pub(crate) const FIRST_DIVISOR: u32 = 2;
 /// A node informs the others when it has used its equal part of the remainder, divided by this
 /// number.
 const PUSH_DIVISOR: u32 = 8;
-/// The number of pushes of a key that can follow each other immediately after a pause.
+/// The maximum burst of pushes for a key that was idle.
 const PUSH_BURST: u64 = 8;
 /// The time after a refused request for which a node reports that it needs more.
 const NEEDS_MORE_US: u64 = 150_000;
@@ -157,8 +157,8 @@ impl GaugePusher {
         }
     }
 
-    /// True if this node may report another new key. A node can use at most half of the free
-    /// places, so that one node cannot take them all.
+    /// True if this node may report another new key. A node can use at most half of the free slots,
+    /// so that one node cannot take them all.
     fn may_add_key(&self, node: u64) -> bool {
         self.keys_by_node.get(&node).copied().unwrap_or_default()
             < REPORTED_KEYS_MAX.saturating_sub(self.reports.len())

@@ -17,7 +17,7 @@ use crate::{
 
 /// The time constant for smoothing request rates, in microseconds.
 const RATE_TAU_US: f64 = 75_000.0;
-/// The number of pushes of a key that can follow each other immediately after a pause.
+/// The maximum burst of pushes for a key that was idle.
 const PUSH_BURST: u64 = 32;
 /// A key is dropped if no peer has reported it for this time. This is much longer than the interval
 /// between resends.
@@ -293,7 +293,7 @@ impl Pusher {
 
     /// Returns by how much the theoretical time of the next push lies in the future. The generic
     /// cell rate algorithm (ITU-T I.371) limits the average push rate, but allows several pushes in
-    /// a row after a pause: peers know least when a burst begins.
+    /// a row after an idle time: peers know least when a burst begins.
     fn push_backlog_us(&self, slot: &Slot, now: Tick) -> u64 {
         let push_backlog_us = Tick(self.local(slot).theoretical_push_at.load(Relaxed)).since_us(now);
         // A larger value is impossible unless the clock was set back.

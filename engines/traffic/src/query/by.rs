@@ -45,7 +45,7 @@ pub enum QueryError {
         by: String,
         /// The filter that is not possible.
         filter: &'static str,
-        /// What to ask for instead.
+        /// The suggested alternative.
         instead: &'static str,
     },
 }

@@ -145,7 +145,7 @@ impl Query {
         rows.collect()
     }
 
-    /// The figures of the route in the filter, or of all requests.
+    /// The statistics of the route in the filter, or of all requests.
     fn stats<'a>(&self, counts: &'a Counts) -> Option<&'a RequestStats> {
         match &self.route {
             Some(route) => counts.route(route),

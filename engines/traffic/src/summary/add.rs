@@ -4,7 +4,7 @@ use super::Summary;
 use crate::{Counts, stats::Sums};
 
 impl Counts {
-    /// Adds the figures of these routes, and nothing else.
+    /// Adds the statistics of these routes, and nothing else.
     pub fn add_routes(&mut self, summary: &Summary, is_wanted: impl Fn(&str) -> bool) {
         let Some(routes) = &summary.routes else { return };
         let codes = routes.stats.code_ids(&mut self.codes);

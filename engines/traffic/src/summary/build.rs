@@ -41,7 +41,7 @@ fn busiest<'a, K: Ord + Copy, T: Sums>(
     rows
 }
 
-/// Writes figures into columns.
+/// Writes statistics into columns.
 struct StatsWriter<'a> {
     columns: StatsColumns,
     names: &'a Names,

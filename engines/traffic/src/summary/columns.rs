@@ -14,7 +14,7 @@ use crate::{
     stats::{Caller, Sums, Target},
 };
 
-/// The longest name in a summary, in bytes. Sums keep the names of many summaries.
+/// The maximum length of a name in a summary, in bytes. Sums keep the names of many summaries.
 const TEXT_BYTES_MAX: u32 = 512;
 
 /// Splits a list with the values of all rows into a list for each row.
@@ -218,7 +218,7 @@ pub(crate) struct StatsRow<'a> {
 }
 
 impl StatsRow<'_> {
-    /// Adds the row to these figures. `codes` are the ids of the names of codes.
+    /// Adds the row to these statistics. `codes` are the ids of the names of codes.
     pub(crate) fn add_to(&self, stats: &mut RequestStats, codes: &[u32]) {
         stats.tally.merge(&self.tally);
         stats.durations.merge_counts(self.durations.0, self.durations.1);
@@ -255,7 +255,7 @@ impl StatsColumns {
     }
 }
 
-/// The part with the figures of all requests.
+/// The part with the statistics of all requests.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct TotalsPart {
     /// One row.
@@ -290,7 +290,7 @@ impl TotalsPart {
     }
 }
 
-/// The part with the figures of each route.
+/// The part with the statistics of each route.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Routes {
     #[prost(message, required, tag = "1")]
@@ -330,7 +330,7 @@ pub(crate) struct Callers {
 }
 
 impl Callers {
-    /// Returns the position of the route, the position of the consumer, and their figures, for a
+    /// Returns the position of the route, the position of the consumer, and their statistics, for a
     /// summary that ends at `to_s`.
     pub(crate) fn rows(&self, to_s: u64) -> impl Iterator<Item = (usize, usize, Caller)> {
         let routes = self.lengths.iter().enumerate().flat_map(|(at, length)| repeat_n(at, *length as usize));
@@ -349,7 +349,7 @@ impl Callers {
     }
 }
 
-/// The part with the figures of each target.
+/// The part with the statistics of each target.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Targets {
     #[prost(message, required, tag = "1")]

@@ -5,7 +5,7 @@ use prost::Message;
 use super::columns::Texts;
 use crate::{Frequent, Sampled};
 
-/// The most addresses in a summary, and the most paths.
+/// The maximum number of addresses in a summary, and also of paths.
 const NAMES_MAX: usize = 200;
 
 /// The columns for [`Sampled`].

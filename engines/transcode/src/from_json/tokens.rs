@@ -19,8 +19,8 @@ pub(crate) enum Token<'j> {
     Object,
 }
 
-/// The unread rest of a text whose syntax was checked. The iterator pauses with `None` at the end of each
-/// list and object. The name of a member is a token before its value.
+/// The unread rest of a text whose syntax was checked. The iterator returns `None` at the end of
+/// each list and object. The name of a member is a token before its value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tokens<'j>(&'j str);
 

@@ -7,7 +7,7 @@ use crate::{
     types::{Form, Message},
 };
 
-/// The longest location in an error, in characters.
+/// The maximum length of a location in an error, in characters.
 const LOCATION_MAX: usize = 100;
 
 /// Why a conversion has failed.

@@ -8,7 +8,7 @@ use crate::{
     yielding::{YieldPoints, yield_now},
 };
 
-/// The most bytes that are checked for UTF-8 without a pause.
+/// The maximum number of bytes that are checked for UTF-8 without yielding.
 const CHECKED_BYTES: usize = 8 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid JSON");
 
@@ -36,9 +36,9 @@ async fn check_utf8(text: &[u8]) -> Result<(), Unclear> {
     std::str::from_utf8(rest).map(drop).map_err(|_| INVALID)
 }
 
-/// Reads the values of documents that follow each other, and may have mistakes. Many parsers accept
-/// some mistakes, such as `NaN`, comments or single quotes. So after the first mistake, every text
-/// between two quotes is a value. Bytes that are not UTF-8 are kept, as in forms.
+/// Reads the values of concatenated documents that may have syntax errors. Many parsers accept
+/// `NaN`, comments or single quotes. So after the first error, all text between two quotes counts
+/// as a value. Bytes that are not UTF-8 are kept, as in forms.
 pub(super) async fn read_tolerantly(text: &[u8], arguments: &mut Arguments) -> Result<(), Unclear> {
     let mut reader = Reader::new(text);
     while reader.next_byte().is_some() {

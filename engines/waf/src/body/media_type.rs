@@ -6,7 +6,7 @@ use crate::unclear::Unclear;
 /// can hide.
 const CHARSETS: [&str; 6] = ["utf-8", "utf8", "us-ascii", "iso-8859-1", "iso-8859-15", "windows-1252"];
 
-/// The most parameters of a media type. Each one is compared with all earlier ones.
+/// The maximum number of parameters of a media type. Each one is compared with all earlier ones.
 const PARAMETERS_MAX: usize = 16;
 
 /// A media type with its parameters.
@@ -93,7 +93,7 @@ pub(super) fn check_charset(charset: &[u8]) -> Result<(), Unclear> {
     Err(Unclear::Unsupported("its charset is not UTF-8, ISO-8859-1, ISO-8859-15 or Windows-1252"))
 }
 
-/// Returns the value of a parameter, and what follows the `;` after it.
+/// Returns the value of a parameter, and the text after its `;`.
 fn parameter_value(text: &str) -> Option<(&str, &str)> {
     if let Some(quoted) = text.strip_prefix('"') {
         let (value, after) = quoted.split_once('"')?;

@@ -1,7 +1,7 @@
 //! Bodies with several parts (RFC 7578 and RFC 2046).
 //!
-//! Parsers tolerate different mistakes, and attackers hide values in the differences. So everything that
-//! browsers and HTTP libraries don't send is an error.
+//! Parsers tolerate different errors, and attackers hide values in the differences. So everything
+//! that browsers and HTTP libraries don't send is an error.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use memchr::memmem;
@@ -15,9 +15,10 @@ use crate::{
     yielding::YieldPoints,
 };
 
-/// The longest boundary.
+/// The maximum length of a boundary.
 const BOUNDARY_BYTES_MAX: usize = 70;
-/// The longest head of a part, in bytes. The name of the part is copied for each header.
+/// The maximum length of a head of a part, in bytes. The name of the part is copied for each
+/// header.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 const HEADER: Unclear = Unclear::Malformed("a part of its body has a malformed header");
 const TWO_NAMES: Unclear = Unclear::Malformed("a part of its body has two names");
@@ -52,7 +53,7 @@ pub(super) async fn read(
     }
 }
 
-/// What the headers of a part say.
+/// The parsed headers of a part.
 #[derive(Debug, Default)]
 struct PartHead {
     name: Option<String>,
@@ -182,7 +183,7 @@ fn common_name(file: &str, encoded: &str) -> Option<String> {
     (name == file || file == format!("=?utf-8?B?{}?=", STANDARD.encode(&name))).then_some(name)
 }
 
-/// Returns the value of a parameter, and what follows the `;` after it. Encoded values look like
+/// Returns the value of a parameter, and the text after its `;`. Encoded values look like
 /// `utf-8''a%20b`.
 fn parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
     let Some(quoted) = text.strip_prefix('"') else {

@@ -182,7 +182,7 @@ fn json_becomes_named_values() {
     assert_eq!(arguments("application/json", r#""\ud83d\u0041""#), "json=\u{fffd}A");
 }
 
-/// Returns how often reading a body pauses.
+/// Returns how often reading a body yields.
 fn pauses(content_type: &str, body: &[u8]) -> usize {
     let mut request = read(content_type, "").unwrap();
     let mut reading = pin!(request.read_body(body.to_vec()));
@@ -313,7 +313,7 @@ fn bodies_with_another_type_are_read_as_far_as_they_are_valid() {
     assert_eq!(hidden(br#" {"a": "<x>"}"#), "json.a=<x>");
     // Some applications stop reading after the first document.
     assert_eq!(hidden(b"{\"a\": \"b\"}\n[\"c\"] \"d\" {{ \xff"), "json.a=b|json.0=c|json=d");
-    // Others accept mistakes.
+    // Other parsers tolerate syntax errors.
     assert_eq!(
         hidden(br#"{"a": 1, "b": NaN /*"*/, "c": "1\nx"}"#),
         "json.a=1|json=b|json=: NaN /*|json=*/, |json=c|json=1\nx"

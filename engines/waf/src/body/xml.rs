@@ -21,24 +21,24 @@ use crate::{
     yielding::{YieldPoints, YieldingInput, yield_now},
 };
 
-/// The most texts and attributes of a document.
+/// The maximum number of texts and attributes of a document.
 const VALUES_MAX: usize = 20_000;
 /// The length from which a text is decoded and normalised in chunks, in bytes.
 const CHUNK_BYTES: usize = 2 << 10;
 /// In UTF-8, a document can be longer by this number of bytes, or by a quarter. Some steps can't
-/// pause, and must not take three times as long because of a charset.
+/// yield, and must not take three times as long because of a charset.
 const GROWTH_BYTES_MAX: usize = 64 << 10;
 const INVALID: Unclear = Unclear::Malformed("its body is not valid XML");
 const DEFINITION: Unclear = Unclear::Malformed("its body has a document type definition");
 const DECLARATION: Unclear = Unclear::Malformed("its body has a malformed XML declaration");
 const CHARSETS: Unclear = Unclear::Malformed("its body names another charset than its Content-Type");
 
-/// Reads the texts and attributes of a document. `charset` is that of `Content-Type`.
+/// Reads the texts and attributes of a document. `charset` is the parameter of `Content-Type`.
 pub(super) async fn read(raw: &[u8], charset: Option<&str>, body: &mut Body) -> Result<(), Unclear> {
     read_events(&decode(raw, charset).await?, false, body).await
 }
 
-/// Reads a body that may be XML or HTML, up to its first mistake. Parsers for XML stop there, too.
+/// Reads a body that may be XML or HTML, up to its first error. Parsers for XML stop there, too.
 pub(super) async fn read_tolerantly(raw: &[u8], body: &mut Body) -> Result<(), Unclear> {
     match async { read_events(&decode(raw, None).await?, true, body).await }.await {
         Err(INVALID) => Ok(()),
@@ -169,7 +169,7 @@ fn split_chunk(text: &str, has_references: bool) -> (&str, &str) {
     text.split_at(chunk.len() + usize::from(chunk.ends_with('\r') && rest.starts_with('\n')))
 }
 
-/// Normalises a text, or the value of an attribute with its references. Pauses between chunks.
+/// Normalises a text, or the value of an attribute with its references. Yields between chunks.
 async fn append_normalized(text: &str, is_attribute: bool, output: &mut String) -> Result<(), Unclear> {
     let mut rest = text;
     loop {

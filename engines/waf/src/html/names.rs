@@ -71,11 +71,11 @@ const ADDRESSES: [&[u8]; 16] = [
 /// The beginnings of addresses that run scripts, or that hide a document.
 const SCHEMES: [&[u8]; 4] = [b"data", b"java", b"vbscript", b"view-source"];
 
-/// The most parts between the zeros of a name that are looked up. This can't pause, so a name with
-/// more parts counts as an attack.
+/// The maximum number of parts between the zeros of a name that are looked up. This can't yield, so
+/// a name with more parts counts as an attack.
 const NAME_PARTS_MAX: usize = 1_000;
 
-/// What an attribute can do.
+/// The danger of an attribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     /// Its value can't run a script.
@@ -136,7 +136,7 @@ pub(super) fn is_dangerous_element(name: &[u8]) -> bool {
     name.get().starts_with(b"svg") || name.get().starts_with(b"xsl") || name.is_any(&ELEMENTS)
 }
 
-/// Returns what an attribute of this name can do.
+/// Classifies an attribute by its name.
 pub(super) fn effect(name: &[u8]) -> Effect {
     let effect = effect_of(name);
     if effect != Effect::None || memchr::memchr(0, name).is_none() {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use memchr::{memchr, memmem};
 
-/// Where in a page a value stands.
+/// The HTML context into which an application inserts a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Context {
     /// Between tags.
@@ -13,7 +13,7 @@ pub(super) enum Context {
     Attribute(u8),
 }
 
-/// A part of a page, with its place in the value.
+/// A part of a page, with its offset in the value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Part {
     /// The name of an element.
@@ -38,7 +38,7 @@ enum State {
     Value(u8),
 }
 
-/// A place in a value, with the state of the reader.
+/// An offset in a value, with the state of the reader.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Position {
     pub at: usize,
@@ -50,7 +50,7 @@ impl Position {
     pub(super) fn new(context: Context) -> Self {
         let state = match context {
             Context::Text => State::Text,
-            // What follows the value may be another attribute, and so may the value.
+            // The value itself, or the text after it, may begin another attribute.
             Context::Attribute(0) => State::Attribute,
             Context::Attribute(quote) => State::Value(quote),
         };
@@ -130,7 +130,7 @@ impl<'a> Parts<'a> {
         self.take(|byte| !is_space(byte) && byte != 0);
     }
 
-    /// Reads what follows `<`.
+    /// Reads the markup after `<`.
     fn markup(&mut self) -> Option<Part> {
         match self.byte()? {
             b'!' => {
@@ -167,7 +167,7 @@ impl<'a> Parts<'a> {
         Some(Part::Element(name))
     }
 
-    /// Reads what follows `<!`.
+    /// Reads the declaration after `<!`.
     fn declaration(&mut self) -> Option<Part> {
         let rest = self.rest();
         if rest.get(..7).is_some_and(|name| name.eq_ignore_ascii_case(b"doctype")) {

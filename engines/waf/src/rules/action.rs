@@ -9,7 +9,7 @@ use super::{
     transform::Transform,
 };
 
-/// The most transformations in a list of actions.
+/// The maximum number of transformations in a list of actions.
 const TRANSFORMS_MAX: usize = 32;
 
 #[derive(Debug, Clone, Default)]

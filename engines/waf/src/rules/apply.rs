@@ -132,7 +132,7 @@ impl Run<'_> {
     /// Returns a text with the values of its macros.
     pub(super) fn render<'t>(&mut self, template: &'t Template) -> Cow<'t, [u8]> {
         template.render(|target, output| {
-            // Actions can't pause, and each can double a variable.
+            // Actions can't yield, and each can double a variable.
             if !self.state.texts.work.is_exhausted() {
                 let before = output.len();
                 self.append(target, output);

@@ -7,7 +7,7 @@ use std::{
 
 use super::problem::Problem;
 
-/// The largest archive, unpacked.
+/// The maximum size of an archive, unpacked.
 pub const UNPACKED_MAX: u64 = 16 * 1024 * 1024;
 
 /// The files of a rule set, by their names without folders of the archive: `rules/sql.conf`.

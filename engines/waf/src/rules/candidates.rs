@@ -30,7 +30,7 @@ pub(super) struct Candidate {
 }
 
 /// The values of a target that rules have computed, or the number of its values. Collecting them
-/// can pause.
+/// can yield.
 #[derive(Debug, Default)]
 pub(super) struct Derived {
     candidates: SmallVec<[Candidate; 1]>,
@@ -67,8 +67,8 @@ impl Run<'_> {
         Some(Candidate { variable, name, text, list: Some(list), origin })
     }
 
-    /// Returns the values of a target that rules have computed, or the number of its values. After
-    /// a pause, call it again with the same `derived`.
+    /// Returns the values of a target that rules have computed, or the number of its values. If it
+    /// yields, call it again with the same `derived`.
     pub(super) fn derive<'d>(
         &mut self,
         link: &Link,

@@ -5,11 +5,11 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::{budget::Budget, bytes::ByteSet, operator::Operator, operator::TextTest};
 
-/// The most alternatives that are followed as whole texts.
+/// The maximum number of alternatives that are followed as whole texts.
 const ALTERNATIVES_MAX: usize = 800;
-/// The largest class that is followed as alternatives.
+/// The maximum size of a class that is followed as alternatives.
 const CLASS_MAX: usize = 12;
-/// The most alternatives of an optional part, such as `(?:a|b)?`.
+/// The maximum number of alternatives of an optional part, such as `(?:a|b)?`.
 const OPTIONAL_MAX: usize = 4;
 /// Shorter texts occur everywhere. Of them, one byte is checked.
 const LITERAL_MIN: usize = 3;
@@ -18,13 +18,13 @@ const USELESS_MIN: u32 = 700_000;
 /// Bytes are called signs if at most this many of a million usual texts have one.
 const SIGNS_MAX: u32 = 59_000;
 
-/// What a text must contain. Literals are in lower case, and their case is ignored.
+/// A necessary condition for a match. Literals are in lower case, and their case is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Condition {
     /// Nothing is known.
     Always,
     Literal(Vec<u8>),
-    /// One of these bytes.
+    /// Any byte of this set.
     Byte(ByteSet),
     All(Vec<Condition>),
     Any(Vec<Condition>),
@@ -33,10 +33,10 @@ pub(super) enum Condition {
 /// The possible matches of a part of a pattern.
 #[derive(Clone)]
 enum Matches {
-    /// Each match is one of these texts, in lower case, or has one of these bytes.
+    /// Each match equals a listed text, in lower case, or contains a byte of the set.
     ///
-    /// Patterns against shell commands allow signs between any two letters, as in `w"h"o`. So a
-    /// match is `who`, or has one of these signs.
+    /// Patterns against shell commands allow punctuation between any two letters, as in `w"h"o`. So
+    /// a match is `who`, or contains such punctuation.
     Texts(Vec<Vec<u8>>, ByteSet),
     /// More than are worth listing. Each meets the condition.
     Many(Condition),

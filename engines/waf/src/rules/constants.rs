@@ -13,12 +13,13 @@ use super::{
     template::Template,
 };
 
-/// The longest value that is computed before any request. Rules can double a value again and again.
+/// The maximum length of a value that is computed before any request. Rules can double a value
+/// again and again.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The cost of compiling a regex for a known value.
 const REGEX_COST: usize = 256 << 10;
 
-/// What is known of a TX variable.
+/// The compile-time knowledge about a TX variable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TxValue {
     Absent,
@@ -184,7 +185,8 @@ impl Constants {
         values.into_iter().try_fold(false, |any, value| Some(any | is_match(value)?))
     }
 
-    /// Notes an effect that each request has. Returns `false` if requests must still run it.
+    /// Records an effect that applies to every request. Returns `false` if it must still run for
+    /// each request.
     pub(super) fn apply(&mut self, effect: &Effect) -> bool {
         match effect {
             Effect::Variable { name: VariableName::Fixed(id), change } => {
@@ -248,7 +250,7 @@ impl Constants {
         }
     }
 
-    /// Notes an effect that only some requests have.
+    /// Records an effect that applies only to some requests.
     pub(super) fn forget(&mut self, effect: &Effect) {
         let Effect::Variable { name, .. } = effect else { return };
         match name {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::work::{Work, Yielded};
 
-/// The most conditions of a program. Rules beyond are always run.
+/// The maximum number of conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
 const WORDS: usize = 8;
 /// The time for checking a part of a condition, and for noting a literal in a group, in

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-/// The most findings that are kept for a request. All count for its score.
+/// The maximum number of findings that are kept for a request. All count for its score.
 pub const FINDINGS_MAX: usize = 100;
-/// The most bytes that are kept of a value.
+/// The maximum number of bytes that are kept of a value.
 pub const VALUE_MAX: usize = 200;
 
 /// A rule that matched a value.

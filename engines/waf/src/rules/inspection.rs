@@ -58,7 +58,7 @@ impl Inspection {
         scratch.prepare(&self.program);
         let State { survey, values, texts, .. } = &mut self.state;
         texts.work.begin_turn(work);
-        // If adding pauses, the loop below returns `More` or `TooMuch`.
+        // If adding yields, the loop below returns `More` or `TooMuch`.
         if values.is_adding() && values.advance(request, texts).is_ok() {
             survey.prepare(values.len(), &self.program.filter);
         }

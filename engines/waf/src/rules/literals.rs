@@ -1,16 +1,16 @@
 //! Searches thousands of literals at once. Their case is ignored.
 //!
-//! Two tables of hashes tell at which few places of a text a literal may begin. A trie then finds
-//! the literals that begin there. An Aho-Corasick automaton would look at each byte only once, but
-//! with thousands of literals it needs 6 to 15 ns for a byte, and the hashes less than 2.
+//! Two tables of hashes find the few offsets in a text at which a literal may begin. A trie then
+//! finds the literals that begin there. An Aho-Corasick automaton would look at each byte only
+//! once, but with thousands of literals it needs 6 to 15 ns for a byte, and the hashes less than 2.
 
 use aho_corasick::{Anchored, BuildError, automaton::Automaton, nfa::contiguous::NFA};
 
 use super::bytes::{ByteSet, bits};
 use crate::work::{Work, Yielded};
 
-/// The time for a place in each of the two tables, for entering the trie, and for a byte in the
-/// trie, in nanoseconds.
+/// The time for looking up an offset in each of the two tables, for entering the trie, and for a
+/// byte in the trie, in nanoseconds.
 const PLACE_COST: usize = 1;
 const CANDIDATE_COST: usize = 6;
 const TRIE_COST: usize = 20;
@@ -21,9 +21,9 @@ const PREFIXES: [usize; 3] = [3, 4, 6];
 /// The bits of an index into a table.
 const HASH_BITS: u32 = 15;
 const TABLE_BYTES: usize = 1 << HASH_BITS;
-/// The number of places that are hashed before any of them is looked up in the trie.
+/// The number of offsets that are hashed before any of them is looked up in the trie.
 const BLOCK: usize = 32;
-/// The number of bytes that are read at each place.
+/// The number of bytes that are read at each offset.
 const WINDOW: usize = size_of::<u64>();
 
 /// A compiled list of literals.
@@ -74,8 +74,8 @@ impl Literals {
     }
 
     /// Calls `visit` for the literals that begin at `position` or later, in the order of their
-    /// starts, until it returns true. After a pause, `position` is the place at which the search
-    /// must continue.
+    /// starts, until it returns true. If the search yields, `position` is the offset at which it
+    /// resumes.
     #[inline]
     pub(super) fn search(
         &self,
@@ -98,7 +98,7 @@ impl Literals {
         Ok(())
     }
 
-    /// Returns a bit for each of the first [`BLOCK`] places at which a literal may begin.
+    /// Returns a bit for each of the first [`BLOCK`] offsets at which a literal may begin.
     fn places(&self, text: &[u8], work: &mut Work) -> u64 {
         let copy;
         let block = match text.first_chunk() {
@@ -136,7 +136,7 @@ impl Literals {
         places
     }
 
-    /// Visits the literals that begin at this place. Returns true if `visit` has ended the search.
+    /// Visits the literals that begin at this offset. Returns true if `visit` has ended the search.
     fn follow(
         &self,
         text: &[u8],

@@ -4,7 +4,7 @@ use ahash::AHashMap;
 
 use super::problem::Problem;
 
-/// The most regular expressions that select names, as in `ARGS:/^a.b/`.
+/// The maximum number of regular expressions that select names, as in `ARGS:/^a.b/`.
 const REGEXES_MAX: usize = 2_000;
 
 /// The number of a TX variable. `TX:0` to `TX:9` have the numbers 0 to 9.

@@ -41,7 +41,7 @@ pub(super) enum Operator {
     Always,
 }
 
-/// The place at which an operator has paused.
+/// The position at which an operator resumes after yielding.
 #[derive(Debug, Default)]
 pub(super) struct OperatorPosition {
     phrases: usize,
@@ -147,7 +147,7 @@ impl Operator {
             .unwrap_or_default()
     }
 
-    /// As [`find`](Self::find), but can pause. Call it again with the same value and position then.
+    /// As [`find`](Self::find), but can yield. Call it again with the same value and position then.
     pub(super) fn advance(
         &self,
         value: &[u8],
@@ -168,7 +168,7 @@ impl Operator {
         Ok(found)
     }
 
-    /// Runs the operators that are too fast to need a pause.
+    /// Runs the operators that are fast enough to never yield.
     fn find_at_once(&self, value: &[u8], parameter: &[u8]) -> Option<Range<usize>> {
         let is_match = match self {
             Self::Regex(_) | Self::Phrases(_) | Self::Sql | Self::Script => false,
@@ -232,7 +232,7 @@ pub(super) fn number(text: &[u8]) -> i64 {
     if is_negative { -number } else { number }
 }
 
-/// Returns the place of a `%` without two hexadecimal digits.
+/// Returns the offset of a `%` without two hexadecimal digits.
 fn find_wrong_escape(value: &[u8]) -> Option<usize> {
     memchr::memchr_iter(b'%', value).find(|at| {
         let digits = value.get(at + 1..at + 3);

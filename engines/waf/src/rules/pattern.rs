@@ -8,7 +8,8 @@ use regex_syntax::hir::Hir;
 use super::problem::Problem;
 use crate::target::REGEX_LEVELS_MAX;
 
-/// The most memory for a regex for names, and for one for values that are known before any request.
+/// The maximum memory for a regex for names, and for one for values that are known before any
+/// request.
 const NAME_REGEX_BYTES_MAX: usize = 32 << 10;
 const VALUE_REGEX_BYTES_MAX: usize = 10 << 20;
 

@@ -49,8 +49,8 @@ impl Phrases {
         Ok(Self { phrases, searcher })
     }
 
-    /// Returns the phrase that ends first in a value, as ModSecurity does. After a pause,
-    /// `position` is the place at which to continue.
+    /// Returns the phrase that ends first in a value, as ModSecurity does. If the search yields,
+    /// `position` is the offset at which it resumes.
     pub(super) fn find(
         &self,
         value: &[u8],

@@ -1,4 +1,4 @@
-//! Mistakes in rule files.
+//! Errors in rule files.
 
 use std::{fmt, sync::Arc};
 
@@ -17,14 +17,14 @@ impl fmt::Display for SourceLocation {
     }
 }
 
-/// A mistake in a rule set, with its place if it has one.
+/// An error in a rule set, with its location if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// `None` if the problem is not in one line.
     pub location: Option<SourceLocation>,
     /// The id of the rule, if it can be left out.
     pub rule: Option<u32>,
-    /// Says what is wrong, and what to do.
+    /// The error, and how to fix it.
     pub message: String,
     /// True if the rule set works without the rule, and the rule is only not supported.
     pub is_unsupported: bool,

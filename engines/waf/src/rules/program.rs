@@ -32,7 +32,7 @@ pub struct Settings {
     /// Rules whose decision the gateway makes: it allows the methods that a route matches, and all media
     /// types.
     pub ignored_rules: Vec<u32>,
-    /// TX variables that replace those of the rule set.
+    /// TX variables that override the defaults of the rule set.
     pub variables: Vec<(String, String)>,
     /// Leaves out rules that are not supported, instead of refusing the rule set.
     pub skips_unsupported: bool,

@@ -32,7 +32,7 @@ impl Phase {
         [Self::Head, Self::Body, Self::ResponseHead, Self::ResponseBody, Self::End];
 }
 
-/// What happens to a request for which a rule matches.
+/// The disruptive action of a matching rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Decision {
     Pass,

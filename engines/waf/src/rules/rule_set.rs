@@ -26,7 +26,7 @@ pub struct RuleSet {
 #[derive(Debug, Clone)]
 pub(super) enum Item {
     Rule(Arc<Rule>),
-    /// A place to which `skipAfter` leads.
+    /// A jump target for `skipAfter`.
     Marker(String),
 }
 
@@ -61,8 +61,8 @@ impl RuleSet {
     ///
     /// # Errors
     ///
-    /// All mistakes in the files, each with its file and line. Rules that are not supported are no
-    /// mistakes yet, since the configuration may have switched them off.
+    /// All errors in the files, each with its file and line. Unsupported rules are not errors yet,
+    /// since the config may disable them.
     pub fn parse(files: &Files) -> Result<Self, Vec<Problem>> {
         let mut parser = Parser {
             files,

@@ -88,8 +88,8 @@ pub(super) struct State {
     position: Position,
 }
 
-/// The place at which the current rule has paused. Each loop saves its index here when it pauses,
-/// and takes it back when it continues.
+/// The position at which the current rule has yielded. Each loop saves its index here, and restores
+/// it when the rule resumes.
 #[derive(Debug, Default)]
 struct Position {
     link: Option<usize>,
@@ -102,8 +102,8 @@ struct Position {
     list: usize,
     derived: Option<Box<Derived>>,
     value: usize,
-    /// The value, once its name was compared. Long names must not be compared again after each
-    /// pause.
+    /// The value, once its name was compared. Long names must not be compared again each time the
+    /// rule resumes.
     candidate: Option<Candidate>,
     /// True if no exception excludes the value.
     is_included: bool,
@@ -115,7 +115,7 @@ struct Position {
 
 /// A link that runs.
 struct Comparison<'a> {
-    /// Its place in the chain.
+    /// The index of this link in its chain.
     number: usize,
     link: &'a Link,
     /// The parameter of its operator, with the values of its macros.
@@ -137,7 +137,7 @@ impl State {
         self.position.link.is_some()
     }
 
-    /// Drops a rule that has paused.
+    /// Drops a rule that has yielded.
     pub(super) fn abandon_rule(&mut self) {
         self.position = Position::default();
     }
@@ -158,7 +158,7 @@ pub(super) struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Runs the rule, or continues it after a pause. Returns true if all of its links match.
+    /// Runs the rule, or resumes it. Returns true if all of its links match.
     pub(super) fn run(&mut self) -> Result<bool, Yielded> {
         let rule = &self.step.rule;
         let first = match self.state.position.link.take() {
@@ -281,12 +281,12 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Transforms and compares a value. Transformations are remembered, so they cost nothing after
-    /// a pause.
+    /// Transforms and compares a value. Transformations are cached, so resuming does not repeat
+    /// them.
     fn compare(&mut self, comparison: &Comparison<'_>, candidate: Candidate) -> Result<(), Yielded> {
         let (link, mut text) = (comparison.link, candidate.text);
-        // A text can turn out to be unchanged just before a pause. The next value must still begin
-        // at 0.
+        // A text can turn out to be unchanged just before the rule yields. The next value must
+        // still begin at 0.
         let tested = take(&mut self.state.position.tested);
         if !self.state.texts.changed_by(text).intersects(link.transform_set) {
             return self.test(comparison, candidate, text);
@@ -362,7 +362,7 @@ impl Run<'_> {
         Ok(found)
     }
 
-    /// Notes a match, and runs its effects.
+    /// Records a match, and runs its effects.
     fn succeed(&mut self, comparison: &Comparison<'_>, found: Option<(Match, &Groups)>) {
         let Comparison { number, link, .. } = *comparison;
         self.state.position.has_match = true;

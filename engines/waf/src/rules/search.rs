@@ -1,9 +1,9 @@
-//! Searches by regular expressions that can pause after any byte, and that count their work (ADR
+//! Searches by regular expressions that can yield after any byte, and that count their work (ADR
 //! 0070).
 //!
 //! A search has up to three stages. A [`Scan`] finds the end of the first match, a second one goes
-//! back to its start, and a [`GroupSearch`] finds its groups. The results are those of the crate
-//! `regex`.
+//! back to its start, and a [`GroupSearch`] finds its groups. The `regex` crate gives the same
+//! results.
 
 mod automaton;
 mod groups;
@@ -24,10 +24,10 @@ pub(super) use self::{groups::Groups, table::Tables};
 use super::problem::Problem;
 use crate::work::{Work, Yielded};
 
-/// The most memory for the NFA of one regular expression, in bytes.
+/// The maximum memory for the NFA of one regular expression, in bytes.
 pub(super) const NFA_BYTES_MAX: usize = 10 << 20;
 
-/// What a rule needs to know about a match.
+/// The parts of a match that a rule needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detail {
     /// Only whether there is one. The range of the result has no meaning.
@@ -82,7 +82,7 @@ impl Regex {
         self.backward.iter().chain([&self.forward]).map(|automaton| automaton.nfa.memory_usage()).sum()
     }
 
-    /// Searches a text. If the search pauses, `paused` keeps it for the next call, which must have
+    /// Searches a text. If the search yields, `paused` keeps it for the next call, which must have
     /// the same text.
     #[inline]
     pub(super) fn find(

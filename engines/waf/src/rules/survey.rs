@@ -74,7 +74,7 @@ impl Survey {
         if values >= CACHED_VALUES_MIN {
             self.recent.get_or_insert_default();
         }
-        // If a value has paused, the new texts are behind its transformations.
+        // If a value has yielded, the new texts are behind its transformations.
         self.current.mark = None;
     }
 
@@ -99,7 +99,7 @@ impl Survey {
         None
     }
 
-    /// Adds the next value. After a pause, call it again with the same value.
+    /// Adds the next value. If it yields, call it again with the same value.
     pub(super) fn add(
         &mut self,
         value: Value,
@@ -236,7 +236,7 @@ impl ValueSurvey {
         if let (Some(mark), Some(text)) = (self.mark.take(), self.text.take()) {
             texts.drop_since(mark, text);
         }
-        // The cache of another thread can end a value that has paused.
+        // The cache of another thread can end a value that has yielded.
         texts.abandon();
         self.unchecked.clear();
         (self.next_sequence, self.searched, self.met) = (0, None, Bits::default());

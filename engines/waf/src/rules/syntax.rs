@@ -7,8 +7,8 @@ use super::{
     problem::{Problem, SourceLocation},
 };
 
-/// The longest directive, with its continued lines. Parsing a regular expression takes some 200 times its
-/// size.
+/// The maximum length of a directive, with its continued lines. Parsing a regular expression takes
+/// some 200 times its size.
 const DIRECTIVE_BYTES_MAX: usize = 128 << 10;
 /// The cost of a directive, and of each of its bytes.
 const DIRECTIVE_COST: usize = 4 << 10;

@@ -11,7 +11,7 @@ use crate::work::Work;
 const NAME_COST: usize = 4;
 const SEARCH_COST: usize = 3;
 const REWRITING_COST: usize = 8;
-/// The longest name that is also compared in the form of other engines, in bytes.
+/// The maximum length of a name that is also compared in the form of other engines, in bytes.
 const REWRITTEN_BYTES_MAX: usize = 4 << 10;
 
 /// A list of values of a request. Some variables of rules are several lists.
@@ -55,7 +55,7 @@ impl List {
     pub(super) const COUNT: usize = Self::ResponseBody as usize + 1;
 }
 
-/// Where the values of a variable come from.
+/// The source of a variable's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Request(&'static [List]),

@@ -21,7 +21,7 @@ fn field(name: &str, value: &str) -> Field {
     Field { name: name.into(), value: value.into() }
 }
 
-/// A request with a value in each place.
+/// A request with a value in each part.
 fn request() -> Request {
     Request {
         id: "4d1f-7".to_owned(),

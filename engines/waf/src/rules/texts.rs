@@ -18,7 +18,7 @@ const STORING_COST: usize = 40;
 const BYTE_COST: usize = 1;
 /// The least time for a text, including the rule that reads it.
 const TEXT_COST_MIN: usize = 90;
-/// The most bytes of a text that are stored without a pause.
+/// The maximum number of bytes of a text that are stored without yielding.
 pub(super) const STORED_BYTES_MAX: usize = 8 << 10;
 /// The time for noting a [`ValueContent::Short`], in nanoseconds.
 const SHORT_COST: usize = 20;
@@ -124,9 +124,10 @@ pub(super) struct Texts {
     conditions: Vec<Bits>,
     /// The latest transformation.
     conversion: Conversion,
-    /// The transformation that has paused, and its input.
+    /// The transformation that has yielded, and its input.
     paused_transform: Option<(TextId, Transform)>,
-    /// The stored beginning of a text and its set of bytes, if [`insert`](Self::insert) has paused.
+    /// The stored beginning of a text and its set of bytes, if [`insert`](Self::insert) has
+    /// yielded.
     paused_insert: Option<(Span, ByteSet)>,
     pub work: Work,
 }
@@ -192,7 +193,7 @@ impl Texts {
         Span { start: at(range.start), end: at(range.end) }
     }
 
-    /// Stores and adds a text. After a pause, call it again before anything else is stored.
+    /// Stores and adds a text. If it yields, call it again before anything else is stored.
     #[inline]
     pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Yielded> {
         let (mut span, mut bytes) =
@@ -207,7 +208,7 @@ impl Texts {
         Ok(self.push(span, bytes))
     }
 
-    /// Forgets a transformation or text that has paused.
+    /// Forgets a transformation or text that has yielded.
     pub(super) fn abandon(&mut self) {
         (self.paused_transform, self.paused_insert) = (None, None);
     }
@@ -272,7 +273,7 @@ impl Texts {
         self.texts.get(id.0 as usize).map_or(Span::default(), |text| text.span)
     }
 
-    /// Returns the transformation of a text. After a pause, call it again to continue.
+    /// Returns the transformation of a text. If it yields, call it again to continue.
     #[inline]
     pub(super) fn transform(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
         let Some(text) = self.texts.get(id.0 as usize) else { return Ok(id) };
@@ -326,7 +327,7 @@ impl Texts {
         Ok(result)
     }
 
-    /// Applies several transformations. After a pause, finished transformations cost nothing.
+    /// Applies several transformations. Resuming does not repeat the finished ones.
     #[inline]
     pub(super) fn transform_all(
         &mut self,

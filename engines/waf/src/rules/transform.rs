@@ -1,7 +1,7 @@
 //! Transformations of values before they are compared: `t:urlDecodeUni,t:lowercase`.
 //!
 //! The results are the same as in ModSecurity 2, for which the Core Rule Set is written. Most
-//! transformations read a long value in chunks, so that an inspection can pause between chunks.
+//! transformations read a long value in chunks, so that an inspection can yield between chunks.
 
 mod decode;
 mod escape;

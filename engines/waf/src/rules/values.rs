@@ -19,7 +19,7 @@ use crate::{
 /// nanoseconds.
 const SEGMENT_COST: usize = 20;
 const NAME_BYTE_COST: usize = 4;
-/// The longest name whose indexes are removed, in bytes.
+/// The maximum length of a name whose indexes are removed, in bytes.
 const SHORTENED_BYTES_MAX: usize = 16 << 10;
 /// The number of values from which further short ones are stored compactly.
 const COMPACT_VALUES_MIN: usize = 512;
@@ -193,7 +193,7 @@ impl Adder<'_> {
         self.add_named(b"", value)
     }
 
-    /// Adds a value without a pause, after which it would have to be computed again.
+    /// Adds a value without yielding, because the value would then have to be computed again.
     fn add_computed(&mut self, value: &[u8]) -> Result<(), Yielded> {
         self.texts.work.check()?;
         let value = self.texts.store(value);
@@ -235,7 +235,7 @@ impl Adder<'_> {
         Ok(())
     }
 
-    /// Adds the arguments of the body. Only long values are copied, since that can pause.
+    /// Adds the arguments of the body. Only long values are copied, since that can yield.
     fn add_arguments(&mut self, fields: &Fields) -> Result<(), Yielded> {
         self.texts.share_arguments(fields.bytes().clone());
         while let Some((name, value)) = fields.ranges(self.values.read) {
@@ -338,7 +338,7 @@ struct ShortNames {
 }
 
 impl ShortNames {
-    /// Returns `None` if the name has no index, or is too long to read without a pause.
+    /// Returns `None` if the name has no index, or is too long to read without yielding.
     fn shorten(&mut self, name: &[u8], work: &mut Work) -> Option<&[u8]> {
         if !name.starts_with(b"json.") || name.len() > SHORTENED_BYTES_MAX {
             return None;

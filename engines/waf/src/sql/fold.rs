@@ -1,7 +1,7 @@
 //! Reduces the tokens of a value to the few that show an attack.
 //!
-//! `1 + 2 * 3` is a number, and `a, b, c` a name: what an attacker can repeat at will must not hide
-//! the rest. The rules are those of libinjection, since its fingerprints only fit them.
+//! `1 + 2 * 3` is a number, and `a, b, c` a name: padding that an attacker can repeat must not hide
+//! the rest. The rules come from libinjection, since its fingerprints only fit them.
 
 use super::{
     lexer::{Context, Lexer},
@@ -17,7 +17,7 @@ const BYTE_COST: usize = 3;
 const DOT_COST: usize = 20;
 /// The time for trying the rules for a pair or a triple.
 const RULES_COST: usize = 20;
-/// The most tokens of a fingerprint.
+/// The maximum number of tokens of a fingerprint.
 pub(super) const TOKENS_MAX: usize = 5;
 
 /// Names that are functions if a parenthesis follows.
@@ -45,7 +45,7 @@ pub(super) struct Folded<'a> {
     pub(super) depends_on_database: bool,
 }
 
-/// What follows after a rule was tried.
+/// The next step after a rule was tried.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     /// The rule has changed something: try all rules again.
@@ -67,7 +67,7 @@ enum Stage {
     Triple,
 }
 
-/// Reads and reduces a value. It can pause before any token.
+/// Reads and reduces a value. It can yield before any token.
 #[derive(Debug)]
 pub(super) struct Fold<'a> {
     stage: Stage,
@@ -82,7 +82,7 @@ pub(super) struct Fold<'a> {
     is_at_end: bool,
 }
 
-/// A [`Fold`] that has paused. It does not borrow the value.
+/// A [`Fold`] that has yielded. It does not borrow the value.
 #[derive(Debug)]
 pub(super) struct SuspendedFold {
     fold: Fold<'static>,
@@ -220,7 +220,7 @@ impl<'a> Fold<'a> {
         Ok(self.len >= self.done + wanted)
     }
 
-    /// Reduces five tokens of a harmless expression, so that what follows is seen.
+    /// Reduces five tokens of a harmless expression, so that the following tokens are inspected.
     fn drop_expression(&mut self) {
         use Kind::{Close, Comma, Number, Open, Operator, Word};
         let [first, second, third, fourth, fifth, ..] = &self.tokens;

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::byte_table::byte_table;
 
-/// Where a value stands in a statement, and the database that reads it.
+/// The quoting context of a value in a statement, and the SQL dialect.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Context {
     /// The quote before the value. 0 if there is none.
@@ -34,7 +34,7 @@ impl<'a> Lexer<'a> {
         Self { value, context, at: 0, depends_on_database: false, count: 0 }
     }
 
-    /// Returns a lexer that continues at the same place, with the value from other memory.
+    /// Returns a lexer that resumes at the same offset, in another copy of the value.
     pub(super) fn with_value<'b>(&self, value: &'b [u8]) -> Lexer<'b> {
         let Self { context, at, depends_on_database, count, .. } = *self;
         Lexer { value, context, at, depends_on_database, count }
@@ -343,12 +343,12 @@ impl<'a> Lexer<'a> {
     }
 }
 
-/// Returns the place of two bytes. For short texts, this is faster than a general search.
+/// Returns the offset of a pair of bytes. For short texts, this is faster than a general search.
 fn find_pair(text: &[u8], [first, second]: [u8; 2]) -> Option<usize> {
     memchr_iter(first, text).find(|at| text.get(at + 1) == Some(&second))
 }
 
-/// True for spaces of SQL, among them the one of Latin-1.
+/// True for white space in SQL, including the no-break space of Latin-1.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | 9..=13 | 0 | 0xa0)
 }

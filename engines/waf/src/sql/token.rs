@@ -1,10 +1,10 @@
 //! The tokens of SQL.
 
-/// What a token is. The value of each kind is its letter in fingerprints.
+/// The kind of a token. The value of each kind is its letter in fingerprints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub(super) enum Kind {
-    /// The place of a token that does not exist.
+    /// A placeholder for a missing token.
     #[default]
     None = 0,
     Keyword = b'k',
@@ -62,14 +62,14 @@ impl Kind {
     }
 }
 
-/// The longest text that a token keeps.
+/// The maximum length of a text that a token keeps.
 pub(super) const TEXT_MAX: usize = 31;
 
 /// A token of a value. It is small, since folding moves tokens often.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Token<'a> {
     pub(super) kind: Kind,
-    /// Where the token begins and ends in the value.
+    /// The offsets of the token in the value.
     pub(super) start: usize,
     pub(super) end: usize,
     /// The quote before a text. 0 if the value begins within the text.
@@ -113,7 +113,7 @@ impl<'a> Token<'a> {
         self.text().eq_ignore_ascii_case(word.as_bytes())
     }
 
-    /// True if the text is one of these words, in any case.
+    /// True if the text equals any listed word, ignoring case.
     pub(super) fn is_any(&self, words: &[&str]) -> bool {
         words.iter().any(|word| self.is_word(word))
     }

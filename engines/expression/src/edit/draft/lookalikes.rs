@@ -1,4 +1,4 @@
-//! Removes the members that a target can take for those that an edit changes.
+//! Removes the members that a target could confuse with an edited member.
 
 use std::borrow::Cow;
 

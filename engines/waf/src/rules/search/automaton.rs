@@ -7,7 +7,7 @@ use regex_automata::{
 
 use crate::rules::{bytes::ByteSet, pattern::is_word};
 
-/// What `^`, `$` and `\b` must know about the byte before a position.
+/// The class of the byte before a position, for `^`, `$` and `\b`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PreviousByte {
     /// The text begins here.
@@ -30,7 +30,7 @@ impl PreviousByte {
     }
 }
 
-/// An NFA, with the classes of bytes that it doesn't tell apart.
+/// An NFA with its byte equivalence classes.
 #[derive(Debug)]
 pub(super) struct Automaton {
     pub nfa: NFA,

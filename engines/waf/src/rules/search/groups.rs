@@ -13,9 +13,9 @@ use super::{FirstMatch, automaton::follow};
 use crate::rules::names::CAPTURES;
 use crate::work::{Work, Yielded};
 
-/// The longest match in which groups are searched, in bytes.
+/// The maximum length of a match in which groups are searched, in bytes.
 const BYTES_MAX: usize = 16 << 10;
-/// The most pairs of a state and a position. Each needs a bit.
+/// The maximum number of pairs of a state and a position. Each needs a bit.
 const PAIRS_MAX: usize = 32 << 20;
 /// The time for trying a pair, in nanoseconds.
 const PAIR_COST: usize = 10;

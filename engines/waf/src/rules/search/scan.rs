@@ -30,7 +30,7 @@ pub(in crate::rules) struct Scan {
     end: Option<usize>,
     /// True if any match will do.
     takes_first: bool,
-    /// The key of the state in which it has paused.
+    /// The key of the state in which it has yielded.
     paused: Option<Vec<u32>>,
 }
 

@@ -8,7 +8,7 @@ use ahash::{AHashMap, RandomState};
 use super::automaton::{Automaton, PreviousByte, Step};
 use crate::work::Work;
 
-/// The most memory for all tables of a thread, in bytes. A table can exceed it by growing once.
+/// The maximum memory for all tables of a thread, in bytes. A table can exceed it by growing once.
 const BYTES_MAX: usize = 4 << 20;
 /// The time for computing a transition, for each state of the NFA that this looks at, and for
 /// storing a new state, in nanoseconds.

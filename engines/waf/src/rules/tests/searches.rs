@@ -1,4 +1,4 @@
-//! Searches find the same as the crate `regex`, wherever they pause, and inspections take short
+//! Searches find the same as the crate `regex`, wherever they yield, and inspections take short
 //! turns.
 
 use proptest::{prop_assert_eq, proptest};

@@ -8,7 +8,7 @@ use super::{ByteSet, Transform};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::rules) struct TransformSet(u32);
 
-/// The transformations that can change any value, and for each byte those that it triggers.
+/// The transformations that can change any value, and the transformations that each byte triggers.
 static TRIGGERED: LazyLock<(TransformSet, [TransformSet; 256])> = LazyLock::new(|| {
     let select = |is_wanted: &dyn Fn(ByteSet) -> bool| {
         let wanted = Transform::TRIGGERS.iter().zip(0..).filter(|(triggers, _)| is_wanted(**triggers));
