@@ -23,7 +23,7 @@ POLICIES = {
         "ttl": {"400": "1s"},
         "stale": {"while_revalidate": "0s", "if_error": "1m"}},
 }
-# Counts like the pages of the suite: a test fails if one that it depends on fails.
+# Counts like the pages of the suite: a test fails if any of its dependencies fails.
 COUNT = """
 import fs from 'fs'
 const { determineTestResult } = await import(process.cwd() + '/test-engine/lib/results.mjs')

@@ -38,7 +38,7 @@ TYPE = """async ([field, results, text]) => {
   input.dispatchEvent(new Event("input"));
   return await shown - begun;
 }"""
-# What an open overview asks for every 5 s.
+# The requests that an open overview page sends every 5 s.
 OVERVIEW = ["cluster", "history?limit=1", "history?limit=10", "traffic?since=1h&limit=10", "traffic/series?since=1h",
             "problems", "consumers?traffic=1h&q=errors%3E0&sort=-errors&limit=5"]
 

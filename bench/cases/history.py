@@ -40,7 +40,7 @@ def small(_options, nodes):
 def large(_options, nodes):
     node, routes = nodes[0], many_routes(ROUTES)
     node.apply(upstreams=UPSTREAMS, routes=routes)
-    # A plan also shows what happens to recent requests.
+    # A plan also shows the effect on recent requests.
     for other, n in itertools.product(nodes, range(20)):
         other.client().status(f"/nowhere/{n}")
     routes["r1"]["hosts"] = ["changed.example"]

@@ -236,7 +236,7 @@ def compare(send_to_old, ports, text, report):
         if (old := send_to_old(*request)) is None:
             continue
         count += 1
-        # A target with several addresses can differ by chance.
+        # A target with several addresses can differ, because the choice is random.
         is_same = any((new := send(ports, *request)) == old for _ in range(8 if old[0] == 200 else 1))
         if is_same or (old[0], new) == (404, (300, f"https://{request[1]}{request[3]}")):
             continue

@@ -90,7 +90,7 @@ def slow_bodies(crs):
 
 def harmless_bodies():
     """Yields large bodies that must pass, with their names."""
-    # With the seed 1, the file contains a phrase of rule 932160 by chance.
+    # With the seed 1, the file happens to contain a phrase of rule 932160.
     rng = random.Random(2)
     yield "a file in base64", json.dumps(base64.b64encode(rng.randbytes(scaled(190_000))).decode())
     words = ("".join(rng.choices("абвгдежзиклмнопрстуя", k=rng.randint(2, 9))) + rng.choice(["", "", ",", "."])

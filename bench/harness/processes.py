@@ -16,7 +16,7 @@ from pathlib import Path
 
 from .sizes import size
 
-# Below the ports of the tests, and below those that Linux gives to outgoing connections.
+# Below the ports of the tests, and below the ephemeral ports of Linux.
 PORTS = range(10_000, 20_000)
 
 _scopes = []

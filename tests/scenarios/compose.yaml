@@ -283,7 +283,7 @@ steps:
   - {send: "GET /mixed?id=a%2Fb", expect: {status: 400, problem: step_failed, seen: [{origin: users}]}}
   - {send: "GET /mixed?id=1", expect: {status: 400, problem: step_failed}}
   - {send: "GET /mixed?id=1", headers: {lang: de}, expect: {status: 200, body: '{"id":7,"lang":"de"}'}}
-  # The target has made the mistake.
+  # The target has caused the error.
   - {send: "GET /needs/member", expect: {status: 502, problem: step_failed, seen: [{origin: users}]}}
   - send: POST /unchanged
     headers: {content-type: text/csv}

@@ -38,7 +38,7 @@ steps:
     expect: {status: 200, body: *long, headers: {content-encoding: null, content-length: "*", etag: '"v1"', accept-ranges: bytes, vary: accept-encoding}}
   - {send: GET /page, headers: {accept-encoding: "identity, gzip;q=0.5"}, expect: {body: *long, headers: {content-encoding: null, vary: accept-encoding}}}
   - {send: HEAD /page, headers: {accept-encoding: gzip}, expect: {status: 200, headers: {content-encoding: null, vary: accept-encoding}}}
-  # Nothing that a client could tell is changed.
+  # These responses pass unchanged.
   - {send: GET /image, headers: {accept-encoding: gzip}, expect: {body: *long, headers: {content-encoding: null, vary: null}}}
   - {send: GET /coded, headers: {accept-encoding: gzip}, expect: {headers: {content-encoding: x-own, vary: null}}}
   - {send: GET /part, headers: {accept-encoding: gzip}, expect: {status: 206, body: *long, headers: {content-encoding: null, vary: null}}}

@@ -67,14 +67,15 @@ steps:
         access-control-expose-headers: x-total
         access-control-allow-methods: null
         vary: [accept, origin]
-  # Served, and kept from the page. What the target says of it counts for nothing.
+  # The request is served, but the page can't read the response. The target's own CORS headers are
+  # ignored.
   - send: GET /api/cart
     headers: {origin: "https://evil.example", x-api-key: <key.acme>}
     expect: {status: 200, body: blue, headers: {access-control-allow-origin: null, vary: [accept, origin]}}
   - send: GET /api/cart
     headers: {x-api-key: <key.acme>}
     expect: {status: 200, headers: {access-control-allow-origin: null, vary: [accept, origin]}}
-  # What goes wrong can be read.
+  # The page can also read error responses.
   - send: GET /api/cart
     headers: {origin: "https://shop.example"}
     expect: {status: 401, problem: unauthenticated, headers: {access-control-allow-origin: "https://shop.example"}, seen: []}

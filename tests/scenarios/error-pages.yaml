@@ -27,7 +27,7 @@ steps:
   - send: GET /keyed
     headers: {accept: text/html}
     expect: {status: 401, body: "<p>Who are you? unauthenticated</p>", headers: {www-authenticate: ApiKey}}
-  # Programs get what they are used to.
+  # API clients still get problem documents.
   - {send: GET /keyed, headers: {accept: application/json}, expect: {status: 401, problem: unauthenticated, headers: {vary: accept}}}
   # A target's errors are its own, unless that is said.
   - {send: GET /bad, headers: {accept: text/html}, expect: {status: 500, body: stack trace, headers: {etag: '"1"'}}}

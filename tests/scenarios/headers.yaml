@@ -28,7 +28,7 @@ steps:
             connection: null
             content-length: null
             transfer-encoding: null
-  # What goes no further than one hop, and what Connection names.
+  # Hop-by-hop headers, including the headers that Connection names.
   - send: GET /
     headers:
       connection: [keep-alive, "x-mine, X-Other"]
@@ -54,7 +54,7 @@ steps:
             proxy-authorization: null
             te: null
             upgrade: null
-  # Connection can't take away what the gateway vouches for.
+  # Connection can't remove the headers that the gateway sets.
   - send: GET /
     host: shop.example
     headers: {connection: "host, x-forwarded-for, x-request-id, x-forwarded-host"}

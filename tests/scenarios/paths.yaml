@@ -36,7 +36,7 @@ steps:
   - {send: GET /public/%zz, expect: {status: 400, problem: invalid, seen: []}}
   - {send: GET /public/100%, expect: {status: 400, problem: invalid, seen: []}}
   - {send: GET /public/a#b, expect: {status: 400, seen: []}}
-  # The query is forwarded as it came.
+  # The query is forwarded unchanged.
   - send: GET /public/a?b=../%2F//%252e&c
     expect: {seen: [{origin: blue, target: /public/a?b=../%2F//%252e&c}]}
   - {send: GET /public/a?, expect: {seen: [{origin: blue}]}}

@@ -16,7 +16,7 @@ steps:
   - {send: GET /broken, expect: {status: 502, problem: bad_gateway, seen: [{origin: broken}]}}
   # The client's own id is no id of ours.
   - {send: GET /nowhere, headers: {x-request-id: mine}, expect: {status: 404, problem: no_route}}
-  # What an upstream refuses is its own affair.
+  # Error responses of an upstream pass unchanged.
   - {send: GET /teapot, expect: {status: 418, body: mine, headers: {content-type: null}}}
   - {send: CONNECT shop.example:443, host: "shop.example:443", expect: {status: 400, seen: []}}
   - {send: GET /teapot, headers: {host: second.example}, expect: {status: 400, problem: invalid, seen: []}}

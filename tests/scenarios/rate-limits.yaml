@@ -28,7 +28,7 @@ config:
     plan: {match: [{path: {exact: /plan}}], policies: [plan], respond: {status: 200}}
     plain: {match: [{path: {exact: /plain}}], policies: [plain], respond: {status: 200}}
 steps:
-  # Without a good key nobody is counted.
+  # Requests without a valid key count for no consumer.
   - send: GET /each
     times: 3
     expect: {status: 401, headers: {ratelimit: null}}

@@ -24,7 +24,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Returns a client for the node with this data folder.
+    /// Returns a client for the node with this data directory.
     pub fn at(data: &Path) -> Self {
         Self { socket: data.join("admin.sock"), timeout: http::TIMEOUT }
     }

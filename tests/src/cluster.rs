@@ -151,7 +151,7 @@ impl Cluster {
         self
     }
 
-    /// Restores a cluster with one node from a backup, or from the data folder of a member.
+    /// Restores a cluster with one node from a backup, or from the data directory of a member.
     pub fn restored(source: &Path) -> Self {
         Self::restored_with(source, &[])
     }
@@ -269,7 +269,7 @@ impl Cluster {
         run_gwctl(&self.program, &self.dir.path().join("contexts.toml"), arguments)
     }
 
-    /// Waits until one of these nodes is the leader, and returns its index.
+    /// Waits until the leader is among these nodes, and returns its index.
     pub fn leader_among(&self, indexes: &[usize]) -> usize {
         until("there is a leader", || {
             indexes.iter().copied().find(|index| is_leader(&self.nodes[*index].admin.status()))

@@ -75,7 +75,7 @@ impl Containers {
         });
     }
 
-    /// Waits until one of these nodes is the leader, and returns its index.
+    /// Waits until the leader is among these nodes, and returns its index.
     pub fn leader_among(&self, indexes: &[usize]) -> usize {
         until("there is a leader", || indexes.iter().copied().find(|index| is_leader(&self.status(*index))))
     }

@@ -1,4 +1,4 @@
-//! A minimal HTTP/1.1 client that shows exactly what is sent and received.
+//! A minimal HTTP/1.1 client that exposes the exact bytes of requests and responses.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},

@@ -67,7 +67,7 @@ pub struct Node {
     pub admin_tls: SocketAddr,
     /// The client of its admin socket.
     pub admin: Admin,
-    /// The data folder.
+    /// The data directory.
     pub data: PathBuf,
     /// Environment variables. Changes take effect at the next start.
     pub environment: BTreeMap<String, String>,
@@ -79,8 +79,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a node with this data folder, without starting it. With `links`, other nodes reach
-    /// it through a relay.
+    /// Creates a node with this data directory, without starting it. With `links`, other nodes
+    /// reach it through a relay.
     pub fn new(program: &Path, data: PathBuf, links: Option<&Links>) -> Self {
         let (proxy, listens, admin_tls) = (free_port(), free_port(), free_port());
         let admin = Admin::at(&data);
@@ -143,8 +143,8 @@ impl Node {
         std::fs::read_to_string(self.log()).unwrap_or_default()
     }
 
-    /// Runs `gwnode restore` with a backup, or with the data folder of a member. The node must not
-    /// have been started before.
+    /// Runs `gwnode restore` with a backup, or with the data directory of a member. The node must
+    /// not have been started before.
     pub fn restore(&self, source: &Path) -> Output {
         self.restore_with(source, &[])
     }

@@ -16,7 +16,7 @@ pub use self::runner::ScenarioRunner;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What the scenario shows, in one sentence.
+    /// The purpose of the scenario, in one sentence.
     pub about: String,
     #[serde(default)]
     origins: BTreeMap<String, Behaviour>,

@@ -12,7 +12,7 @@ pub const TEXT: &str = include_str!("../../ctl/config.schema.json");
 ///
 /// # Errors
 ///
-/// Returns one line for each mistake.
+/// Returns one line for each error.
 pub fn check(document: &Value) -> Result<(), String> {
     static COMPILED: LazyLock<(Schemas, SchemaIndex)> = LazyLock::new(|| {
         let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());

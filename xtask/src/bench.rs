@@ -84,7 +84,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     }
 }
 
-/// Runs all benchmarks with tiny sizes in the debug build. Fails if one of them fails.
+/// Runs all benchmarks with tiny sizes in the debug build. Fails if any fails.
 pub(crate) fn smoke(sh: &Shell) -> Result<()> {
     run_smoke(sh, &find_all(sh)?, &[])
 }

@@ -103,7 +103,7 @@ fn nextest<'a>(sh: &'a Shell, command: &str, filter: &str) -> Cmd<'a> {
     cmd!(sh, "cargo nextest {command} --locked --workspace --run-ignored all --filterset {filter}")
 }
 
-/// Returns the names of the tests that match a filterset, and one of `names` if there are any.
+/// Returns the names of the tests that match a filterset, and any of `names` unless that is empty.
 fn list(sh: &Shell, filter: &str, names: &[String]) -> Result<Vec<String>> {
     let listed =
         nextest(sh, "list", filter).args(["--cargo-quiet", "--message-format", "oneline"]).args(names);

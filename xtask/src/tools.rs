@@ -46,7 +46,7 @@ pub(crate) enum Tool {
     Wrk,
 }
 
-/// Where a tool comes from.
+/// The source of a tool.
 enum Source {
     /// Debian packages, and the paths of the programs in them.
     Debian { packages: &'static [&'static str], programs: &'static [&'static str] },

@@ -1,4 +1,4 @@
-//! What all benchmarks share: arguments, the timing loops, and the rows of the output.
+//! Shared code of all benchmarks: arguments, the timing loops, and the rows of the output.
 
 use std::{
     hint::black_box,

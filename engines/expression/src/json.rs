@@ -46,8 +46,8 @@ pub(crate) struct Token {
 /// The bit in [`Token::info`] of texts with escapes.
 pub(crate) const ESCAPED: u32 = 1 << 31;
 
-/// Returns the most tokens that a document can have. A comma, a colon or a closing bracket follows each
-/// scalar and name.
+/// Returns an upper bound for the number of tokens in a document. A comma, a colon or a closing
+/// bracket follows each scalar and name.
 pub(crate) fn count_tokens(json: &[u8]) -> usize {
     let tokens = |byte: &u8| match byte {
         b',' | b':' | b'[' | b'{' => 1,

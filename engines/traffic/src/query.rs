@@ -20,7 +20,7 @@ pub struct Query {
     pub route: Option<String>,
     /// Counts only requests of this consumer.
     pub consumer: Option<String>,
-    /// The most rows in the answer.
+    /// The maximum number of rows in the answer.
     pub top: usize,
 }
 

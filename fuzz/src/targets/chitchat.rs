@@ -25,7 +25,7 @@ use crate::Input;
 
 const CLUSTER: &str = "c";
 const ME: Start = (NodeId(1), 1);
-/// The largest body of a datagram.
+/// The maximum size of a body of a datagram.
 const BODY_BYTES_MAX: usize = 65_451;
 
 pub(super) fn fuzz(data: &[u8]) {

@@ -57,7 +57,7 @@ struct Sent {
     is_accepted: bool,
 }
 
-/// One of the two senders.
+/// A sender of datagrams. There are two.
 struct Node {
     sealer: Sealer,
     boot: LocalBoot,

@@ -19,7 +19,7 @@ const HOP: [&str; 8] = [
     "transfer-encoding",
     "upgrade",
 ];
-/// Headers that tell who the client is.
+/// Headers that state the client's identity.
 const CLAIMS: [&str; 21] = [
     "client-cert",
     "client-cert-chain",

@@ -86,9 +86,9 @@ fn any_frame(input: &mut Input<'_>, number: u64, at: u64) -> Result<Vec<u8>, Str
     journal::frame(number, at, &step)
 }
 
-/// Damages a journal at one place. Either the damage must be detected, or the journal must have the
-/// content that it had before one of the writes to its newest segment. Damage in older segments
-/// must be detected, or must not lose anything.
+/// Damages a journal at one offset. Either the damage must be detected, or the journal must have
+/// the content that it had before some write to its newest segment. Damage in older segments must
+/// be detected, or must not lose anything.
 fn check_damage(input: &mut Input<'_>) {
     let (place, at, flip) = (input.byte(), usize::from(input.short()), input.byte());
     let segments = Segments::default();

@@ -1,12 +1,12 @@
-//! What browsers and providers send back for logins. The input is the `Cookie` header of a request, a line
-//! feed, and the `state` of a login.
+//! Login cookies and callbacks from browsers and providers. The input is the `Cookie` header of a
+//! request, a line feed, and the `state` of a login.
 
 use std::sync::LazyLock;
 
 use gateway::fuzzing::Logins;
 
-/// The longest text that is encrypted. The result has fewer than 256 characters, so one byte
-/// of the input can select any of them.
+/// The maximum length of a text that is encrypted. The result has fewer than 256 characters, so one
+/// byte of the input can select any of them.
 const TEXT_BYTES_MAX: usize = 128;
 
 static LOGINS: LazyLock<Logins> = LazyLock::new(|| Logins::new().expect("a valid key"));

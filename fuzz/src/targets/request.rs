@@ -1,12 +1,12 @@
-//! Requests of a stranger to a running gateway, whose config has all kinds of credentials and most
-//! other policies. This reaches the small parsers that have no target of their own, such as those
-//! for `Host`, queries, `Authorization`, `Range` and `X-Forwarded-For`.
+//! Unauthenticated requests to a running gateway, whose config has all kinds of credentials and
+//! most other policies. This reaches the small parsers that have no target of their own, such as
+//! those for `Host`, queries, `Authorization`, `Range` and `X-Forwarded-For`.
 //!
 //! If the first byte of an input is odd, the client is a trusted proxy. If the rest begins with a
 //! colon, it is a request in HTTP/2: lines with a name, a space and a value, then an empty line and
 //! the body. Otherwise the rest is sent unchanged.
 //!
-//! Placeholders stand for values that any stranger can get, but that a fuzzer can't guess:
+//! Placeholders stand for values that any client can get, but that a fuzzer can't guess:
 //!
 //! - `@state` and `@cookie` are the state and the cookie of a new login.
 //! - `@issuer` is the URL of the identity provider, and `@now` the time.
@@ -30,7 +30,7 @@ use crate::Input;
 
 static BACKEND: LazyLock<SocketAddr> = LazyLock::new(backend::start);
 
-/// The first gateway trusts nobody, and the second one trusts the addresses that clients report.
+/// The first gateway trusts no proxy, and the second one trusts the addresses that clients report.
 static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
     let config = Arc::new(config::create(*BACKEND, backend::start_syslog()));
     [false, true].map(|trusts_clients| {

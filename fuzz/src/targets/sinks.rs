@@ -1,4 +1,4 @@
-//! What the sender of a sink reads: the response of an OTLP receiver, and the files of a spool.
+//! The inputs of a sink's sender: the response of an OTLP receiver, and the files of a spool.
 
 use std::{path::Path, sync::Arc};
 
@@ -28,7 +28,7 @@ fn check_spool(input: &mut Input<'_>) {
         bytes.extend(input.long_part());
         files.put(&fuzzing::path(folder, number), &bytes);
     }
-    // The place of the confirmed records can leave no number for another segment.
+    // The position of the confirmed records can leave no number for another segment.
     let Ok(mut spool) = Spool::open(files, folder) else { return };
     spool.read(usize::MAX).expect("files in memory");
     spool.confirm().expect("files in memory");

@@ -54,8 +54,8 @@ fn check_request(data: &[u8]) {
     }
 }
 
-/// Converts one message of a response, with and without default values. With `is_whole`, the JSON is the
-/// whole message, and is compared with that of prost-reflect.
+/// Converts one message of a response, with and without default values. With `is_whole`, the JSON
+/// is the whole message, and is compared with the output of prost-reflect.
 pub(super) fn check_message(call: &Call, message: &[u8], is_whole: bool) {
     for has_defaults in [false, true] {
         let Ok(json) = to_json(call, &frame(message), has_defaults, usize::MAX) else { continue };

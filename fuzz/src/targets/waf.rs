@@ -40,7 +40,7 @@ fn run_rules(request: &Request, turn: usize, scratch: &mut Scratch) -> Vec<rules
     inspection.findings().to_vec()
 }
 
-/// Inspects the head or the body, with and without pauses.
+/// Inspects the head or the body, with and without yielding.
 fn inspect(request: &Request, is_head: bool) -> Vec<Finding> {
     let [paused, whole] = [70, usize::MAX].map(|turn| {
         let mut detection = Detection::new(usize::MAX);
@@ -86,7 +86,7 @@ pub(super) fn fuzz(data: &[u8]) {
     let mut scratch = Scratch::default();
     let paused = run_rules(&request, 70, &mut scratch);
     assert_eq!(paused, run_rules(&request, usize::MAX, &mut scratch), "pauses change the findings");
-    // What stands before and after an attack in the same document does not hide it.
+    // Content before and after an attack in the same document does not hide the attack.
     match request.body.syntax {
         waf::request::Syntax::Json if request.body.arguments.len() < 900 => {
             let text = std::str::from_utf8(body).expect("JSON is text").trim_start_matches('\u{feff}');

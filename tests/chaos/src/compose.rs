@@ -1,9 +1,9 @@
 //! Runs the cluster of `docker-compose.cluster.yml` in containers, with three or more nodes, and
 //! injects faults.
 //!
-//! Nodes have indexes from 0: `node1` has the index 0. Their data folders and admin sockets are on
-//! this machine. Everything is removed when the [`Compose`] is dropped or its process ends for any
-//! reason.
+//! Nodes have indexes from 0: `node1` has the index 0. Their data directorys and admin sockets are
+//! on this machine. Everything is removed when the [`Compose`] is dropped or its process ends for
+//! any reason.
 
 mod membership;
 mod network;
@@ -64,8 +64,8 @@ impl Default for Options {
 pub struct NodeOptions {
     /// The image, if it differs from the cluster's image.
     pub image: Option<String>,
-    /// The data folder. It must be visible to docker and writable for the user of this process. The
-    /// default is a folder that is removed with the cluster.
+    /// The data directory. It must be visible to docker and writable for the user of this process.
+    /// The default is a folder that is removed with the cluster.
     pub data: Option<PathBuf>,
     /// Additional environment variables.
     pub environment: BTreeMap<String, String>,
@@ -166,7 +166,7 @@ impl Compose {
         until("there is a leader", || self.find_leader(&self.indexes()))
     }
 
-    /// Returns the index of the leader if it is one of these nodes. If several nodes claim to lead,
+    /// Returns the index of the leader if it is among these nodes. If several nodes claim to lead,
     /// the one with the highest term is the leader.
     pub fn find_leader(&self, indexes: &[usize]) -> Option<usize> {
         let leaders = indexes.iter().filter_map(|index| {

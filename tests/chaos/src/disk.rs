@@ -1,4 +1,4 @@
-//! A FUSE file system in memory for the data folder of a node, which can simulate power loss and
+//! A FUSE file system in memory for the data directory of a node, which can simulate power loss and
 //! disk errors.
 //!
 //! Like a disk, it tracks which changes are durable. Data and length of a file are durable after an

@@ -181,7 +181,7 @@ impl Experiment {
         open.for_each(|period| period.to_us = now_us);
     }
 
-    /// Waits until one of these nodes is the leader, measures the time since `since`, and returns
+    /// Waits until the leader is among these nodes, measures the time since `since`, and returns
     /// its index.
     pub fn measure_election(&mut self, indexes: &[usize], since: Instant) -> usize {
         let leader = self.nodes.leader_among(indexes);

@@ -21,7 +21,7 @@ use crate::{compose::NetworkMode, disk::Disk, experiment::Experiment, metrics::L
 pub struct Fault {
     /// The name.
     pub name: &'static str,
-    /// What the fault requires of the cluster and the machine.
+    /// The fault's requirements for the cluster and the machine.
     pub requires: &'static [Requirement],
     /// Time limits and other requirements in addition to the promises.
     pub limits: &'static [Limit],

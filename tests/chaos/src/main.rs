@@ -183,7 +183,7 @@ fn run_seeds(first: u64, count: u64, run: impl Fn(u64) -> bool) -> bool {
     failed.is_empty()
 }
 
-/// Runs the faults whose names contain one of `names`, or all faults. Returns true if all runs
+/// Runs the faults whose names contain any of `names`, or all faults. Returns true if all runs
 /// passed.
 fn matrix(names: &[String], cluster: ClusterOptions, runs: u64, first: u64, keep: &Path) -> bool {
     let (mut rows, mut not_run): (Vec<Row>, Vec<SkippedFault>) = (Vec::new(), Vec::new());

@@ -74,10 +74,10 @@ pub trait Nodes {
     /// The client of its admin API.
     fn admin(&self, index: usize) -> &Admin;
 
-    /// The data folder, as this process sees it.
+    /// The data directory, as this process sees it.
     fn data(&self, index: usize) -> &Path;
 
-    /// The data folder, as the node sees it.
+    /// The data directory, as the node sees it.
     fn folder(&self, index: usize) -> &Path;
 
     /// The log of the node.
@@ -119,7 +119,8 @@ pub trait Nodes {
     /// Resumes a paused node.
     fn resume(&self, index: usize);
 
-    /// Empties the data folder of a killed node. At its next start, the node is not in a cluster.
+    /// Empties the data directory of a killed node. At its next start, the node is not in a
+    /// cluster.
     fn wipe(&mut self, index: usize);
 
     /// The release that the node runs: the path of `gwnode`, or the name of an image.
@@ -188,7 +189,7 @@ pub trait Nodes {
         self.members().iter().map(|member| member.proxy).collect()
     }
 
-    /// Waits until one of these nodes is the leader, and returns its index.
+    /// Waits until the leader is among these nodes, and returns its index.
     fn leader_among(&self, indexes: &[usize]) -> usize {
         until("there is a leader", || {
             indexes.iter().copied().find(|index| member::is_leader(&self.admin(*index).status()))

@@ -79,7 +79,7 @@ impl Client {
             45..85 => {
                 let value = if self.rng.percent(25) { None } else { Some(self.number()) };
                 let known = self.known.get(&route).map(|(value, _)| *value);
-                // A conditional delete of a missing route could not be told apart from an
+                // A conditional delete of a missing route would be indistinguishable from an
                 // unconditional one.
                 let known = known.filter(|known| self.rng.percent(40) && (*known, value) != (None, None));
                 let only_if = known.map_or(Condition::Always, Condition::Is);

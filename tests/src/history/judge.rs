@@ -21,7 +21,7 @@ impl fmt::Display for Violation {
 
 /// Returns all violations in a history. Each route must be linearizable (Herlihy and Wing, 1990;
 /// porcupine searches after Wing and Gong, 1993, and Lowe, 2017), revisions must be consistent over
-/// all routes, and every response must be one that clients expect.
+/// all routes, and no response may be unexpected.
 pub fn judge(history: &History) -> Vec<Violation> {
     let odd =
         history.operations.iter().filter(|operation| matches!(operation.outcome, Outcome::Unexpected(_)));

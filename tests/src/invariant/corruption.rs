@@ -5,7 +5,7 @@ use super::Observed;
 /// The start of a node with a damaged file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DamagedStart {
-    /// The path of the file in the data folder, and how it was damaged.
+    /// The path of the file in the data directory, and how it was damaged.
     pub what: String,
     /// The full path of the file.
     pub file: String,

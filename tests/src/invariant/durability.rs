@@ -7,8 +7,8 @@ use super::Observed;
 use crate::history::{Action, Outcome, Value};
 
 /// Finds lost writes: the last acknowledged write of a route, if a final read returns neither its
-/// value nor that of a write of unknown outcome. Also finds final reads that are older than an
-/// acknowledged write.
+/// value nor the value of a write with an unknown outcome. Also finds final reads that are older
+/// than an acknowledged write.
 pub(super) fn check(observed: &Observed) -> Vec<String> {
     let mut last = BTreeMap::<&str, (u64, Value)>::new();
     let mut open = Vec::<(&str, Value)>::new();

@@ -1,4 +1,5 @@
-//! Measures how much the admitted requests of a cluster differ from those of a central limiter.
+//! Measures how much the number of admitted requests differs between a cluster and a central
+//! limiter.
 
 use std::ops::Range;
 
@@ -31,7 +32,7 @@ pub struct Windows {
     pub cluster: Vec<u64>,
     /// Requests admitted by the central limiter.
     pub central: Vec<u64>,
-    /// True for windows with a request after a pause of at least half a window.
+    /// True for windows with a request after an idle time of at least half a window.
     pub cold: Vec<bool>,
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use super::{Protocol, Shared};
 
-/// The largest UDP datagram over IPv4.
+/// The maximum size of a UDP datagram over IPv4.
 const DATAGRAM_BYTES_MAX: usize = 65_507;
 /// Maximum number of datagrams in transit to a node. More are dropped.
 const IN_TRANSIT_MAX: usize = 4_096;

@@ -162,7 +162,7 @@ fn a_node_removed_while_it_was_off_reports_that() {
     assert_eq!(cluster.admin(2).status()["removed"], true);
     assert!(cluster.nodes[2].log_text().contains("empty its data folder"));
 
-    // Joining with the old data folder fails at once, with the right advice.
+    // Joining with the old data directory fails at once, with the right advice.
     let request = json!({"address": cluster.nodes[0].peer.to_string(), "token": cluster.token()});
     let refused = cluster.admin(2).ask("POST", "/v1/cluster/join", &request).unwrap();
     let text = String::from_utf8_lossy(&refused.body).into_owned();

@@ -48,7 +48,7 @@ tcp_routes:
     for cause in causes {
         assert!(refused.err.contains(cause), "{cause} is missing in:\n{}", refused.err);
     }
-    // One line for each mistake, besides the error itself.
+    // One line for each error, besides the error itself.
     assert_eq!(refused.err.lines().count(), 1 + causes.len(), "{}", refused.err);
 
     // Single objects are checked as strictly, by gwctl and by the API.

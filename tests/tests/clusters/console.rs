@@ -149,7 +149,7 @@ fn a_session_is_valid_on_every_node_until_its_token_is_deleted() {
     let send = |node: usize, request: (&str, &str), headers: &[(&str, &str)]| {
         over_tls((ports[node], &ports[node].ip().to_string(), &ca), true, request, headers).unwrap()
     };
-    // The node does not wait for the body of a stranger.
+    // The node does not wait for the body of an unauthenticated client.
     assert_eq!(send(0, ("GET", "/v1/session"), &[("transfer-encoding", "chunked")]).status, 204);
     let token = cluster.admin(0).must("POST", "/v1/tokens", &json!({"role": "viewer", "label": "ana"}));
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());

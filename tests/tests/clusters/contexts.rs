@@ -123,7 +123,7 @@ fn the_printed_join_command_works_as_printed() {
     let (mut cluster, gwctl) = formed(dir.path());
     let printed = gwctl.must("cluster token create");
     let command = printed.lines().find(|line| line.starts_with("echo ")).expect("a command").to_owned();
-    // Only the data folder differs, because both nodes are on this machine.
+    // Only the data directory differs, because both nodes are on this machine.
     let old = cluster.nodes[0].data.display().to_string();
     let data = cluster.add().data.display().to_string();
     assert!(command.ends_with(&format!("--data {old}")), "{command}");

@@ -192,7 +192,8 @@ fn the_audit_log_has_actions_and_refused_attempts_of_all_nodes() {
     let created = events["items"][1]["objects"][0]["name"].as_str().unwrap();
     assert!(created.ends_with(" (ben)") && !events.to_string().contains("digest"));
 
-    // Wrong tokens at another node are listed apart, because strangers could add any number of them.
+    // Wrong tokens at another node are listed separately, because an attacker could add any number
+    // of them.
     let address = cluster.nodes[1].admin_tls;
     gwctl.fails(&format!("--address {address} --token wrong route list"), 7, "token");
     let refused = gwctl.must("audit --refused --since 1h");

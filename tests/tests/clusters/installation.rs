@@ -57,7 +57,7 @@ fn nodes_with_the_same_secret_find_together_and_replace_a_lost_one() {
     let output = gwctl.command("cluster status").env("PHALANX_DATA", data).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
-    // The first node loses its disk. It must take its old place, and not form another cluster.
+    // The first node loses its disk. It must rejoin, and not form another cluster.
     let lost = installed.nodes[0].admin.id();
     installed.nodes[0].kill();
     std::fs::remove_dir_all(installed.dir.path().join("node0")).unwrap();

@@ -35,7 +35,7 @@ fn a_change_by_flags_keeps_every_field_that_they_do_not_name() {
     assert_eq!(upstream["spec"]["protocol"], "http2");
     assert_eq!(upstream["spec"]["health"]["active"]["http"]["path"], "/healthz");
 
-    // What `get` prints can be set, but not after another change.
+    // The output of `get` can be set, but not after another change.
     for format in ["yaml", "json"] {
         let shown = gwctl.must(&format!("route get orders -o {format}"));
         let same = gwctl.feed("route set orders -f -", &shown);

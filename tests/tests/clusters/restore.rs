@@ -102,7 +102,7 @@ fn a_cluster_without_a_majority_is_restored_from_one_member() {
     until("there is no quorum", || (old.admin(2).put_route("in-vain", "10s").status == 503).then_some(()));
     assert_eq!(http::get(old.nodes[2].proxy, "/", &[]).unwrap().status, 200);
 
-    // A data folder in use can't be restored.
+    // A data directory in use can't be restored.
     let idle = Node::new(&old.nodes[2].program, old.nodes[2].data.with_file_name("restored"), None);
     let refused = idle.restore(&old.nodes[2].data);
     assert!(!refused.status.success());

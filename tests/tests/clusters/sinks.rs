@@ -57,7 +57,7 @@ fn lines(file: &Path) -> Vec<Value> {
     complete.map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}"))).collect()
 }
 
-/// Waits for a line with this value at this place.
+/// Waits for a line with this value at this JSON pointer.
 fn until_line(file: &Path, pointer: &str, value: impl Into<Value>) -> Value {
     let value = value.into();
     until(&format!("{pointer} is {value} in {}", file.display()), || {

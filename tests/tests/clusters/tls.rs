@@ -119,7 +119,7 @@ fn all_nodes_use_a_certificate_and_none_reveals_its_key() {
         );
         assert_eq!(get(stream).unwrap().status, 200, "existing connections stay open");
     }
-    // A user without the key can change a field, and send back what the API returned.
+    // A user without the key can change a field, and send back the object that the API returned.
     let changed = served.gwctl(0, "certificate set shop --default --wait all");
     assert!(changed.contains("+ default: true"), "{changed}");
     let admin = served.cluster.admin(0);

@@ -35,7 +35,7 @@ pub(crate) fn debug_image(sh: &Shell, folder: &Path, tag: &str) -> Result<()> {
 }
 
 /// Builds the last stage of the Dockerfile, followed by the instructions in `extra`. The folder
-/// `context` holds the programs, and takes the place of `/out` in the first stage.
+/// `context` holds the binaries, and replaces `/out` in the first stage.
 fn build(sh: &Shell, context: &Path, extra: &str, tag: &str) -> Result<()> {
     sh.create_dir(context.join("data"))?;
     sh.create_dir(context.join("shared"))?;

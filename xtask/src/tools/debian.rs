@@ -10,7 +10,7 @@ use xshell::{Cmd, Shell, cmd};
 
 use super::{announce, folder, is_in_path, prepend};
 
-/// Returns the folder that takes the place of `/`.
+/// Returns the folder into which packages are unpacked, instead of `/`.
 fn root() -> PathBuf {
     folder().join("debian")
 }

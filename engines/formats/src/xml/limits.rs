@@ -27,7 +27,7 @@ struct Open<'x> {
     child: &'x [u8],
     /// The memory for its members while it is converted, in bytes.
     bytes: usize,
-    /// The most memory for members within one of its children, in bytes.
+    /// The peak memory for the members of any child, in bytes.
     inner_bytes: usize,
 }
 

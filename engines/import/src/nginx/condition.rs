@@ -13,7 +13,7 @@ use crate::{
 
 /// The effect of an `if` on the rule that contains it.
 enum Branch {
-    /// Requests that fit one of the conditions, and the host if there is one, get another treatment.
+    /// Requests that match any of the conditions, and the optional host, are handled differently.
     Other(Vec<Condition>, Option<String>),
     /// Requests for which this expression is true are refused.
     Refused(String),

@@ -20,7 +20,7 @@ pub(super) struct Server<'n> {
     pub(super) hosts: Vec<String>,
     /// Hosts that Phalanx can't match.
     unsupported: Vec<String>,
-    /// True if nginx gives it the requests for unknown hosts at one of its ports.
+    /// True if it is the default server of any of its ports.
     is_default: bool,
     accepts_plain: bool,
     accepts_tls: bool,

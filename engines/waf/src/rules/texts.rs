@@ -51,8 +51,8 @@ pub(super) struct TextId(u32);
 #[derive(Debug, Clone, Copy)]
 pub(super) enum ValueContent {
     Text(TextId),
-    /// One of many short values. It has a [`Text`] only while it is inspected, since that takes
-    /// much more memory than the value.
+    /// A short value in compact form. It has a [`Text`] only while it is inspected, since a `Text`
+    /// takes much more memory than the value.
     Short {
         start: u32,
         len: u8,
@@ -219,7 +219,7 @@ impl Texts {
         self.push(span, ByteSet::scan(self.bytes(span)))
     }
 
-    /// Adds one of many values, which is stored already.
+    /// Adds an already stored value in compact form.
     pub(super) fn add_compactly(&mut self, span: Span) -> ValueContent {
         let Ok(len) = u8::try_from(span.len()) else { return ValueContent::Text(self.add(span)) };
         self.work.add(SHORT_COST + span.len() / 4);

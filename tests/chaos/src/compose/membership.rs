@@ -34,7 +34,7 @@ impl Compose {
         self.ready_member(excluded).admin.must("DELETE", &format!("/v1/cluster/members/{id}"), &Value::Null);
     }
 
-    /// Empties the data folder of a stopped node. At its next start, the node joins as a new
+    /// Empties the data directory of a stopped node. At its next start, the node joins as a new
     /// member. The old member must be removed first, because two members can't have the same
     /// address.
     pub fn wipe(&mut self, index: usize) {
@@ -44,7 +44,7 @@ impl Compose {
         self.change(index, |_| {});
     }
 
-    /// Empties the data folder of a stopped node.
+    /// Empties the data directory of a stopped node.
     pub fn empty(&self, index: usize) {
         self.wait_for_exit(index);
         let data = self.data(index);

@@ -49,7 +49,7 @@ impl Compose {
             Some(links) => links.cut_protocol(protocol, from, to),
             None => {
                 let new = self.cuts().insert((protocol, [from, to]));
-                // Both nodes drop the packets, so that the link stays cut if one of them restarts.
+                // Both nodes drop the packets, so that the link stays cut if either restarts.
                 for index in new.then_some([from, to]).into_iter().flatten() {
                     self.filter(index, protocol, [from, to]);
                 }

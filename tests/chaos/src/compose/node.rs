@@ -17,7 +17,7 @@ impl Compose {
         &self.nodes[index].member
     }
 
-    /// The data folder on this machine.
+    /// The data directory on this machine.
     pub fn data(&self, index: usize) -> &Path {
         &self.project.plans[index].data
     }
@@ -144,8 +144,8 @@ impl Compose {
         self.project.dir.join(format!("{}.log", self.project.plans[index].name))
     }
 
-    /// Changes the options of a stopped node, except for its data folder. They take effect at its
-    /// next start.
+    /// Changes the options of a stopped node, except for its data directory. They take effect at
+    /// its next start.
     pub fn change(&mut self, index: usize, change: impl FnOnce(&mut NodeOptions)) {
         self.wait_for_exit(index);
         change(&mut self.project.plans[index].options);

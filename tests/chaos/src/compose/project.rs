@@ -20,7 +20,7 @@ use super::{NetworkMode, NodeOptions, Options};
 
 /// The port for other nodes, in the container.
 const PEER_PORT: u16 = 7000;
-/// The longest path of a Unix socket, in bytes (unix(7)).
+/// The maximum length of a path of a Unix socket, in bytes (unix(7)).
 const SOCKET_PATH_MAX: usize = 107;
 
 /// The properties of a node that are known before its container exists.

@@ -143,8 +143,8 @@ impl Tree {
         self.look_up(folder, name)
     }
 
-    /// Removes a name. `is_folder` tells whether it must belong to a folder, which must be empty,
-    /// or to something else.
+    /// Removes a name. With `is_folder`, it must name an empty folder. Otherwise it must not name a
+    /// folder.
     pub(super) fn remove(&mut self, folder: u64, name: &OsStr, is_folder: bool) -> Result<(), Errno> {
         let number = *self.names(folder)?.get(name).ok_or(Errno::ENOENT)?;
         match (&self.inode(number)?.kind, is_folder) {

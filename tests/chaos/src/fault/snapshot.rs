@@ -19,8 +19,8 @@ use serde_json::Value;
 use super::{Fault, Requirement, membership};
 use crate::metrics::Metric::{Elections, Failed, Lost, Settled};
 
-/// Number of log entries. After so many entries, a node takes a snapshot and removes the older log.
-/// The snapshot also has the outcome of each entry, which makes it larger than 1 MB.
+/// The number of log entries after which a node takes a snapshot and removes the older log. The
+/// snapshot also has the outcome of each entry, which makes it larger than 1 MB.
 const ENTRIES: usize = 10_500;
 const CLIENTS: usize = 32;
 /// The delay of each segment to and from the new node. An HTTP/2 window needs two segments.
@@ -52,7 +52,7 @@ pub(super) const FAULTS: &[Fault] = &[Fault {
     },
 }];
 
-/// Returns the names of the snapshots in a data folder. They identify the content.
+/// Returns the names of the snapshots in a data directory. They identify the content.
 fn snapshots(data: &Path) -> BTreeSet<OsString> {
     let files = fs::read_dir(data.join("snapshots")).into_iter().flatten().flatten();
     files.map(|file| file.file_name()).collect()

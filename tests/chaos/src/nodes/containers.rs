@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::Nodes;
 use crate::compose::{Compose, NodeOptions};
 
-/// The data folder in a container.
+/// The data directory in a container.
 const FOLDER: &str = "/data";
 
 impl Nodes for Compose {

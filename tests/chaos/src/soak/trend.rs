@@ -2,7 +2,7 @@
 //!
 //! Measurements fluctuate, because segments of the log are created and removed, and because of
 //! other load on the machine. A leak never shrinks, so it raises even the low values: the lower
-//! quartile of the last third is above that of the first.
+//! quartile of the last third is higher than in the first third.
 
 /// The fraction of measurements at the beginning that is ignored: one in this many.
 const WARM_UP: usize = 4;

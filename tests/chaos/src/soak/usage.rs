@@ -9,7 +9,7 @@ pub struct ResourceUsage {
     pub memory_kib: u64,
     /// Open file descriptors.
     pub descriptors: u64,
-    /// Size of the data folder, in KiB.
+    /// Size of the data directory, in KiB.
     pub disk_kib: u64,
     /// The median latency, in percent of the median latency without a gateway. Other load on the
     /// machine slows down both, and so does not count.
@@ -28,7 +28,7 @@ impl ResourceUsage {
         ("proxy p50, % of the origin's", |usage| usage.median_percent),
     ];
 
-    /// Measures the process with this id and this data folder.
+    /// Measures the process with this id and this data directory.
     pub fn measure(pid: Option<u32>, data: &Path, median_percent: u64) -> Self {
         let process = format!("/proc/{}", pid.unwrap_or_default());
         let status = fs::read_to_string(format!("{process}/status")).unwrap_or_default();

@@ -128,7 +128,7 @@ fn links_without_relays_can_be_cut() {
     compose.route_to_origins();
     test_partitions(&compose);
 
-    // A cut link stays cut if one of its nodes restarts.
+    // A cut link stays cut if either node restarts.
     let (follower, _, leader) = roles(&compose);
     compose.partition(&[follower]);
     for index in [follower, leader] {
