@@ -1,4 +1,4 @@
-about: A client's address lets it through or not, and headers do not make it another.
+about: Requests are allowed or denied by the client's address, which headers can't forge.
 origins: {blue: {}}
 config:
   version: 1
@@ -23,5 +23,6 @@ steps:
   - send: GET /elsewhere
     headers: {x-forwarded-for: 10.0.0.1, x-real-ip: 10.0.0.1, forwarded: for=10.0.0.1}
     expect: {status: 403, problem: denied, seen: []}
-  # In the order of the catalogue: the address is looked at before the key, whatever the order in the route.
+  # Policies run in the order of the catalog: the address is checked before the key, whatever their
+  # order in the route.
   - {send: GET /both, expect: {status: 403, problem: denied, seen: []}}

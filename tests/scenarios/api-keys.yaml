@@ -1,4 +1,4 @@
-about: A key opens a route where the policy looks for it, and the upstream is told whose it was, not the key.
+about: A valid API key grants access. The upstream gets the consumer's name, but not the key.
 origins: {blue: {}}
 keys: {acme: acme, basic: basic}
 config:
@@ -27,7 +27,7 @@ steps:
   - send: GET /header
     headers: {x-api-key: gw_live_nonsense}
     expect: {status: 401, problem: unauthenticated, seen: []}
-  # Two keys are none, even if both are good.
+  # A request with two keys is refused, even if both are valid.
   - send: GET /header
     headers: {x-api-key: [<key.acme>, <key.basic>]}
     expect: {status: 401, problem: unauthenticated, seen: []}
@@ -57,7 +57,7 @@ steps:
   - send: GET /respond
     headers: {x-api-key: <key.acme>}
     expect: {status: 204}
-  # Nobody can say of himself who he is, under an alias neither.
+  # A client can't set the identity headers itself, not even in another spelling.
   - send: GET /open
     headers: {x-consumer: root, X_Consumer: root, x.consumer: root, x-consumer-group: gold}
     expect:

@@ -1,4 +1,4 @@
-about: Targets of a later priority get requests only where those before them fail, and cookies lead back to a target.
+about: Targets with a lower priority get requests only on failover, and sticky cookies select a target.
 origins:
   first: {}
   second: {}

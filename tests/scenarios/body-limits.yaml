@@ -1,4 +1,4 @@
-about: Bodies that are larger than they may be are refused, for each group by its own limit.
+about: Bodies above the limit are refused, and each group can have its own limit.
 origins: {blue: {}}
 keys: {acme: acme, other: other}
 config:

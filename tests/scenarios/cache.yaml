@@ -1,4 +1,4 @@
-about: Stored responses answer further requests, but only those they are meant for.
+about: Cached responses are served only to the requests that they match.
 origins:
   page: {headers: {cache-control: "public, max-age=60", etag: '"v1"'}, body: page}
   plain: {headers: {cache-control: max-age=60}, body: plain}

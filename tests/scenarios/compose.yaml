@@ -1,4 +1,4 @@
-about: One response is built from those of several services.
+about: One response is composed from the responses of several services.
 origins:
   users:
     headers: {content-type: application/json, cache-control: max-age=60}

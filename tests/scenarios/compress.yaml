@@ -1,4 +1,4 @@
-about: Bodies are compressed for clients that take that, and left alone where it is better.
+about: Bodies are compressed if the client accepts it and compression is useful.
 origins:
   page: {headers: {content-type: text/html, etag: '"v1"', accept-ranges: bytes}, body: &long "<p>the same words over and over, the same words over and over, the same words over and over, the same words over and over</p>"}
   image: {headers: {content-type: image/png}, body: *long}

@@ -1,4 +1,4 @@
-about: Browsers are told which pages may read, before anybody is asked for a key, and of errors too.
+about: Preflights are answered before authentication, and error responses have CORS headers too.
 origins:
   blue: {headers: {access-control-allow-origin: "*", x-total: "7", vary: accept}}
   dead: {is: dead}
@@ -51,7 +51,7 @@ steps:
   - send: OPTIONS /api/cart
     headers: {origin: "https://evil.example", access-control-request-method: PUT}
     expect: {status: 204, seen: [], headers: {access-control-allow-origin: null, access-control-allow-methods: null, vary: origin}}
-  # No preflight: an OPTIONS like any other request.
+  # An OPTIONS request that is not a preflight is handled like any other request.
   - send: OPTIONS /api/cart
     headers: {origin: "https://shop.example"}
     expect: {status: 401, headers: {access-control-allow-origin: "https://shop.example"}, seen: []}
@@ -101,7 +101,7 @@ steps:
   - send: OPTIONS /open
     headers: {origin: "null", access-control-request-method: GET}
     expect: {status: 204, headers: {access-control-allow-origin: "*", access-control-allow-credentials: null, access-control-max-age: "5"}}
-  # Without the policy it is the target's affair.
+  # Without the policy, the target handles CORS.
   - send: GET /bare
     headers: {origin: "https://evil.example"}
     expect: {status: 200, headers: {access-control-allow-origin: "*"}}

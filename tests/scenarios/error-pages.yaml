@@ -1,4 +1,4 @@
-about: What went wrong is told in the format that a client likes, and nothing of its request comes back.
+about: Errors use the format that the client prefers, and never reflect the request.
 origins: {dead: {is: dead}, bad: {status: 500, headers: {content-type: text/plain, etag: '"1"', set-cookie: a=b}, body: stack trace}}
 config:
   version: 1
@@ -29,7 +29,7 @@ steps:
     expect: {status: 401, body: "<p>Who are you? unauthenticated</p>", headers: {www-authenticate: ApiKey}}
   # API clients still get problem documents.
   - {send: GET /keyed, headers: {accept: application/json}, expect: {status: 401, problem: unauthenticated, headers: {vary: accept}}}
-  # A target's errors are its own, unless that is said.
+  # A target's error responses pass unchanged, unless the policy is set to replace them.
   - {send: GET /bad, headers: {accept: text/html}, expect: {status: 500, body: stack trace, headers: {etag: '"1"'}}}
   - send: GET /all
     headers: {accept: text/html}

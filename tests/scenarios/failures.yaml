@@ -1,9 +1,9 @@
-about: A request goes to another target where that is safe, and never takes longer than it may.
+about: Requests are retried on another target if that is safe, and within their timeouts.
 origins: {blue: {}, dead: {is: dead}, broken: {is: broken}, silent: {is: silent}}
 config:
   version: 1
   upstreams:
-    # Never ejected, so that each request may meet either target first.
+    # Targets are never ejected, so that each request may go to either target first.
     refused:
       targets: [{address: <origin.dead>}, {address: <origin.blue>}]
       health: {passive: {failures: 0}}
@@ -23,7 +23,7 @@ config:
     ejected: {match: [{path: {prefix: /ejected}}], upstream: ejected}
     silent: {match: [{path: {prefix: /silent}}], upstream: silent}
 steps:
-  # A target that refuses connections has seen nothing: any request may go to another.
+  # A target that refuses connections has received nothing, so any request may be retried.
   - {send: GET /refused, times: 4, expect: {status: 200, body: blue, seen: [{origin: blue}]}}
   - {send: POST /refused, body: order, times: 4, expect: {status: 200, seen: [{origin: blue, body: order}]}}
   # A target that hangs up may have handled the request, so only idempotent requests without a body are resent.
@@ -34,10 +34,10 @@ steps:
   - send: PUT /alone
     body: order
     expect: {status: 502, problem: bad_gateway, seen: [{origin: broken}]}
-  # As many attempts after the first as it says.
+  # The configured number of retries follows the first attempt.
   - {send: GET /alone, expect: {status: 502, problem: bad_gateway, shares: {broken: 3}}}
-  # After two failures in a row no request meets the broken one.
+  # After two consecutive failures, the broken target is ejected.
   - {send: GET /ejected, times: 4, expect: {shares: {broken: 2, blue: 2}}}
   - {send: GET /ejected, times: 4, expect: {status: 200, shares: {blue: 4}}}
-  # A response timeout is never tried again.
+  # A response timeout is never retried.
   - {send: GET /silent, expect: {status: 504, problem: timeout, seen: [{origin: silent}]}}

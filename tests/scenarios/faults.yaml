@@ -1,4 +1,4 @@
-about: Requests that are meant get the error that is wanted, and no others.
+about: Only the matching requests get the injected error.
 origins: {blue: {}}
 config:
   version: 1

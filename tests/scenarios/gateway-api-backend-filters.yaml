@@ -1,4 +1,4 @@
-about: Each of several upstreams can have changes of its own, as the filters of a backendRef.
+about: Each upstream of a route can have its own changes, like the filters of a backendRef.
 origins: {stable: {}, canary: {headers: {x-version: "2", x-internal: "1"}}}
 config:
   version: 1

@@ -24,7 +24,7 @@ steps:
   - {send: GET /s2, host: baz.wildcard.test, expect: {body: wild}}
   - {send: GET /s2, host: a.b.c.wildcard.test, expect: {body: wild}}
   - {send: GET /s2, host: a.foo.wildcard.test, expect: {body: wilder}}
-  # The wildcard takes no less than a label.
+  # The wildcard matches at least one label.
   - {send: GET /s3, host: wildcard.test, expect: {body: any}}
   - {send: GET /s2, host: wildcard.test, expect: {body: listed}}
   - {send: GET /s2, host: notwildcard.test, expect: {body: any}}

@@ -28,16 +28,16 @@ steps:
   - {send: GET /v2/, expect: {body: two}}
   - {send: GET /v2/example, expect: {body: two}}
   - {send: GET /, headers: {version: two}, expect: {body: two}}
-  # A prefix is by segments, and at the beginning.
+  # A prefix matches whole segments, at the beginning of the path.
   - {send: GET /v2example, expect: {body: one}}
   - {send: GET /foo/v2/example, expect: {body: one}}
-  # Across routes with hosts in common.
+  # Several routes with the same host.
   - {send: GET /, host: example.test, expect: {body: one}}
   - {send: GET /v2, host: example.test, expect: {body: two}}
   - {send: GET /, host: example.test, headers: {version: two}, expect: {body: two}}
   - {send: GET /v2, host: example.invalid, expect: {body: one}}
   - {send: GET /, host: example.invalid, headers: {version: two}, expect: {body: one}}
-  # An exact path is that path and no other.
+  # An exact path matches only itself.
   - {send: GET /one, host: exact.test, expect: {body: one}}
   - {send: GET /two?x=y, host: exact.test, expect: {body: two}}
   - {send: GET /two/three, host: exact.test, headers: {x: y}, expect: {body: one, seen: [{origin: one, target: /two/three}]}}

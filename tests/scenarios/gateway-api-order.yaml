@@ -26,9 +26,9 @@ steps:
   - {send: GET /match/prefix/one/two, expect: {body: longest prefix}}
   - {send: GET /match/prefix/any, expect: {body: longer prefix}}
   - {send: GET /match/any, expect: {body: prefix}}
-  # A longer path goes before everything else.
+  # A longer path has the highest precedence.
   - {send: "PATCH /path5?animal=hydra&size=big", headers: {version: four, color: red}, expect: {body: path}}
-  # A method before headers, more headers before fewer, headers before query parameters, more of those before fewer.
+  # Precedence: the method, then the number of headers, then the number of query parameters.
   - {send: "PATCH /?animal=hydra&size=big", headers: {version: four, color: red}, expect: {body: method}}
   - {send: "GET /?animal=hydra&size=big", headers: {version: four, color: red}, expect: {body: two headers}}
   - {send: "GET /?animal=hydra&size=big", headers: {version: four}, expect: {body: header}}

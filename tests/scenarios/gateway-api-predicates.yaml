@@ -84,7 +84,7 @@ steps:
   - {send: "GET /path3?animal=shark", host: queries.test, expect: {body: "6"}}
   - {send: "GET /path4?animal=kraken", host: queries.test, headers: {version: three}, expect: {body: "6"}}
   - {send: "GET /?age=10", host: queries.test, expect: {body: "7"}}
-  # Names and values by their bytes, whole; of several the first.
+  # Names and values must match exactly. If a parameter is repeated, the first value counts.
   - {send: "GET /?animal=Whale", host: queries.test, expect: {status: 404}}
   - {send: "GET /?animal=whales", host: queries.test, expect: {status: 404}}
   - {send: "GET /?animal=dolphin&animal=whale", host: queries.test, expect: {body: "2"}}

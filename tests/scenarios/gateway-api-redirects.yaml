@@ -47,5 +47,5 @@ steps:
   - {send: GET /scheme-443, host: example.com, expect: {headers: {location: "https://example.org/scheme-443"}}}
   - {send: GET /scheme-8443, host: example.com, expect: {headers: {location: "https://example.org:8443/scheme-8443"}}}
   - {send: GET /scheme-http, host: example.com, expect: {headers: {location: "http://example.org:8080/scheme-http"}}}
-  # Without a scheme or port of its own, the port of the listener stays.
+  # A redirect without a scheme or port keeps the port of the listener.
   - {send: GET /hostname-redirect, host: "example.com:8080", expect: {headers: {location: "http://example.org:8080/hostname-redirect"}}}

@@ -40,6 +40,6 @@ steps:
   - {send: GET /backend, expect: {status: 504, problem: timeout, seen: [{origin: silent}]}}
   - {send: GET /attempts, expect: {status: 504, problem: timeout, seen: [{origin: silent}, {origin: silent}]}}
   - {send: GET /codes, times: 4, expect: {status: 200, body: good}}
-  # A status that is not named is the answer.
+  # A status that is not listed is not retried.
   - {send: GET /other, expect: {status: 503, body: busy, seen: [{origin: busy}]}}
   - {send: GET /connections, times: 4, expect: {status: 200, body: good, seen: [{origin: good}]}}

@@ -1,4 +1,4 @@
-about: Headers of one hop and claims of strangers stay behind; what the gateway says itself goes along.
+about: Hop-by-hop headers and untrusted forwarding headers are removed, and the gateway adds its own.
 origins:
   blue:
     headers:
@@ -66,7 +66,7 @@ steps:
             x-forwarded-for: 127.0.0.1
             x-forwarded-host: shop.example
             x-request-id: "*"
-  # Claims of a client that is not trusted.
+  # Forwarding headers from an untrusted client.
   - send: GET /
     headers:
       x-forwarded-for: 10.1.2.3

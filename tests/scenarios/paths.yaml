@@ -1,4 +1,4 @@
-about: A path is made normal once; what is matched, allowed and forwarded are the same bytes.
+about: A path is normalized once, and the same bytes are matched, authorized and forwarded.
 origins: {blue: {}}
 config:
   version: 1
@@ -27,7 +27,7 @@ steps:
   - {send: GET /public/a%2Fb, expect: {status: 400, problem: invalid, seen: []}}
   - {send: GET /public/a%5cb, expect: {status: 400, problem: invalid, seen: []}}
   - {send: 'GET /public\..\admin', expect: {status: 400, seen: []}}
-  # Escapes: what needs none is decoded, once; what stays is in capitals.
+  # Escapes: unreserved characters are decoded once, and other escapes are converted to upper case.
   - {send: GET /%61dmin, expect: {status: 403, seen: []}}
   - {send: GET /public/%7Ea%20b%c3%a9, expect: {seen: [{origin: blue, target: /public/~a%20b%C3%A9}]}}
   - {send: GET /public/%252e%252e/admin, expect: {status: 400, problem: invalid, seen: []}}

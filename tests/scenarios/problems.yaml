@@ -1,4 +1,4 @@
-about: What the gateway itself refuses is told in a problem document, which says nothing of what is inside.
+about: The gateway reports its own errors as problem documents, which reveal no internals.
 origins: {dead: {is: dead}, broken: {is: broken}, teapot: {status: 418, body: mine}}
 config:
   version: 1
@@ -14,7 +14,7 @@ steps:
   - {send: GET /nowhere, expect: {status: 404, problem: no_route, seen: []}}
   - {send: GET /dead, expect: {status: 502, problem: bad_gateway, seen: []}}
   - {send: GET /broken, expect: {status: 502, problem: bad_gateway, seen: [{origin: broken}]}}
-  # The client's own id is no id of ours.
+  # A request id from the client is ignored.
   - {send: GET /nowhere, headers: {x-request-id: mine}, expect: {status: 404, problem: no_route}}
   # Error responses of an upstream pass unchanged.
   - {send: GET /teapot, expect: {status: 418, body: mine, headers: {content-type: null}}}

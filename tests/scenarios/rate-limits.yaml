@@ -1,4 +1,4 @@
-about: So many requests are let through and the rest is refused, each caller by himself, and clients are told where they stand.
+about: Requests above the limit are refused for each caller, and headers report the remaining quota.
 origins:
   blue: {headers: {x-cost: "3", ratelimit: '"theirs";r=1'}}
 keys: {acme: acme, basic: basic}
@@ -35,12 +35,12 @@ steps:
   - send: GET /each
     headers: {x-api-key: <key.basic>}
     times: 2
-    # The upstream's own fields give way to the gateway's.
+    # The gateway's rate limit headers replace the upstream's.
     expect: {status: 200, headers: {ratelimit-policy: "*", ratelimit: "*", retry-after: null}}
   - send: GET /each
     headers: {x-api-key: <key.basic>}
     expect: {status: 429, problem: exhausted, headers: {retry-after: "*", ratelimit-policy: "*", ratelimit: "*"}, seen: []}
-  # Another consumer, whose group has more.
+  # Another consumer, whose group has a higher limit.
   - send: GET /each
     headers: {x-api-key: <key.acme>}
     times: 4
@@ -57,7 +57,7 @@ steps:
   - send: GET /tenants
     headers: {x-tenant: b}
     expect: {status: 200}
-  # Those without one share what their address has.
+  # Requests without the key share the limit of their address.
   - send: GET /tenants
     expect: {status: 200}
   - send: GET /tenants

@@ -50,11 +50,11 @@ steps:
   # Only the matched prefix changes.
   - {send: GET /%66iles/a%2fb//c, expect: {seen: [{origin: store, target: /data/a%2fb//c}]}}
   - {send: GET /moved/a%2fb//c, host: a, expect: {status: 302, headers: {location: "http://a/files/a%2fb//c"}}}
-  # Groups are those by which the route was chosen, and keep their spelling.
+  # The capture groups of the match keep their original encoding.
   - send: GET /%68ome/bob%62y/a%2f%62
     host: home.example
     expect: {seen: [{origin: store, target: /data/bob%62y/files/a%2f%62, headers: {x-user: bobby}}]}
-  # Other routes still get a normal path.
+  # Other routes still get a normalized path.
   - {send: GET /plain//a/../%7e, expect: {seen: [{origin: blue, target: /plain/~}]}}
   - {send: GET /plain/a%2Fb, expect: {status: 400, problem: invalid, seen: []}}
   # However the target reads a path, it never leads past the policies of another route.

@@ -1,4 +1,4 @@
-about: Redirects and fixed responses are given by the gateway itself.
+about: The gateway itself sends redirects and fixed responses.
 origins: {blue: {}}
 config:
   version: 1

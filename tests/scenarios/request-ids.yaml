@@ -1,4 +1,4 @@
-about: A request's id is told where that is wanted, and what strangers say is one stays theirs.
+about: The request id is sent in the configured headers, and ids from untrusted clients are not adopted.
 origins: {blue: {headers: {x-request-id: of-the-target}}}
 config:
   version: 1

@@ -47,6 +47,6 @@ steps:
       headers: {x-inside: null, x-kept: "yes", x-set: new, x-added: [first, second]}
   - send: GET /plain
     expect: {headers: {x-inside: secret, x-set: old, x-added: first}}
-  # An answer's head alone.
+  # A response without a body.
   - send: HEAD /plain
     expect: {status: 200, body: "", headers: {content-length: "4"}, seen: [{origin: blue, method: HEAD}]}

@@ -1,4 +1,4 @@
-about: Of the paths that fit, an exact one goes first, then a template, then the longest prefix, then a regex.
+about: Among matching paths, an exact one wins, then a template, then the longest prefix, then a regex.
 config:
   version: 1
   routes:
@@ -18,7 +18,7 @@ steps:
     expect: {status: 200, body: exact}
   - send: GET /shop/items/7
     expect: {body: template}
-  # An exact path is exact: with a slash at its end it is another.
+  # With a trailing slash, an exact path no longer matches.
   - send: GET /shop/items/new/
     expect: {body: long prefix}
   - send: GET /shop/items/7/parts/2
@@ -31,22 +31,22 @@ steps:
     expect: {body: short prefix}
   - send: GET /shop/
     expect: {body: short prefix}
-  # By segments: no prefix takes half of one, so that neither /shop nor anything longer fits here.
+  # Prefixes match whole segments, so neither /shop nor a longer prefix matches here.
   - send: GET /shopping
     expect: {status: 404, problem: no_route}
   - send: GET /shop/itemsets
     expect: {body: short prefix}
-  # The prefix goes before the regex, which fits as well.
+  # The prefix wins over the regex, which also matches.
   - send: GET /shop/7
     expect: {body: short prefix}
   - send: GET /other/7
     expect: {body: regex}
-  # A regex is of the whole path.
+  # A regex must match the whole path.
   - send: GET /other/7/more
     expect: {status: 404, problem: no_route}
   - send: GET /files/a/b/c
     expect: {body: rest}
-  # A placeholder takes a segment that is not empty.
+  # A placeholder matches one non-empty segment.
   - send: GET /shop/items/
     expect: {body: long prefix}
   # A slash at the end of a prefix makes no difference.
@@ -56,6 +56,6 @@ steps:
     expect: {body: slash}
   - send: GET /case
     expect: {status: 404}
-  # The query is no part of the path.
+  # The query is not part of the path.
   - send: GET /shop/items/new?a=/b
     expect: {body: exact}

@@ -1,4 +1,4 @@
-about: At the same path a method goes first, then more headers, then more query parameters; all must hold.
+about: For the same path, a method wins, then more headers, then more query parameters. All must match.
 config:
   version: 1
   routes:
@@ -27,17 +27,17 @@ config:
 steps:
   - {send: POST /p, expect: {body: plain}}
   - {send: GET /p, expect: {body: method}}
-  # Methods are in capitals.
+  # Methods are in upper case.
   - {send: get /p, expect: {status: 400}}
   - {send: "GET /p?q=1&r", headers: {x-a: "1", x-b: "2"}, expect: {body: method}}
   - {send: "POST /p?q=1&r=", headers: {x-a: "1"}, expect: {body: one header}}
   - {send: POST /p, headers: {x-a: "1", x-b: "22"}, expect: {body: two headers}}
-  # A regex is of the whole value, and an exact value is exact.
+  # A regex must match the whole value, and an exact value must be equal.
   - {send: POST /p, headers: {x-a: "1", x-b: 22b}, expect: {body: one header}}
   - {send: POST /p, headers: {x-a: "11"}, expect: {body: plain}}
   - {send: "POST /p?q=1", expect: {body: one parameter}}
   - {send: "POST /p?r=&q=1", expect: {body: two parameters}}
-  # The first value counts; names of parameters have a case.
+  # The first value counts. Parameter names are case-sensitive.
   - {send: "POST /p?q=2&q=1", expect: {body: plain}}
   - {send: "POST /p?Q=1", expect: {body: plain}}
   - {send: "POST /p?q=%31", expect: {body: one parameter}}

@@ -1,4 +1,4 @@
-about: Of two routes that are equally specific the older one goes first, then the one whose name does.
+about: Of two equally specific routes, the older one wins, and then the first by name.
 config:
   version: 1
   routes:
@@ -9,9 +9,9 @@ config:
       match: [{path: {prefix: /tie}, headers: {x-z: {exact: "1"}}}]
       respond: {status: 200, body: zeta}
 steps:
-  # Of the same age: by name.
+  # Routes of the same age are ordered by name.
   - {send: GET /tie, headers: {x-a: "1", x-z: "1"}, expect: {body: middle}}
-  # A younger one does not go first, though its name does.
+  # A younger route loses, although its name sorts first.
   - apply:
       version: 1
       routes:

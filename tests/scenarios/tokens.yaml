@@ -1,4 +1,4 @@
-about: A token of an identity provider opens a route, and rules say what its owner may do.
+about: A token of an identity provider grants access, and rules authorize its requests.
 origins: {blue: {}}
 # The tokens are valid until 2100, except the token "expired".
 config:

@@ -1,4 +1,4 @@
-about: Upstreams and targets get just their shares, and one of weight 0 gets nothing.
+about: Upstreams and targets get requests in proportion to their weights, and none with weight 0.
 origins: {blue: {}, green: {}, red: {}}
 config:
   version: 1

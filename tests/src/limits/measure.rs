@@ -149,8 +149,8 @@ impl Disruption {
     /// The name in tables.
     pub fn name(self) -> &'static str {
         match self {
-            Self::One => "one node cut off",
-            Self::All => "all nodes cut off from each other",
+            Self::One => "one node isolated",
+            Self::All => "all nodes isolated from each other",
             Self::Restart => "a node restarts",
         }
     }
