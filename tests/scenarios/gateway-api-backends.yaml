@@ -1,5 +1,5 @@
 about: >-
-  Gateway API, backends: shares by weight, none for weight 0, 502 where nobody answers, 404 where no rule takes the request
+  Gateway API, backends: weighted shares, no requests for weight 0, 502 without a backend, 404 without a matching rule
   (HTTPRouteWeight, HTTPRouteServiceTypes).
 origins: {one: {}, two: {}, three: {}, nobody: {is: dead}}
 config:

@@ -1,5 +1,5 @@
 about: >-
-  Gateway API, matching: a rule with several matches takes what any one of them takes, and rules of several routes are one order
+  Gateway API, matching: a rule with several matches needs any one of them, and the rules of all routes are ranked together
   (HTTPRouteMatching, HTTPRouteMatchingAcrossRoutes, HTTPRouteExactPathMatching, HTTPRouteSimpleSameNamespace).
 origins: {one: {}, two: {}}
 config:

@@ -1,5 +1,5 @@
 about: >-
-  Gateway API, redirects: what is not given stays; a port is left out where it is the scheme's own
+  Gateway API, redirects: unset parts are kept, and the scheme's default port is left out
   (HTTPRouteRedirectHostAndStatus, RedirectPath, RedirectPort, RedirectScheme, RedirectPortAndScheme, 303, 307, 308).
 config:
   version: 1

@@ -99,7 +99,7 @@ reasons! {
     Identified => "identified", "the request has a credential or cookie, and the target does not send `public`";
     /// The response depends on something that can't be compared.
     Varies => "vary", "the response depends on more than the cache can compare (`Vary`)";
-    /// Nothing says how long it is fresh.
+    /// The response has no freshness lifetime.
     NoLifetime => "no-lifetime", "neither the target nor the policy says how long the response is fresh";
     /// It could not be used even once.
     Stale => "stale", "the response is already stale, and has neither an ETag nor Last-Modified";
@@ -137,7 +137,7 @@ impl Rules {
         if !self.overrides && said.no_store && !(said.must_understand && is_known(status)) {
             return Err(Unstorable::NoStore);
         }
-        // A private response stays private, unless the policy says that the target is wrong.
+        // A private response stays private, unless the policy overrides the target.
         if said.private && !(self.overrides && self.is_public) {
             return Err(Unstorable::Private);
         }
@@ -171,7 +171,7 @@ impl Rules {
         Ok(Storable { freshness, is_public })
     }
 
-    /// Returns the age up to which a response is fresh, and what says so.
+    /// Returns the freshness lifetime of a response, and its source.
     fn lifetime(
         &self,
         status: StatusCode,

@@ -3,7 +3,7 @@
 //!
 //! 1. [`Rules::judge`] decides whether a response may be stored, and how long it is fresh.
 //! 2. [`Freshness::at`] decides whether a stored response may be used now, or must be validated.
-//! 3. [`variant`] finds out whether a stored response fits another request.
+//! 3. [`variant`] finds out whether a stored response matches another request.
 //! 4. [`condition`] and [`range`] answer conditions and ranges of clients from a stored response.
 //! 5. [`update`] merges a 304 into a stored response.
 //!

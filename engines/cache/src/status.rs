@@ -16,7 +16,7 @@ pub enum Forwarded {
     Method,
     /// Nothing is stored for the URL.
     UriMiss,
-    /// No stored response for the URL fits this request.
+    /// No stored response for the URL matches this request.
     VaryMiss,
     /// The stored response was stale.
     Stale,

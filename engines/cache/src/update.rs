@@ -36,7 +36,8 @@ pub fn add_validators(request: &mut HeaderMap, stored: &HeaderMap) {
     }
 }
 
-/// True if an ETag is strong, so that it stands for the same bytes (RFC 9110, section 8.8.1).
+/// True if an ETag is strong, which means that equal tags imply equal bytes (RFC 9110, section
+/// 8.8.1).
 #[must_use]
 pub fn is_strong(tag: &HeaderValue) -> bool {
     tag.as_bytes().starts_with(b"\"")

@@ -1,4 +1,4 @@
-//! Which requests a stored response fits (`Vary`; RFC 9111, section 4.1).
+//! Which requests a stored response matches (`Vary`; RFC 9111, section 4.1).
 
 use std::borrow::Cow;
 
@@ -68,9 +68,8 @@ pub fn write_values(names: &[HeaderName], request: &HeaderMap, out: &mut Vec<u8>
     }
 }
 
-/// True if a stored response fits a request. `names` and `selected_by` are its `Vary` and what
-/// [`write_values`] has written for the request that caused it. `language` is from
-/// [`language::of_response`].
+/// True if a stored response matches a request. `names` is its `Vary`. `selected_by` is the output
+/// of [`write_values`] for the original request. `language` is from [`language::of_response`].
 #[must_use]
 pub fn fits(names: &[HeaderName], selected_by: &[u8], language: Option<&str>, request: &HeaderMap) -> bool {
     let (mut stored, mut value) = (selected_by, Vec::new());

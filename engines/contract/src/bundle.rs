@@ -172,7 +172,8 @@ impl<'d> Bundle<'d> {
         names.iter().filter(is_needed).filter(|name| seen.insert(name.as_str())).cloned().collect()
     }
 
-    /// True if a schema, or a part of its `allOf`, says that a member belongs only to the other direction.
+    /// True if a schema, or a part of its `allOf`, excludes a member in this direction (`readOnly`
+    /// or `writeOnly`).
     fn is_excluded(&self, schema: &Value, member: &str, depth: usize) -> bool {
         // This needs no memory, but parts that refer to each other multiply the time.
         if !self.memory.spend(VALUE_BYTES) {

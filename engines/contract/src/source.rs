@@ -48,7 +48,7 @@ fn merge(value: &mut Value) {
     }
 }
 
-/// Builds a value. Real documents have whole numbers with more than 64 bits, which [`Value`] refuses.
+/// Builds a value. Real documents have integers with more than 64 bits, which [`Value`] refuses.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     memory: &'a MemoryBudget,

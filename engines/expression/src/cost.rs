@@ -65,7 +65,7 @@ pub(crate) struct Cost<'f> {
 }
 
 const TICKS_PER_UNIT: u64 = 8;
-/// A run asks after this many ticks whether it is cancelled, which is about each millisecond.
+/// A run checks for cancellation after this many ticks, about once per millisecond.
 const TICKS_BETWEEN_CHECKS: u64 = 40_000;
 /// A run reserves memory once it has counted this many bytes.
 const BYTES_BETWEEN_CHECKS: usize = 64 << 10;

@@ -109,7 +109,7 @@ fn list(value: &Value) -> Result<Elements<'_>, Failure> {
     value.list().ok_or_else(|| wrong_type(value, "a list"))
 }
 
-/// Returns a whole number.
+/// Returns an integer.
 fn whole(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
     number(value, cost)?.to_int().ok_or_else(|| Failure::invalid("expected a whole number"))
 }

@@ -113,13 +113,12 @@ impl Value {
         }
     }
 
-    /// Returns a whole number, or `None` for other values. `3.0` is a whole number.
+    /// Returns an integer, or `None` for other values. `3.0` is an integer.
     pub fn as_int(&self) -> Option<i64> {
         self.number()?.to_int()
     }
 
-    /// Returns a number, or `None` for other types. Whole numbers with more than 53 bits are
-    /// rounded.
+    /// Returns a number, or `None` for other types. Integers with more than 53 bits are rounded.
     pub fn as_double(&self) -> Option<f64> {
         self.number().map(Number::to_double)
     }

@@ -204,7 +204,7 @@ impl<'m> Manifests<'m> {
     }
 }
 
-/// Returns the hosts that fit both the route and its listeners. Returns `None` if there are none.
+/// Returns the hosts that match both the route and its listeners. Returns `None` if there are none.
 fn hosts(spec: &Node, listeners: &[&Node]) -> Option<Vec<String>> {
     let own: Vec<String> = spec.texts("hostnames").iter().map(|host| host::normal(host)).collect();
     let of_listeners: Vec<String> = listeners

@@ -12,7 +12,7 @@ pub(crate) fn covers(pattern: &str, other: &str) -> bool {
     }
 }
 
-/// Returns the more specific of two patterns, or `None` if no host fits both.
+/// Returns the more specific of two patterns, or `None` if no host matches both.
 pub(crate) fn intersect<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
     match () {
         () if covers(one, other) => Some(other),

@@ -179,7 +179,7 @@ fn specificity(template: &str) -> Vec<u8> {
     template.split('/').map(kind).collect()
 }
 
-/// Says which credentials the API expects. The gateway does not check them by itself.
+/// Reports which credentials the API expects. The gateway does not check them by itself.
 fn report_security(root: &Node, output: &mut Output) {
     let schemes = root.at(&["components", "securitySchemes"]).or_else(|| root.get("securityDefinitions"));
     for (name, scheme) in schemes.into_iter().flat_map(Node::fields) {

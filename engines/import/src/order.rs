@@ -267,7 +267,8 @@ fn narrowed(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
     Some(copy)
 }
 
-/// Returns a condition for the requests that fit both. The path of `specific` is at least as specific.
+/// Returns a condition for the requests that match both. The path of `specific` is at least as
+/// specific.
 fn both(winner: &Condition, specific: &Condition) -> Option<Condition> {
     let is_within = match (&winner.path, &specific.path) {
         (one, other) if one == other => true,
@@ -348,7 +349,7 @@ fn sort_expressions(rules: &mut [Rule]) {
             });
             let missing = lengths.max().unwrap_or(0).saturating_sub(text.len());
             if missing > 0 {
-                // At the beginning, `^` fits always.
+                // At the beginning, `^` matches always.
                 let note = "`^` at the beginning changes nothing: the longest expression wins.";
                 rules[at].conditions[index].path = Path::Regex("^".repeat(missing) + &text);
                 if !rules[at].notes.iter().any(|known| known == note) {

@@ -240,7 +240,7 @@ impl Output {
         Value::Object(top)
     }
 
-    /// Returns what `gwctl plan` would report, apart from what only the data plane knows.
+    /// Returns the violations that `gwctl plan` would report, without the checks of the data plane.
     fn violations(&self, value: &Value) -> Vec<model::Violation> {
         let (document, mut violations) = document::Document::read_leniently(&value.to_string());
         let mut config = Config::default();

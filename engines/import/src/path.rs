@@ -44,7 +44,7 @@ impl Path {
         }
     }
 
-    /// An expression that fits the same paths as a whole.
+    /// An expression that matches the same paths as a whole.
     pub(crate) fn to_regex(&self) -> String {
         match self {
             Self::Exact(path) => regex::escape(path),
@@ -80,7 +80,7 @@ impl Path {
         matches!(self, Self::Regex(_) | Self::Longer(_))
     }
 
-    /// True if the path fits.
+    /// True if the path matches.
     pub(crate) fn takes(&self, path: &str) -> bool {
         let rest =
             |start: &str| path.strip_prefix(start).map(|rest| (rest.is_empty(), rest.starts_with('/')));
@@ -95,12 +95,13 @@ impl Path {
         }
     }
 
-    /// True if every path that fits `other` also fits this condition. False negatives are possible.
+    /// True if every path that matches `other` also matches this condition. False negatives are
+    /// possible.
     pub(crate) fn covers(&self, other: &Self) -> bool {
         match self {
             _ if self == other => true,
             Self::Start(start) => other.start().starts_with(start),
-            // Such an expression also fits everything that begins with a fitting path.
+            // Such an expression also matches everything that begins with a fitting path.
             Self::Regex(whole) if whole.ends_with(".*") && !whole.contains(['$', '\\']) => {
                 self.takes(&other.start())
             }
@@ -131,7 +132,7 @@ impl Path {
         }
     }
 
-    /// False if no path fits both conditions. False positives are possible.
+    /// False if no path matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         // This decides most pairs without parsing an expression, and each pair of routes is compared.
         let (one, two) = (self.plain_start(), other.plain_start());

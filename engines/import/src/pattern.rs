@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Translates an expression that fits if it is found anywhere in a path, as in nginx, to an expression
-/// that fits the whole path. Returns `None` if the crate `regex` does not support it.
+/// Translates an expression that matches if it is found anywhere in a path, as in nginx, to an
+/// expression that matches the whole path. Returns `None` if the crate `regex` does not support it.
 pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
     regex::Regex::new(found).ok()?;
     let flags = if ignores_case { "(?i)" } else { "" };
@@ -24,7 +24,7 @@ pub(crate) fn whole(found: &str, ignores_case: bool) -> Option<String> {
     regex::Regex::new(&text).is_ok().then_some(text)
 }
 
-/// Translates an expression that fits if it is found at the start of a path, as in Kong.
+/// Translates an expression that matches if it is found at the start of a path, as in Kong.
 pub(crate) fn from_start(found: &str) -> Option<String> {
     let anchored =
         if found.starts_with('^') { Cow::Borrowed(found) } else { Cow::Owned(format!("^{found}")) };
@@ -91,8 +91,8 @@ fn append_literals(hir: &regex_syntax::hir::Hir, to: &mut String) -> bool {
     }
 }
 
-/// Removes look-around groups from an expression, so that it fits at least the same texts. Returns
-/// `None` if the rest is not supported either.
+/// Removes look-around groups from an expression, so that it matches at least the same texts.
+/// Returns `None` if the rest is not supported either.
 pub(crate) fn without_look_around(pattern: &str) -> Option<String> {
     let mut rest = pattern.to_owned();
     while let Some(start) = ["(?=", "(?!", "(?<=", "(?<!"].iter().filter_map(|look| rest.find(look)).min() {

@@ -16,7 +16,7 @@ pub(crate) struct Rule {
     pub(crate) rank: usize,
     /// Host patterns. Empty for all hosts.
     pub(crate) hosts: Vec<String>,
-    /// A request must fit at least one condition.
+    /// A request must match at least one condition.
     pub(crate) conditions: Vec<Condition>,
     pub(crate) treatment: Treatment,
     /// The reasons why the route is closed, each with the nearest solution.
@@ -25,7 +25,8 @@ pub(crate) struct Rule {
     pub(crate) notes: Vec<String>,
     /// Requests that another rule takes although Phalanx prefers this route. They are refused.
     pub(crate) refused: Vec<String>,
-    /// Paths that the old route did not take, although its conditions fit. They are also in `refused`.
+    /// Paths that the old route did not take, although its conditions match. They are also in
+    /// `refused`.
     pub(crate) excluded: Vec<Path>,
     /// True if the old config does not have this route, so that it does not count.
     pub(crate) is_extra: bool,
@@ -213,7 +214,7 @@ impl Condition {
         Self { path: Path::ANY, ..self.clone() } == Self { path: Path::ANY, ..other.clone() }
     }
 
-    /// False if no request fits both conditions. False positives are possible.
+    /// False if no request matches both conditions. False positives are possible.
     pub(crate) fn may_overlap(&self, other: &Self) -> bool {
         let methods = self.methods.is_empty()
             || other.methods.is_empty()

@@ -50,8 +50,8 @@ impl PeerReport {
         self.request_rate * (PUSH_TRANSIT_US + self.push_delay_us())
     }
 
-    /// Returns how many requests the peer will admit before it knows this node's current counter
-    /// and this node knows the result.
+    /// Estimates how many requests the peer will admit during one round trip: until it has this
+    /// node's current counter, and its reply has arrived.
     fn upcoming(&self) -> f64 {
         self.admitted_rate * (PUSH_TRANSIT_US + 2.0 * self.push_delay_us())
     }

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::names::{NONE_ID, NameList, Names};
 
-/// The time in which the ids of a [`Recorder`](crate::Recorder) stay valid. It ends when there is no room for new names.
-/// No two recorders have the same epoch.
+/// The period in which the ids of a [`Recorder`](crate::Recorder) stay valid. It ends when a table
+/// of names is full. No two recorders have the same epoch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Epoch(u64);
 

@@ -33,8 +33,7 @@ pub(crate) fn bucket(us: u64) -> usize {
     (doublings as usize * BUCKETS_IN_DOUBLE + further).min(BUCKETS - 1)
 }
 
-/// Returns the duration that stands for a bucket, in microseconds. The same factor separates it
-/// from both ends of the bucket: 4.4 %.
+/// Returns the geometric middle of a bucket, in microseconds. It differs from both bounds by 4.4 %.
 pub(crate) fn middle(bucket: usize) -> f64 {
     if bucket == 0 {
         return 1.0;

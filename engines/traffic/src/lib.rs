@@ -54,6 +54,6 @@ pub use summary::{InvalidSummary, Parts, Summary};
 /// consumer. Further rows count as [`OTHERS`].
 pub const ROWS_MAX: usize = 100_000;
 /// The maximum number of rows of one kind in a [`Summary`]. These are the busiest, and the rest
-/// counts as [`OTHERS`]. The others of each route have a row of their own, so the sums of routes
-/// stay exact.
+/// counts as [`OTHERS`]. Each route has its own row for that rest, so the sums of routes stay
+/// exact.
 pub const SUMMARY_ROWS_MAX: usize = 20_000;

@@ -151,7 +151,7 @@ impl Attributes<'_> {
         self.to.extend_from_slice(&[tag(2, VARINT), value.into()]);
     }
 
-    /// Adds a whole number. Receivers read numbers from 2^63 on as negative.
+    /// Adds an integer. Receivers read numbers from 2^63 on as negative.
     #[inline]
     pub fn whole(&mut self, key: &str, value: u64) {
         self.begin(key, 1 + prost::encoding::encoded_len_varint(value));

@@ -71,8 +71,8 @@ impl Recorder {
         self.names.consumers.id(name)
     }
 
-    /// Records a request whose ids are from this epoch. If that has ended, the request counts for
-    /// [`OTHERS`](crate::OTHERS).
+    /// Records a request whose ids are from this epoch. If the epoch is over, the request counts
+    /// for [`OTHERS`](crate::OTHERS).
     #[inline]
     pub fn record(&mut self, epoch: Epoch, mut record: Record) {
         if epoch != self.epoch && record.route != NONE_ID {

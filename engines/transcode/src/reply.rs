@@ -122,7 +122,7 @@ impl Reply {
         Ok(())
     }
 
-    /// Ends the response. Returns the end of a list.
+    /// Finishes the response. Returns the closing bracket if the response is a list.
     ///
     /// # Errors
     ///

@@ -4,7 +4,8 @@ use std::{ops::Range, sync::Arc};
 
 /// Above this size in bytes, the buffer reserves its maximum capacity at once.
 const COPIED_BYTES_MAX: usize = 64 << 10;
-/// The room that it then gets, in bytes. Unused room takes no memory, but outgrown buffers do.
+/// The capacity that is then reserved, in bytes. Unused capacity takes no physical memory, but
+/// outgrown buffers do.
 const ROOM_BYTES: usize = 2 << 20;
 
 /// A named value: an argument, a header or a cookie. Both are decoded, and may hold any bytes.

@@ -22,8 +22,8 @@ pub enum Progress {
     TooMuch,
 }
 
-/// The inspection has used up its turn, or all of its work. Whatever returns this has saved its
-/// position.
+/// The inspection has used up its turn, or all of its work. The function that returns this has
+/// saved its position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Yielded;
 
@@ -89,8 +89,8 @@ impl Work {
     /// Returns the room to reserve in a full list of `len` items, which needs `more`. Adding an
     /// item takes at least `cost` nanoseconds.
     ///
-    /// Growing copies a list and can't yield. So a large list gets room for all the items that the
-    /// remaining work can add. Unused room takes no memory.
+    /// Growing copies a list and can't yield. So a large list reserves capacity for all the items
+    /// that the remaining work can add. Unused capacity takes no physical memory.
     pub(crate) fn items_to_reserve<T>(&self, len: usize, more: usize, cost: usize) -> usize {
         if (len + more) * size_of::<T>() <= COPIED_BYTES_MAX {
             return more;

@@ -56,7 +56,7 @@ fn sign(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     })
 }
 
-/// Rounds a double. Whole numbers are returned unchanged.
+/// Rounds a double. Integers are returned unchanged.
 fn round(values: &[Value], cost: &mut Cost<'_>, round: fn(f64) -> f64) -> Result<Value, Failure> {
     Ok(match number(&values[0], cost)? {
         Number::Double(value) => round(value).into(),

@@ -17,7 +17,7 @@ pub(super) enum Kind<'t> {
     Name(&'t str),
     /// A name in backquotes, which is only allowed for members.
     Quoted(&'t str),
-    /// A whole number without its sign.
+    /// An integer without its sign.
     Whole(u64),
     /// A decimal number, an unsigned number, a text, or bytes.
     Literal(Value),

@@ -1,4 +1,4 @@
-//! Numbers. Whole numbers and decimal numbers can be mixed.
+//! Numbers. Integers and decimal numbers can be mixed.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Number {
     Int(i64),
-    /// In expressions, `3u`. In JSON, a whole number that is too large for `Int`.
+    /// In expressions, `3u`. In JSON, an integer that is too large for `Int`.
     Uint(u64),
     Double(f64),
 }
@@ -23,11 +23,11 @@ pub(crate) enum Operation {
 
 const OVERFLOW: &str = "the result is too large or too small";
 
-/// The maximum number of characters of a whole number with 64 bits.
+/// The maximum number of characters of an integer with 64 bits.
 const DIGITS_MAX: usize = 20;
 
 impl Number {
-    /// Reads a number of a JSON document. Whole numbers with more than 64 bits become doubles.
+    /// Reads a number of a JSON document. Integers with more than 64 bits become doubles.
     pub(crate) fn from_json(raw: &[u8]) -> Self {
         if raw.len() > DIGITS_MAX {
             return Self::Double(read_long(raw));
@@ -58,7 +58,7 @@ impl Number {
         }
     }
 
-    /// Returns a whole number that fits, or `None`. Doubles must have no fraction.
+    /// Returns an integer that fits, or `None`. Doubles must have no fraction.
     pub(crate) fn to_int(self) -> Option<i64> {
         match self {
             Self::Int(value) => Some(value),
@@ -69,7 +69,7 @@ impl Number {
         }
     }
 
-    /// Returns a whole number without sign that fits, or `None`. Fractions are removed.
+    /// Truncates the number to a `u64`. Returns `None` if it is out of range.
     pub(crate) fn to_uint(self) -> Option<u64> {
         match self {
             Self::Int(value) => value.try_into().ok(),
@@ -78,7 +78,7 @@ impl Number {
         }
     }
 
-    /// Returns a whole number, or `None` for a double.
+    /// Returns an integer, or `None` for a double.
     fn as_whole(self) -> Option<i128> {
         match self {
             Self::Int(value) => Some(value.into()),
@@ -188,7 +188,7 @@ fn read_long(raw: &[u8]) -> f64 {
     if raw.starts_with(b"-") { -size } else { size }
 }
 
-/// Returns the shortest text that is read as the same number. Whole numbers have no fraction: `3`.
+/// Returns the shortest text that is read as the same number. Integers have no fraction: `3`.
 fn double_text(value: f64) -> String {
     let size = value.abs();
     if value.is_infinite() {

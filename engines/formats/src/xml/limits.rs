@@ -93,7 +93,8 @@ pub(super) fn check(xml: &[u8]) -> Result<usize, InvalidXml> {
         let Some(length) = length else { break };
         at += found + length;
     }
-    // The parser has room for one node for each `<`. With more nodes, it copies them to a larger list.
+    // The parser preallocates one node for each `<`. With more nodes, it copies them to a larger
+    // list.
     let copied_nodes = if nodes > markups { markups } else { 0 };
     let tree_bytes = (nodes + copied_nodes + attributes) * NODE_BYTES + copies * 4;
     Ok(tree_bytes + current.bytes + current.inner_bytes)

@@ -100,7 +100,8 @@ impl Kong<'_> {
             0 => plugins,
             _ if optional == plugins.len() => vec![plugins.concat()],
             _ => {
-                return rule.close(&position, "some plugins for credentials are optional, and others are not");
+                return rule
+                    .close(&position, "some plugins for credentials are optional, and others are not");
             }
         };
         for group in groups {

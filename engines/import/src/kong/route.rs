@@ -25,7 +25,7 @@ pub(super) struct Priority {
 }
 
 impl Priority {
-    /// The priority of a route for requests that fit this path.
+    /// The priority of a route for requests that match this path.
     fn new(route: &Node, path: Option<&str>, expects_tilde: bool) -> Self {
         let kinds = ["methods", "hosts", "headers", "paths", "snis"];
         let hosts = route.texts("hosts");
@@ -197,7 +197,8 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
         let wider = pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
     };
-    // Kong removes the part that fits, which is everything if the expression covers the whole path.
+    // Kong removes the part that matches, which is everything if the expression covers the whole
+    // path.
     let covers_all = found.ends_with('$') || found.ends_with(".*") || found.ends_with(".+");
     let (found, rest) = (found.trim_start_matches('^'), text::group("rest"));
     let parts = |regex: String, new: String| {

@@ -106,7 +106,7 @@ pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
     }
 }
 
-/// True if a path fits a pattern in which `*` stands for any text within a segment.
+/// True if a path matches a pattern in which `*` stands for any text within a segment.
 pub fn matches(pattern: &str, path: &str) -> bool {
     let part = |part: &str| regex::escape(part);
     let pattern = pattern.split('*').map(part).collect::<Vec<_>>().join("[^/]*");

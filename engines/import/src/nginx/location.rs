@@ -226,7 +226,7 @@ fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
     let is_floating = whole.trim_start_matches("(?i)").starts_with(".*");
     Path::Regex(match parent.strip_suffix('/') {
         _ if !is_floating || parent.is_empty() => whole,
-        // The expression may fit the last slash of the prefix.
+        // The expression may match the last slash of the prefix.
         Some(parent) if text.starts_with('/') && !text.contains('|') => {
             regex::escape(parent) + &whole.replacen(".*", "(?:/.*)?", 1)
         }

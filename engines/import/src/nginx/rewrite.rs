@@ -8,12 +8,12 @@ use crate::{
     text,
 };
 
-/// Expressions that fit every path.
+/// Expressions that match every path.
 const FOR_ALL: [&str; 12] =
     ["^", "^/", "^.*$", ".*", "^/(.*)$", "^/(.*)", "/(.*)", "^/?(.*)$", "^(.*)$", "^(.*)", "(.*)", "^(/.*)$"];
 const ADVICE: &str = "this `rewrite` has no equivalent. Use `request.path` or `redirect` of a route";
 
-/// True if the expression of a `rewrite` fits every path.
+/// True if the expression of a `rewrite` matches every path.
 pub(super) fn is_for_all(rewrite: &Directive) -> bool {
     FOR_ALL.contains(&rewrite.first())
 }
@@ -42,7 +42,8 @@ pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
     }
 }
 
-/// Returns the paths of a location that fit the expression of a `rewrite`, if there is a condition for them.
+/// Returns the paths of a location that match the expression of a `rewrite`, if there is a
+/// condition for them.
 fn fitting(found: &str, location: &Path) -> Option<Path> {
     let whole = Path::Regex(pattern::whole(found, false).filter(|_| found.starts_with('^'))?);
     (*location == Path::ANY || location.covers(&whole)).then_some(whole)
@@ -52,7 +53,7 @@ fn fitting(found: &str, location: &Path) -> Option<Path> {
 struct Prefixes<'r> {
     old: &'r str,
     new: &'r str,
-    /// True if the expression fits only paths below the old prefix.
+    /// True if the expression matches only paths below the old prefix.
     needs_slash: bool,
 }
 

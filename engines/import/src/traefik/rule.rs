@@ -7,12 +7,12 @@ use crate::{host, path::Path, pattern, rule::Condition};
 /// The maximum number of alternatives in a rule.
 const ALTERNATIVES_MAX: usize = 200;
 
-/// An alternative of a rule. All of its parts must fit.
+/// An alternative of a rule. All of its parts must match.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Alternative {
     pub(super) hosts: Vec<String>,
     pub(super) condition: Condition,
-    /// Paths that must not fit.
+    /// Paths that must not match.
     pub(super) excluded: Vec<Path>,
     /// Ranges of client addresses.
     pub(super) addresses: Vec<String>,
@@ -28,7 +28,7 @@ impl Alternative {
         }
     }
 
-    /// Returns the requests that fit both. Fails if Phalanx has no condition for them.
+    /// Returns the requests that match both. Fails if Phalanx has no condition for them.
     fn and(&self, other: &Self) -> Result<Self, String> {
         let mut both = self.clone();
         if both.hosts.is_empty() {

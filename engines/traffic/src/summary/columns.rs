@@ -258,10 +258,10 @@ impl StatsColumns {
 /// The part with the statistics of all requests.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct TotalsPart {
-    /// One row.
+    /// Has a single row.
     #[prost(message, required, tag = "1")]
     pub(crate) stats: StatsColumns,
-    /// One row.
+    /// Has a single row.
     #[prost(message, required, tag = "2")]
     pub(super) response_times: Histograms,
     #[prost(uint64, repeated, tag = "3")]

@@ -1,4 +1,4 @@
-//! Says which value of a request doesn't fit its message.
+//! Errors for values of a request that don't match the message type.
 
 use prost_reflect::Kind;
 

@@ -19,7 +19,7 @@ pub(super) struct Actions {
     pub message: Template,
     pub tags: Vec<String>,
     pub is_logged: Option<bool>,
-    /// `None` for `block`, which does what `SecDefaultAction` says.
+    /// `None` for `block`, which follows `SecDefaultAction`.
     pub decision: Option<Decision>,
     pub skip_after: Option<String>,
     /// The number of rules that `skip` leaves out.

@@ -1,5 +1,5 @@
-//! A condition that each text with a match of a pattern meets. It is much faster to check than the
-//! pattern, and few texts without a match meet it.
+//! Prefilters: necessary conditions for a pattern to match. A condition is much faster to check
+//! than its pattern, and has few false positives.
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 
@@ -13,7 +13,7 @@ const CLASS_MAX: usize = 12;
 const OPTIONAL_MAX: usize = 4;
 /// Shorter texts occur everywhere. Of them, one byte is checked.
 const LITERAL_MIN: usize = 3;
-/// Conditions are worth checking if fewer than this many of a million usual texts meet them.
+/// Conditions are worth checking if fewer than this many of a million typical texts satisfy them.
 const USELESS_MIN: u32 = 700_000;
 /// Bytes are called signs if at most this many of a million usual texts have one.
 const SIGNS_MAX: u32 = 59_000;
@@ -38,7 +38,7 @@ enum Matches {
     /// Patterns against shell commands allow punctuation between any two letters, as in `w"h"o`. So
     /// a match is `who`, or contains such punctuation.
     Texts(Vec<Vec<u8>>, ByteSet),
-    /// More than are worth listing. Each meets the condition.
+    /// More than are worth listing. Each satisfies the condition.
     Many(Condition),
 }
 
@@ -113,7 +113,7 @@ impl Condition {
         if others.len() == 1 { others.remove(0) } else { Self::Any(others) }
     }
 
-    /// Estimates how many of a million usual texts meet the condition.
+    /// Estimates how many of a million usual texts satisfy the condition.
     fn frequency(&self) -> u32 {
         match self {
             Self::Always => 1_000_000,

@@ -220,8 +220,8 @@ impl Filter {
         candidates
     }
 
-    /// Returns the wanted conditions that a text may meet, judging by its bytes. Returns `None` if
-    /// it is worth searching its literals.
+    /// Returns the wanted conditions that a text may satisfy, judging by its bytes. Returns `None`
+    /// if it is worth searching its literals.
     pub(super) fn check_bytes(
         &self,
         len: usize,
@@ -265,7 +265,7 @@ impl Filter {
         searched
     }
 
-    /// Returns the wanted conditions that a text with these literals and bytes meets.
+    /// Returns the wanted conditions that a text with these literals and bytes satisfies.
     pub(super) fn check(
         &self,
         search: &LiteralSearch,
@@ -328,7 +328,7 @@ impl Check {
         if any.size() < GUARDED_SIZE_MIN {
             return any;
         }
-        // One look at the key usually saves looking at all alternatives.
+        // Checking the key usually saves checking all alternatives.
         let (mut literals, mut bytes) = (Vec::new(), ByteSet::EMPTY);
         condition.key(&mut literals, &mut bytes);
         Self::All(vec![Self::Occurs { bytes, group: Some(numbers.group(literals)) }, any])

@@ -344,8 +344,8 @@ enum Match {
     Sometimes,
 }
 
-/// True if only values that meet the condition of the operator can match. Values of other rules are not
-/// known before the rules run.
+/// True if only values that satisfy the condition of the operator can match. Values of other rules
+/// are not known before the rules run.
 fn is_filtered(link: &Link) -> bool {
     let is_known = |target: &Target| !target.is_count && matches!(target.source, Source::Request(_));
     !link.is_negated && !link.targets.is_empty() && link.targets.iter().all(is_known)

@@ -1,4 +1,4 @@
-//! A cache for the conditions that recent values meet. Most requests share some values, such as
+//! A cache for the conditions that recent values satisfy. Most requests share some values, such as
 //! names and `User-Agent`, and a large JSON document repeats many of its own.
 
 use ahash::RandomState;
@@ -55,7 +55,7 @@ impl Recent {
         usize::try_from(self.hasher.hash_one(key) % PLACES as u64).unwrap_or_default()
     }
 
-    /// Returns the conditions that a value or one of its transformations meets.
+    /// Returns the conditions that a value or one of its transformations satisfies.
     pub(super) fn get(&self, key: Key<'_>) -> Option<Bits> {
         let entry = self.places.get(self.place(key))?.as_ref()?;
         (entry.readers == key.readers && entry.value == key.value).then_some(entry.met)

@@ -142,7 +142,7 @@ impl State {
         self.position = Position::default();
     }
 
-    /// True if a value meets the condition of a rule, or the rule has none.
+    /// True if a value satisfies the condition of a rule, or the rule has none.
     pub(super) fn may_match(&self, step: &Step) -> bool {
         step.bit.is_none_or(|bit| self.survey.is_met(bit))
     }

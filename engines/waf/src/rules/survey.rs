@@ -1,5 +1,5 @@
-//! Finds the conditions that each value meets, before the rules run. A rule then looks only at the
-//! values that meet its condition.
+//! Finds the conditions that each value satisfies, before the rules run. A rule then looks only at
+//! the values that satisfy its condition.
 
 use std::ops::Range;
 
@@ -27,7 +27,7 @@ const CACHED_VALUES_MIN: usize = 256;
 /// The number of values that share a word.
 const WORD_VALUES: usize = u64::BITS as usize;
 
-/// The conditions that the values of a request meet.
+/// The conditions that the values of a request satisfy.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The number of values that are done.
@@ -35,9 +35,9 @@ pub(super) struct Survey {
     /// The number of conditions.
     width: usize,
     /// A word for each block of 64 values and each condition. The bit of a value is set if the
-    /// value or one of its transformations meets the condition.
+    /// value or one of its transformations satisfies the condition.
     words: Vec<u64>,
-    /// The conditions that some value meets.
+    /// The conditions that some value satisfies.
     all: Bits,
     /// The recent values that the cache of the thread must not keep.
     recent: Option<Recent>,
@@ -78,12 +78,12 @@ impl Survey {
         self.current.mark = None;
     }
 
-    /// True if some value meets this condition.
+    /// True if some value satisfies this condition.
     pub(super) fn is_met(&self, bit: usize) -> bool {
         self.all.contains(bit)
     }
 
-    /// Returns the first of these values that meets the condition, or has a transformation that
+    /// Returns the first of these values that satisfies the condition, or has a transformation that
     /// does.
     #[inline]
     pub(super) fn first_meeting(&self, mut values: Range<usize>, bit: usize) -> Option<usize> {
@@ -134,7 +134,7 @@ impl Survey {
 }
 
 impl ValueSurvey {
-    /// Returns the conditions that a value or one of its transformations meets.
+    /// Returns the conditions that a value or one of its transformations satisfies.
     fn advance(
         &mut self,
         value: ValueContent,
@@ -172,7 +172,7 @@ impl ValueSurvey {
             }
             self.met.add(&met);
             self.unchecked.pop();
-            // A text with the same letters comes next, so that it needs no search of its own.
+            // Continue with a text that has the same letters, so that it can reuse the search.
             if let Some(at) =
                 self.unchecked.iter().position(|(other, _)| texts.same_letters(*other) == letters)
             {

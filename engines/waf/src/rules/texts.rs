@@ -369,7 +369,7 @@ impl Texts {
         self.texts.get_mut(id.0 as usize).into_iter().for_each(|text| text.latest_result = None);
     }
 
-    /// Keeps the conditions that a text meets.
+    /// Keeps the conditions that a text satisfies.
     pub(super) fn set_conditions(&mut self, id: TextId, met: Bits) {
         if let Some(text) = self.texts.get_mut(id.0 as usize) {
             text.conditions = Some(index(self.conditions.len()));
@@ -377,7 +377,7 @@ impl Texts {
         }
     }
 
-    /// True if the text meets a condition, or its conditions are not known.
+    /// True if the text satisfies a condition, or its conditions are not known.
     pub(super) fn may_match(&self, id: TextId, bit: usize) -> bool {
         let conditions =
             self.texts.get(id.0 as usize).and_then(|text| self.conditions.get(text.conditions? as usize));

@@ -20,7 +20,7 @@ const SPACES_AND_NBSP: &[u8] = b" \t\n\x0b\x0c\r\xa0";
 /// The time for a transformation, and for each sign that it must look at, in nanoseconds.
 const FIXED_COST: usize = 40;
 const SIGN_COST: usize = 16;
-/// The length from which it is worth counting the signs.
+/// The minimum length of a value for which counting the special characters pays off.
 const COUNTED_BYTES_MIN: usize = 64;
 
 macro_rules! transforms {

@@ -63,13 +63,13 @@ fn patterns_that_need_backtracking_are_refused() {
     }
 }
 
-/// Returns true if the text meets the condition of the pattern.
+/// Returns true if the text satisfies the condition of the pattern.
 fn may_match(pattern: &Pattern, value: &[u8]) -> bool {
     let condition = Condition::from_pattern(&pattern.tree().unwrap(), &Budget::default());
     condition == Condition::Always || meets(&Filter::new(&[condition], &Budget::default()).unwrap(), value)
 }
 
-/// Returns true if the text meets the first condition of the filter.
+/// Returns true if the text satisfies the first condition of the filter.
 pub(super) fn meets(filter: &Filter, value: &[u8]) -> bool {
     let mut wanted = Bits::default();
     wanted.insert(0);

@@ -31,8 +31,8 @@ pub(super) fn replace(
     at.max(chunk.end)
 }
 
-/// Copies a text up to a sign, and returns the text after the sign. Copies all of it if the sign is
-/// missing.
+/// Copies a text up to the byte `sign`, and returns the text after that byte. Copies the whole text
+/// if the byte is missing.
 #[inline]
 pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> Option<&'t [u8]> {
     // If signs are near each other, calling `memchr` and `memcpy` would take most of the time.

@@ -96,7 +96,7 @@ pub(super) fn remove_comments(value: &[u8], chunk: Range<usize>, output: &mut Ve
     })
 }
 
-/// Removes the signs that begin and end comments, but not the text of the comments.
+/// Removes comment delimiters, but keeps the text of the comments.
 pub(super) fn remove_comment_signs(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     for_each_token(value, chunk, |first, after| match (first, after) {
         (b'/', [b'*', after @ ..])
