@@ -6,6 +6,7 @@ pub(crate) mod budget;
 pub(crate) mod cancellations;
 pub(crate) mod cidr;
 pub(crate) mod client_lag;
+pub(crate) mod guard;
 pub(crate) mod helper;
 pub(crate) mod lease;
 pub(crate) mod limits;

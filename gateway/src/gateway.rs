@@ -1,6 +1,5 @@
 //! The data plane: starts the server, installs configs, and registers metrics.
 
-mod cache;
 mod explain;
 pub mod trial;
 mod watching;
@@ -10,10 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc
 use arc_swap::ArcSwap;
 use model::{
     Config, Name, Revision,
-    api::{
-        AttackReport, CacheUsage, ExplainRequest, Explanation, SuggestedException, TargetHealthReport,
-        TcpExplainRequest, TcpExplanation,
-    },
+    api::{ExplainRequest, Explanation, TargetHealthReport, TcpExplainRequest, TcpExplanation},
     cluster::Role,
     tcp_route::PROXY_TLS,
 };
@@ -21,30 +17,29 @@ use panics::{Operation, STACK_BYTES};
 use prometheus::{
     IntCounter,
     core::{AtomicU64, GenericGauge},
+    proto::MetricType,
 };
 use tokio::{sync::watch, task::JoinError};
 
 use crate::{
-    base::timer,
+    base::{memory::Memory, timer},
     message::error::Error,
-    observe::metrics::{Collected, Exported, Metrics, Registry},
+    observe::metrics::{Collected, Exported, Metrics, Registry, gauge},
     plan::{
         Plan,
         install::CompileError,
         metrics::{
-            BodyMetrics, CacheMetrics, CertificateExpiry, ComposeMetrics, PolicyMetrics, RouteCounts,
-            RouteMetrics, SinkMetrics, TcpRouteMetrics, UpstreamMetrics, cache_requests,
+            CertificateExpiry, ComposeMetrics, PolicyMetrics, RouteCounts, RouteMetrics, SinkMetrics,
+            TcpRouteMetrics, UpstreamMetrics,
         },
         providers::{self, ProviderMetrics},
     },
     policy::{
         Catalog, InstalledPolicies, StartContext, StateMap,
-        cache::NodeCache,
         provider::{
             Providers,
             refresh::{TokenAnswer, TokenRefresh},
         },
-        waf::AttackMetrics,
     },
     proxy::services::WorkerCounts,
     server::Server,
@@ -84,7 +79,6 @@ pub struct Gateway {
     server: Server,
     settings: Arc<Settings>,
     plan: Arc<ArcSwap<Plan>>,
-    cache: Arc<NodeCache>,
     installed: watch::Receiver<Installed>,
     started_s: u64,
     /// Dropping it ends the threads that install configs and resolve names.
@@ -129,26 +123,22 @@ impl Gateway {
         start_policy_types(&plan, &settings, registry)?;
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || install(&plan, &first, &publish, &failures));
         let settings = Arc::new(settings);
-        let cache = NodeCache::new(&settings.limits, settings.changed_pages.clone());
         let sink_counts = WorkerCounts::default();
         let all_counts = (&counts[..], sink_counts.clone());
-        let server =
-            Server::start(settings.clone(), plan.clone(), all_counts, others.clone(), cache.clone())?;
+        let server = Server::start(settings.clone(), plan.clone(), all_counts, others.clone())?;
         counts.push(sink_counts);
         register_counts(registry, &counts, others)?;
         registry.register(Box::new(PolicyMetrics::new(plan.clone())?))?;
-        registry.register(Box::new(CacheMetrics::new(plan.clone(), cache.clone())?))?;
-        registry.register(Box::new(AttackMetrics::new(settings.attacks.clone())?))?;
         registry.register(Box::new(RouteMetrics::new(plan.clone())?))?;
         registry.register(Box::new(SinkMetrics::new(plan.clone())?))?;
         registry.register(Box::new(UpstreamMetrics::new(plan.clone())?))?;
         registry.register(Box::new(ComposeMetrics::new(plan.clone())?))?;
-        registry.register(Box::new(BodyMetrics::new(plan.clone(), server.memories.clone())?))?;
+        register_body_memory(registry, server.memories.clone())?;
         registry.register(Box::new(CertificateExpiry::new(plan.clone())?))?;
         registry.register(Box::new(TcpRouteMetrics::new(plan.clone())?))?;
         spawn_installer(plan.clone(), config, changes, publish, failures, ended)?;
         let started_s = timer::unix_us() / 1_000_000;
-        Ok(Self { server, settings, plan, cache, installed, started_s, _installer: installer })
+        Ok(Self { server, settings, plan, installed, started_s, _installer: installer })
     }
 
     /// Returns the address of the HTTP listener.
@@ -225,37 +215,9 @@ impl Gateway {
         self.plan.load().explain_tcp(request)
     }
 
-    /// Returns what each policy of the type `waf` has found in the request with this id. Empty if the
-    /// policies have found nothing, or if the request is too old.
-    pub fn attacks(&self, request_id: &str) -> Vec<AttackReport> {
-        self.settings.attacks.explain(request_id)
-    }
-
-    /// Returns the exceptions that would let recent requests pass that look like attacks.
-    pub fn waf_exceptions(&self, policy: Option<&Name>) -> Vec<SuggestedException> {
-        self.settings.attacks.suggest(policy)
-    }
-
     /// Returns the health of the targets of this upstream, or of all upstreams.
     pub fn targets(&self, upstream: Option<&Name>) -> TargetHealthReport {
         view::targets_health(self.plan.load().endpoints(), upstream)
-    }
-
-    /// Returns the cache of this node.
-    pub fn cache(&self) -> &Arc<NodeCache> {
-        &self.cache
-    }
-
-    /// Returns how this node uses its cache.
-    pub fn cache_usage(&self) -> CacheUsage {
-        let usage = self.cache.usage();
-        CacheUsage {
-            bytes: usage.bytes,
-            bytes_max: usage.bytes_max,
-            pages: usage.entries,
-            evictions: usage.evictions,
-            requests: cache_requests(&self.plan.load()),
-        }
     }
 
     /// Tells clients that the node will stop soon, so that they open connections to other nodes:
@@ -309,9 +271,20 @@ fn register_counts(
     let exchanges = counts.iter().map(|counts| counts.exchanges.clone()).chain([others]).collect();
     registry.register(Box::new(Collected::new(exchanges)?))?;
     let client = counts.iter().map(|counts| counts.client.clone()).collect();
-    registry.register(Box::new(Exported::new(client)?))?;
-    let compress = counts.iter().map(|counts| counts.compress.clone()).collect();
-    registry.register(Box::new(Exported::new(compress)?))
+    registry.register(Box::new(Exported::new(client)?))
+}
+
+/// Exports the use of the budgets for request bodies and for response bodies.
+fn register_body_memory(registry: &Registry, memories: [Arc<Memory>; 2]) -> Result<(), prometheus::Error> {
+    const MEMORY: (&str, &str) = (
+        "phalanx_body_memory_bytes",
+        "Memory for bodies that are read whole: `requests` (with compositions) or \
+     `responses`. If one reaches the setting `body_memory`, clients get 503.",
+    );
+    registry.add(MetricType::GAUGE, MEMORY, &["budget"], move || {
+        let budgets = ["requests", "responses"].into_iter().zip(&memories);
+        budgets.map(|(budget, memory)| gauge(&[("budget", budget)], memory.used_bytes() as f64)).collect()
+    })
 }
 
 /// The metrics of configs that could not be installed. `revision` is 0 while the latest config is

@@ -52,7 +52,7 @@ pub use observe::{
 pub use plan::{Plan, check::check};
 pub use policy::{
     Catalog,
-    cache::{Mark, NodeCache, PageAddress, PurgeKind, Purges},
+    cache::{ChangedPages, Mark, NodeCache, PageAddress, PurgeKind, Purges},
     provider::{
         Logout,
         refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},

@@ -24,7 +24,7 @@ pub(crate) use self::{
     build_context::{BuildContext, Purpose},
     catalog::{Registration, parse_spec},
     grouped::{GroupedPolicy, build_override},
-    policy_type::{BuildResult, Explain, PolicySpec, PolicyType, Stage, parse_part},
+    policy_type::{BuildResult, Explain, FieldNames, PolicySpec, PolicyType, RequestUse, Stage, parse_part},
     start_context::{InstalledPolicies, StartContext, StateMap},
 };
 pub use self::{catalog::Catalog, standard::standard_policies};
@@ -130,8 +130,8 @@ pub(crate) trait Policy: Send + Sync + std::fmt::Debug {
         Box::new(std::iter::empty())
     }
 
-    /// Says how clients can use this policy to get around another one of the same route, if they can.
-    fn bypasses(&self, _name: &Name, _other: &model::Policy) -> Option<String> {
+    /// Says how clients can use this policy to bypass the policy `name` of the same route, if they can.
+    fn bypasses(&self, _name: &Name, _other: RequestUse) -> Option<String> {
         None
     }
 

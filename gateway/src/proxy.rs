@@ -63,7 +63,6 @@ use crate::{
         route::{SplitChanges, Weighted},
     },
     policy::{
-        cache::CacheOutcome,
         caller::{Caller, CallerId},
         facts::{MessageFacts, NoFacts, RequestCopy},
         hooks::{Hooks, ResponseFacts},
@@ -499,7 +498,7 @@ impl<'a> Flow<'a> {
             } else if facts.has_recovered.get() {
                 (reason, problem) = (None, None);
             }
-            facts.cache_outcome.get().into_iter().for_each(|outcome| self.hooks.set_cache_outcome(outcome));
+            self.hooks.log_fields.take_from(&mut facts.log_fields.borrow_mut());
         }
         self.ending.reason = reason;
         response
@@ -507,7 +506,7 @@ impl<'a> Flow<'a> {
 
     /// Finishes the response. The exchange ends with its body.
     fn finish(mut self, mut response: Response<ResponseBody>, form: &ResponseForm) -> Response<ClientBody> {
-        self.ending.note.respond(response.headers(), self.hooks.cache_outcome().map(CacheOutcome::as_str));
+        self.ending.note.respond(response.headers(), &mut self.hooks.log_fields);
         if self.hooks.is_response_shared() {
             self.watch_access(response.body_mut());
         }

@@ -21,7 +21,6 @@ use crate::{
     },
     message::error::Error,
     observe::{access, metrics::Metrics, tap::Taps},
-    policy::cache::NodeCache,
     proxy::{
         services::{self, WorkerCounts},
         sinks,
@@ -59,7 +58,6 @@ impl Server {
         plan: Arc<arc_swap::ArcSwap<crate::plan::Plan>>,
         (counts, sink_counts): (&[WorkerCounts], WorkerCounts),
         others: Arc<Metrics>,
-        cache: Arc<NodeCache>,
     ) -> Result<Self, Error> {
         let (address, plain) = bind_listeners(settings.listen, counts.len())?;
         let (address_tls, tls) = match settings.listen_tls {
@@ -82,7 +80,8 @@ impl Server {
         let running = Arc::new(running);
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
         let (access, log_file) = access::start(log, others, running.clone())?;
-        let taps = Arc::new(Taps::new(settings.access_log.is_some()));
+        let taps =
+            Arc::new(Taps::new(settings.access_log.is_some(), plan.load().catalog.log_fields().to_vec()));
         let by_address_max = settings.limits.connections_by_address_max;
         let addresses = (by_address_max > 0).then(|| Arc::new(ConnectionsByAddress::new(by_address_max)));
         let shared = Shared {
@@ -94,7 +93,6 @@ impl Server {
                 client: Default::default(),
                 body_memory: Memory::new(settings.limits.body_memory),
                 response_memory: Memory::new(settings.limits.body_memory),
-                cache,
                 settings,
             },
             connections: Arc::default(),

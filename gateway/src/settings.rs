@@ -17,11 +17,7 @@ use crate::{
         access::{AccessLog, Destination},
         samples::Samples,
     },
-    policy::{
-        cache::Mark,
-        provider::{Logout, refresh::RefreshJob},
-        waf::AttackLog,
-    },
+    policy::provider::{Logout, refresh::RefreshJob},
     tls::Challenges,
     upstream::checks::Checks,
 };
@@ -75,8 +71,6 @@ pub struct Settings {
     pub lease: Arc<Lease>,
     /// The counters of rate limits. By default they are not shared with other nodes.
     pub rate_limits: Arc<RateLimits>,
-    /// What policies of the type `waf` have found on this node.
-    pub attacks: Arc<AttackLog>,
     /// How health checks are shared with other nodes. By default they are not shared.
     pub checks: Arc<Checks>,
     /// The folder in which the gateway stores keys of identity providers, and the spools of
@@ -88,9 +82,6 @@ pub struct Settings {
     /// Gets the sessions whose tokens must be refreshed, and finds out which node does it. By default,
     /// this node does.
     pub refreshes: mpsc::Sender<RefreshJob>,
-    /// Gets the cached pages that clients have changed, for the caches of the other nodes. By default,
-    /// nobody gets them.
-    pub changed_pages: mpsc::Sender<Mark>,
     /// Values for policy types, which look them up by their Rust type when the data plane starts.
     pub policy_inputs: http::Extensions,
     /// Gets a record of each request, with its route, consumer and targets. Each worker sends a batch at
@@ -131,12 +122,10 @@ impl Settings {
             audit_log: watch::channel(AuditLog::default()).1,
             lease: Arc::default(),
             rate_limits: RateLimits::standalone(),
-            attacks: Arc::default(),
             checks: Arc::default(),
             data: None,
             logouts: mpsc::channel(1).0,
             refreshes: mpsc::channel(1).0,
-            changed_pages: mpsc::channel(1).0,
             policy_inputs: http::Extensions::new(),
             traffic: None,
             samples: Arc::default(),

@@ -138,6 +138,11 @@ impl Node {
         gateway.as_ref().map(inspect).ok_or_else(|| STOPPING.to_owned())
     }
 
+    /// Returns the state of a policy type, which is empty if the catalog lacks that type.
+    pub(crate) fn policy_state<T: Default + Send + Sync + 'static>(&self) -> Result<Arc<T>, String> {
+        self.with_gateway(|gateway| gateway.policy_state().unwrap_or_default())
+    }
+
     /// Forms a cluster of this node. This continues if the caller gives up, for example because the
     /// disk is slow. The next call returns the result, with the only copy of the admin token.
     pub(crate) async fn form(&self, advertise: Option<String>) -> Result<NewCluster, identity::Error> {

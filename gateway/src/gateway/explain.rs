@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
-    base::{cidr::Cidr, memory::Memory, timer},
+    base::{cidr::Cidr, memory::Memory},
     client::client_address::ClientAddress,
     message::{
         error::Fault,
@@ -24,17 +24,13 @@ use crate::{
         reason::Reason,
         refusal::Refusal,
     },
-    observe::metrics::Metrics,
     plan::{Matched, Plan, explain::ParsedRequest, own_routes},
     policy::{
         BuildContext, Explain, Policy, Purpose,
-        cache::NodeCache,
         caller::{Caller, CallerFact},
-        exchange::{Exchange, Verdict},
+        exchange::{Environment, Exchange, RoutedRequest, Verdict},
         hooks::Hooks,
         outbound::{Outbound, Outcome},
-        rest::NoRest,
-        waf::AttackLog,
     },
     settings::Settings,
 };
@@ -139,35 +135,31 @@ impl<'p> Checks<'p> {
         headers::clean_request(&mut headers, Trust { addresses: true, identity: false });
         let proxies = self.settings.trusted_proxies.iter().cloned();
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
-        let (metrics, id) = (Metrics::default(), HeaderValue::from_static("explain"));
-        let mut exchange = Exchange {
-            directory: self.plan,
+        let (id, memory) =
+            (HeaderValue::from_static("explain"), Memory::new(self.settings.limits.body_memory));
+        let (mut body, mut hooks) = (None, Hooks::default());
+        let request = RoutedRequest {
             route: &matched.route.name,
             method: &request.method,
-            new_method: None,
-            new_path: None,
             host: &request.host,
             path,
             pattern: &matched.route.matches[matched.index].path,
-            query: request.query.as_deref().map(Cow::Borrowed),
+            query: request.query.as_deref(),
             client: ClientAddress::behind(PEER.into(), &headers, &proxies),
             headers: &mut headers,
-            body: &mut None,
+            body: &mut body,
             arrival: request.arrival,
             id: &id,
             certificate: None,
-            now_us: timer::unix_us(),
+        };
+        let environment = Environment {
+            directory: self.plan,
+            outbound: &Nowhere,
             lease: &self.settings.lease,
             rates: &self.settings.rate_limits,
-            memory: &Memory::new(self.settings.limits.body_memory),
-            attacks: &Arc::<AttackLog>::default(),
-            metrics: &metrics,
-            cache: &NodeCache::off(),
-            outbound: &Nowhere,
-            rest: &NoRest,
-            caller: None,
-            hooks: &mut Hooks::default(),
+            memory: &memory,
         };
+        let mut exchange = Exchange::new(environment, request, &mut hooks);
         let mut unchecked: Vec<Name> = Vec::new();
         let mut has_ended = false;
         for policy in policies {

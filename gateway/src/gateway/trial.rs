@@ -182,7 +182,6 @@ fn start(
     settings.trusted_proxies = vec![loopback];
     settings.rate_limits = RateLimits::standalone();
     settings.checks = Arc::default();
-    settings.attacks = Arc::default();
     settings.samples = Arc::default();
     settings.is_trial = true;
     let (_, configs) = watch::channel(Arc::new(config));

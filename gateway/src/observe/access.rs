@@ -6,6 +6,7 @@ mod entry;
 mod format;
 mod line;
 pub(crate) mod otlp;
+mod policy_fields;
 mod rule;
 pub(crate) mod sinks;
 mod steps;
@@ -21,8 +22,9 @@ use std::{
 
 use crate::{base::timer, observe::metrics::Metrics};
 
-pub(crate) use entry::{Attack, Entry, Note};
+pub(crate) use entry::{Entry, Note};
 pub(crate) use line::{Field, Fields, Line};
+pub(crate) use policy_fields::{LogField, PolicyFields};
 pub(crate) use rule::{Condition, LogRule, condition};
 pub(crate) use steps::{StepLine, StepTrace};
 pub(crate) use tcp::TcpLine;

@@ -88,8 +88,6 @@ pub(crate) struct Metrics {
     pub(crate) tls_no_certificate: Count,
     pub(crate) http2_connections_total: Count,
     pub(crate) http2_floods: Count,
-    /// Requests that a policy of type `fault` has delayed.
-    pub(crate) delays: Count,
     /// Counts of connections of TCP routes.
     pub(crate) tcp: tcp::Counts,
 }
@@ -135,8 +133,7 @@ pub(crate) struct Collected {
 
 type Read = fn(&Metrics) -> &Count;
 
-const COUNTERS: [(&str, &str, Read); 13] = [
-    ("phalanx_fault_delays_total", "Requests that a `fault` policy has delayed.", |m| &m.delays),
+const COUNTERS: [(&str, &str, Read); 12] = [
     (
         "phalanx_framing_refusals_total",
         "Client connections closed because a message had invalid framing.",

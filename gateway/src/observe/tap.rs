@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 
 pub(crate) use self::capture::Capture;
 use self::capture::CapturedMessage;
-use super::access::{Condition, Fields, Line};
+use super::access::{Condition, Fields, Line, LogField};
 use crate::base::{
     memory::{Memory, Reservation},
     timer,
@@ -75,6 +75,8 @@ pub(crate) struct Taps {
     compiling: Arc<Semaphore>,
     is_active: AtomicBool,
     has_access_log: bool,
+    /// The fields of policies, which conditions can read.
+    policy_fields: Vec<LogField>,
     /// True if there is a tap or an access log. So a request checks both in one step.
     is_every_request_wanted: AtomicBool,
     body_memory: Arc<Memory>,
@@ -106,13 +108,14 @@ struct Seen {
 }
 
 impl Taps {
-    pub(crate) fn new(has_access_log: bool) -> Self {
+    pub(crate) fn new(has_access_log: bool, policy_fields: Vec<LogField>) -> Self {
         Self {
             all: ArcSwap::default(),
             changing: Mutex::default(),
             compiling: Arc::new(Semaphore::new(1)),
             is_active: AtomicBool::new(false),
             has_access_log,
+            policy_fields,
             is_every_request_wanted: AtomicBool::new(has_access_log),
             body_memory: Memory::new(MEMORY_BYTES),
         }
@@ -155,7 +158,7 @@ impl Taps {
         if let Some(tap) = self.keep_alive(id) {
             return Ok(tap);
         }
-        let tap = Arc::new(Tap::new(id, filter)?);
+        let tap = Arc::new(Tap::new(id, filter, &self.policy_fields)?);
         self.change(|all| {
             if all.len() >= TAPS_MAX {
                 return Err(TapError::TooMany);
@@ -207,11 +210,11 @@ impl Taps {
 }
 
 impl Tap {
-    fn new(id: &str, filter: &TapFilter) -> Result<Self, TapError> {
+    fn new(id: &str, filter: &TapFilter, policy_fields: &[LogField]) -> Result<Self, TapError> {
         if filter.when.as_ref().is_some_and(|text| text.matches("matches").count() > PATTERNS_MAX) {
             return Err(TapError::Invalid(format!("a tap may use `matches` at most {PATTERNS_MAX} times")));
         }
-        let when = filter.when.as_ref().map(|text| Condition::new(text, COST_MAX)).transpose();
+        let when = filter.when.as_ref().map(|text| Condition::new(text, policy_fields, COST_MAX)).transpose();
         let when = when.map_err(|problems| {
             TapError::Invalid(problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
         })?;
@@ -300,7 +303,7 @@ mod tests {
 
     #[test]
     fn a_tap_that_nobody_reads_keeps_within_its_memory_and_ends() {
-        let taps = Taps::new(false);
+        let taps = Taps::new(false, Vec::new());
         let tap = taps.begin("a", &TapFilter { body_bytes: usize::MAX, ..TapFilter::default() }).unwrap();
         let mut entry = Entry::example();
         entry.capture = taps.capture(&HeaderMap::new(), true);
@@ -324,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_node_has_few_taps_and_each_takes_100_requests_a_second() {
-        let (taps, filter) = (Taps::new(false), TapFilter::default());
+        let (taps, filter) = (Taps::new(false, Vec::new()), TapFilter::default());
         let all = ["a", "b", "c", "d", "a"].map(|id| taps.begin(id, &filter).unwrap());
         assert_eq!(taps.begin("e", &filter).unwrap_err(), TapError::TooMany);
         // The clock of another worker can be a little behind.
@@ -335,7 +338,7 @@ mod tests {
 
     #[tokio::test]
     async fn running_taps_do_not_wait_while_a_condition_is_compiled() {
-        let taps = Arc::new(Taps::new(false));
+        let taps = Arc::new(Taps::new(false, Vec::new()));
         let open = |id: &str, patterns: usize| {
             let when = Some(vec!["path.matches('a')"; patterns].join(" || "));
             taps.clone().open(id.to_owned(), TapFilter { when, ..TapFilter::default() })

@@ -8,7 +8,7 @@ use model::{Change, Config, Kind, Name, Op, Violation};
 use crate::{
     base::{packed, violations::Violations},
     plan::{install, own_routes, sinks::Sinks},
-    policy::{self, BuildContext, Catalog, client_certificate, waf},
+    policy::{self, BuildContext, Catalog, client_certificate},
     tls,
     upstream::{compiled::TargetHost, token, transport},
 };
@@ -30,6 +30,9 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
             violations.add(format!("{}.{name}", kind.plural()), unreadable.error.clone());
             continue;
         }
+        catalog
+            .iter()
+            .for_each(|policy_type| (policy_type.check_object)(*kind, name, &after, &mut violations));
         match kind {
             Kind::Upstream => check_upstream(&after, name, &mut violations),
             Kind::Policy => policies.extend([name]),
@@ -70,20 +73,14 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
                     violations.add(format!("schemas.{name}"), reason);
                 }
             }
-            Kind::RuleSet => {
-                let set = after.rule_sets.get(name).map(|entry| waf::programs::check(&entry.spec));
-                for problem in set.and_then(Result::err).into_iter().flatten() {
-                    violations.add(format!("rule_sets.{name}"), problem);
-                }
-            }
             Kind::Sink | Kind::Secret => has_changed_sinks = true,
-            Kind::Consumer | Kind::Key | Kind::Revocation | Kind::RotatingKey => {}
+            Kind::Consumer | Kind::Key | Kind::Revocation | Kind::RotatingKey | Kind::RuleSet => {}
         }
     }
     policies.into_iter().for_each(|name| check_policy(catalog, &after, name, &mut violations));
     if has_changed_sinks {
         // Headers of sinks can contain secrets.
-        Sinks::default().install(&after, &mut violations);
+        Sinks::default().install(&after, catalog.log_fields(), &mut violations);
     }
     check_routes_of_policies(catalog, config, &after, change, &mut violations);
     let mut violations = violations.into_vec();

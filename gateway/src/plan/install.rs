@@ -89,7 +89,7 @@ impl Plan {
             next.recompile(|upstream| upstream.token.is_some());
         }
         if !has_same_secrets || !self.config.sinks.ptr_eq(&config.sinks) {
-            next.sinks = self.sinks.install(config, &mut violations);
+            next.sinks = self.sinks.install(config, self.catalog.log_fields(), &mut violations);
         }
         let has_reordered_policies = next.install_policies(config, &mut violations);
         next.install_routes(config, &mut violations);

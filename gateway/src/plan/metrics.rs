@@ -1,7 +1,5 @@
 //! Metrics of the objects in the current Plan.
 
-mod bodies;
-mod cache;
 mod compose;
 mod routes;
 mod sinks;
@@ -22,8 +20,6 @@ use crate::{
     policy::{PolicyType, login::LoginPolicy},
 };
 
-pub(crate) use bodies::BodyMetrics;
-pub(crate) use cache::{CacheMetrics, cache_requests};
 pub(crate) use compose::ComposeMetrics;
 pub(crate) use routes::{CounterIndex, RouteCounts, RouteMetrics};
 pub(crate) use sinks::SinkMetrics;

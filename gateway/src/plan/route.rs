@@ -131,7 +131,14 @@ impl CompiledRoute {
             &format!("{path}.response.headers"),
             &mut violations,
         );
-        let mut rare = RareParts::compile(spec, &path, &matches, [&request, &response], &mut violations);
+        let mut rare = RareParts::compile(
+            spec,
+            &path,
+            &matches,
+            [&request, &response],
+            kinds.catalog.log_fields(),
+            &mut violations,
+        );
         if spec.policies.iter().filter_map(|name| kinds.get(name)).any(|kind| kind.stage == Stage::Cache) {
             rare.get_or_insert_default().version = version(spec);
         }

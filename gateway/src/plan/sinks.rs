@@ -13,7 +13,7 @@ use crate::{
     message::header_map,
     observe::{
         access::{
-            Condition, Field, Fields,
+            Condition, Field, Fields, LogField,
             sinks::{LineRule, SinkRules, TraceRule},
         },
         queue::Queue,
@@ -74,11 +74,17 @@ pub(crate) struct CompiledSink {
 
 impl Sinks {
     /// Compiles the sinks of a config.
-    pub(crate) fn install(&self, config: &Config, violations: &mut Violations) -> Self {
+    pub(crate) fn install(
+        &self,
+        config: &Config,
+        policy_fields: &[LogField],
+        violations: &mut Violations,
+    ) -> Self {
         let old = |name: &Name| self.all.iter().find(|sink| sink.name == *name).map(|sink| &**sink);
         let sinks = config.sinks.iter();
-        let sinks =
-            sinks.filter_map(|(name, entry)| compile(name, &entry.spec, config, old(name), violations));
+        let sinks = sinks.filter_map(|(name, entry)| {
+            compile(name, &entry.spec, config, policy_fields, old(name), violations)
+        });
         let all: Arc<[_]> = sinks.map(Arc::new).collect();
         let percents = all.iter().filter_map(|sink| Some(sink.rules.traces.as_ref()?.percent));
         let trace_percent = percents.reduce(f64::max);
@@ -96,6 +102,7 @@ fn compile(
     name: &Name,
     spec: &Sink,
     config: &Config,
+    policy_fields: &[LogField],
     old: Option<&CompiledSink>,
     violations: &mut Violations,
 ) -> Option<CompiledSink> {
@@ -106,10 +113,14 @@ fn compile(
         if !(0.0..=100.0).contains(&traces.percent) {
             violations.add(format!("{place}.traces.percent"), "must be from 0 to 100".to_owned());
         }
-        let always = Condition::compile(&traces.always, &format!("{place}.traces.always"), violations)?;
+        let always =
+            Condition::compile(&traces.always, policy_fields, &format!("{place}.traces.always"), violations)?;
         Some(TraceRule { percent: traces.percent, always })
     });
-    let logs = spec.logs.as_ref().map(|logs| compile_lines(logs, &format!("{place}.logs"), violations));
+    let logs = spec
+        .logs
+        .as_ref()
+        .map(|logs| compile_lines(logs, policy_fields, &format!("{place}.logs"), violations));
     let headers = compile_headers(spec, config, &place, violations);
     let uri = |end: &str| {
         let path = format!("{}{end}", spec.path.trim_end_matches('/'));
@@ -159,15 +170,25 @@ fn check_fields(spec: &Sink, place: &str, violations: &mut Violations) {
     }
 }
 
-fn compile_lines(spec: &SinkLogs, place: &str, violations: &mut Violations) -> LineRule {
-    let when =
-        spec.when.as_ref().and_then(|when| Condition::compile(when, &format!("{place}.when"), violations));
-    let mut fields = Fields::ALL;
+fn compile_lines(
+    spec: &SinkLogs,
+    policy_fields: &[LogField],
+    place: &str,
+    violations: &mut Violations,
+) -> LineRule {
+    let when = spec
+        .when
+        .as_ref()
+        .and_then(|when| Condition::compile(when, policy_fields, &format!("{place}.when"), violations));
+    let (mut fields, mut omitted) = (Fields::ALL, Vec::new());
+    let added = || policy_fields.iter().map(|field| field.name());
     for (at, name) in spec.omit.iter().enumerate() {
         if let Some(field) = Field::from_name(name) {
             fields = fields.without(field);
+        } else if let Some(name) = added().find(|added| *added == name.as_str()) {
+            omitted.push(name);
         } else {
-            let known: Vec<&str> = Field::ALL.iter().map(|field| field.name()).collect();
+            let known: Vec<&str> = Field::ALL.iter().map(|field| field.name()).chain(added()).collect();
             let message = format!("a log line has no field {name:?}. Its fields are {}", known.join(", "));
             violations.add(format!("{place}.omit[{at}]"), message);
         }
@@ -190,7 +211,7 @@ fn compile_lines(spec: &SinkLogs, place: &str, violations: &mut Violations) -> L
             )),
         }
     }
-    LineRule { when, fields, headers }
+    LineRule { when, fields, omitted, headers }
 }
 
 /// Returns the headers for requests to the sink.
@@ -237,7 +258,8 @@ mod tests {
         let spec = json!({"type": "syslog", "upstream": "u", "logs": logs, "buffer": "4KiB", "spool": 1});
         let (spec, mut violations) = (serde_json::from_value(spec).unwrap(), Violations::default());
         assert!(
-            compile(&Name::new("s").unwrap(), &spec, &Config::default(), None, &mut violations).is_none()
+            compile(&Name::new("s").unwrap(), &spec, &Config::default(), &[], None, &mut violations)
+                .is_none()
         );
         let places: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
         let expected = ["buffer", "spool", "logs.omit[1]", "logs.headers[1]", "logs.headers[2]"];

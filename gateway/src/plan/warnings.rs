@@ -40,7 +40,10 @@ impl Plan {
             for (route, entry) in routes.take(ROUTES_MAX) {
                 let others = entry.spec.policies.iter();
                 for other in others.filter(|other| is_new(route) || put.contains(&(Kind::Policy, *other))) {
-                    let found = after.policies.get(other).and_then(|own| policy.bypasses(other, &own.spec));
+                    let found = after.policies.get(other).and_then(|own| {
+                        let kind = self.catalog.get(&own.spec.kind)?;
+                        policy.bypasses(other, (kind.request_use)(&own.spec.body))
+                    });
                     warnings.extend(found.map(|sentence| format!("route {route}: {sentence}")));
                 }
                 // A wildcard matches itself.

@@ -10,7 +10,7 @@ use model::{Code, Name};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
+use super::{BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage};
 use crate::{
     base::{cidr::Cidr, violations::Violations},
     message::{reading, reason::Reason, refusal::Refusal},
@@ -125,6 +125,18 @@ impl PolicyType for Authorize {
             is_shadow: spec.shadow,
             stats,
         }))
+    }
+
+    fn request_use(fields: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
+        let mentions = |texts: &[&str]| RequestUse::is_mentioned(fields, texts);
+        RequestUse {
+            reads_content: mentions(&["\"methods\"", "request.method", "request.path", "request.query"]),
+            field_names: if mentions(&["request.query"]) {
+                FieldNames::AnySpelling
+            } else {
+                FieldNames::Unused
+            },
+        }
     }
 }
 

@@ -13,6 +13,7 @@ mod fetch;
 mod hook;
 mod key;
 mod lookup;
+mod metrics;
 mod node;
 mod outcome;
 mod purges;
@@ -32,17 +33,20 @@ use model::Name;
 
 pub use self::{
     address::PageAddress,
-    node::NodeCache,
+    node::{ChangedPages, NodeCache},
     purges::{Mark, PurgeKind, Purges},
 };
-use self::{key::Owner, query::QueryRules};
-pub(crate) use self::{outcome::CacheOutcome, spec::Spec};
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, stats::PolicyStats};
+use self::{key::Owner, metrics::CacheCounts, outcome::CacheOutcome, query::QueryRules, spec::Spec};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext, stats::PolicyStats};
 use crate::{
     base::violations::Violations,
-    message::{changed_body::ChangeVersion, refusal::Refusal},
+    message::{changed_body::ChangeVersion, error::Error, refusal::Refusal},
+    observe::access::LogField,
     policy::exchange::{Exchange, Verdict},
 };
+
+/// The log field with the [`CacheOutcome`].
+const OUTCOME: LogField = LogField::Text("cache");
 
 /// The compiled settings of a policy.
 #[derive(Debug)]
@@ -70,6 +74,8 @@ struct Cache {
     version: u64,
     settings: Settings,
     stats: Arc<PolicyStats>,
+    counts: Arc<CacheCounts>,
+    node: Arc<NodeCache>,
 }
 
 /// The policy itself. Requests hold it, because its Plan may end before them.
@@ -81,6 +87,7 @@ impl PolicyType for CachePolicy {
     const STAGE: Stage = Stage::Cache;
     const IS_FOR_STEPS: bool = true;
     const IS_ONE_PER_ROUTE: bool = true;
+    const LOG_FIELDS: &'static [LogField] = &[OUTCOME];
     type Spec = Spec;
 
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
@@ -91,7 +98,21 @@ impl PolicyType for CachePolicy {
         }
         let stats = context.stats();
         let version = ChangeVersion::new(&context.fields_json()).number();
-        Ok(Arc::new(CachePolicy(Arc::new(Cache { name: name.clone(), version, settings, stats }))))
+        let (counts, node) = (stats.extension(), context.state());
+        Ok(Arc::new(CachePolicy(Arc::new(Cache {
+            name: name.clone(),
+            version,
+            settings,
+            stats,
+            counts,
+            node,
+        }))))
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        let cache = Arc::new(NodeCache::new(node.limits, node.inputs.get().cloned(), node.policies.clone()));
+        node.state.insert(cache.clone());
+        Ok(cache.register_metrics(node.registry)?)
     }
 }
 

@@ -2,17 +2,23 @@
 
 use std::sync::Arc;
 
-use model::{Name, schema};
+use model::{Config, Kind, Name, schema};
 use schemars::{Schema, SchemaGenerator};
+use serde_json::{Map, Value};
 
-use super::{BuildContext, BuildResult, Explain, PolicySpec, PolicyType, Stage, StartContext};
-use crate::message::error::Error;
+use super::{BuildContext, BuildResult, Explain, PolicySpec, PolicyType, RequestUse, Stage, StartContext};
+use crate::{
+    base::violations::Violations,
+    message::error::Error,
+    observe::access::{Field, LogField},
+};
 
 /// The policy types of a data plane, in the order in which they run. A catalog has no state, and is
 /// cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Catalog {
     types: Arc<Vec<Registration>>,
+    log_fields: Arc<Vec<LogField>>,
 }
 
 /// The constants and functions of a [`PolicyType`], as a value.
@@ -26,6 +32,8 @@ pub(crate) struct Registration {
     pub(crate) offers_operations: bool,
     pub(crate) explain: Explain,
     pub(super) build: fn(&Name, &model::Policy, BuildContext<'_>) -> BuildResult,
+    pub(crate) request_use: fn(&Map<String, Value>) -> RequestUse,
+    pub(crate) check_object: fn(Kind, &Name, &Config, &mut Violations),
     pub(crate) start: fn(&mut StartContext<'_>) -> Result<(), Error>,
     schema: fn(&mut SchemaGenerator) -> Schema,
 }
@@ -34,10 +42,19 @@ impl Catalog {
     /// Adds a type, which runs after the types of its stage that the catalog already has.
     ///
     /// # Panics
-    /// If the catalog has a type with the same name.
+    /// If the catalog has a type with the same name, or if the name of a log field is taken or invalid.
     #[must_use]
     pub(crate) fn with<T: PolicyType>(mut self) -> Self {
         assert!(self.get(T::NAME).is_none(), "two policy types have the name {}", T::NAME);
+        for field in T::LOG_FIELDS {
+            let name = field.name();
+            let is_valid = !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
+            let is_taken = Field::from_name(name).is_some()
+                || name == "headers"
+                || self.log_fields.iter().any(|known| known.name() == name);
+            assert!(is_valid && !is_taken, "the policy type {} can't add the log field {name:?}", T::NAME);
+            Arc::make_mut(&mut self.log_fields).push(*field);
+        }
         let registration = Registration {
             name: T::NAME,
             stage: T::STAGE,
@@ -47,6 +64,8 @@ impl Catalog {
             offers_operations: T::OFFERS_OPERATIONS,
             explain: T::EXPLAIN,
             build: |name, policy, context| T::build(name, parse_spec::<T>(name, policy)?, context),
+            request_use: T::request_use,
+            check_object: T::check_object,
             start: T::start,
             schema: T::schema,
         };
@@ -58,6 +77,11 @@ impl Catalog {
     /// Returns the name and the schema of each type, for the schema of a config.
     pub fn schemas(&self) -> Vec<schema::PolicyType> {
         self.iter().map(|one| schema::PolicyType { name: one.name, schema: one.schema }).collect()
+    }
+
+    /// Returns the fields that the types add to log lines.
+    pub(crate) fn log_fields(&self) -> &[LogField] {
+        &self.log_fields
     }
 
     /// Returns the types in the order in which they run.

@@ -6,10 +6,11 @@
 mod accept;
 mod body;
 mod encoding;
+mod memory;
 mod metrics;
 mod types;
 
-use std::{mem, rc::Rc, sync::Arc};
+use std::{mem, sync::Arc};
 
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
@@ -21,20 +22,21 @@ use self::{
     accept::Accepted,
     body::CompressedBody,
     encoding::{Encoding, Levels},
+    memory::{Budgets, Memory},
     types::Types,
 };
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext};
 use crate::{
     base::violations::Violations,
-    message::{body::ResponseBody, changed_body::DIGEST_HEADERS, encoded::Form, refusal::Refusal, vary},
+    message::{
+        body::ResponseBody, changed_body::DIGEST_HEADERS, encoded::Form, error::Error, refusal::Refusal, vary,
+    },
+    observe::metrics::Exported,
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
     },
 };
-
-pub(crate) use encoding::Memory;
-pub(crate) use metrics::CompressCounts;
 
 /// Compresses response bodies for clients that accept it.
 #[derive(Deserialize, JsonSchema)]
@@ -78,6 +80,7 @@ struct Settings {
     levels: Levels,
     types: Types,
     min_size: u64,
+    budgets: Arc<Budgets>,
 }
 
 impl PolicyType for Compress {
@@ -85,7 +88,7 @@ impl PolicyType for Compress {
     const STAGE: Stage = Stage::Edge;
     type Spec = Spec;
 
-    fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
         if spec.encodings.is_empty() {
@@ -108,8 +111,15 @@ impl PolicyType for Compress {
             return Err(violations.into_vec());
         }
         let Spec { encodings, levels, min_size, .. } = spec;
-        let settings = Arc::new(Settings { encodings, levels, types, min_size });
+        let settings = Arc::new(Settings { encodings, levels, types, min_size, budgets: context.state() });
         Ok(Arc::new(Compress { name: name.clone(), settings }))
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        let budgets = Budgets::new(node.limits.compression_bytes_max, node.workers);
+        let counts = budgets.0.iter().map(|memory| memory.counts.clone()).collect();
+        node.state.insert(Arc::new(budgets));
+        Ok(node.registry.register(Box::new(Exported::new(counts)?))?)
     }
 }
 
@@ -160,7 +170,8 @@ impl ResponseHook for CompressResponse {
         if self.is_head || response.body().is_end_stream() {
             return;
         }
-        let Some(encoding) = self.compress(response.body_mut(), facts.encoders) else { return };
+        let Some(encoders) = self.settings.budgets.0.get(facts.worker) else { return };
+        let Some(encoding) = self.compress(response.body_mut(), encoders) else { return };
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(encoding.name()));
         headers.remove(header::CONTENT_LENGTH);
@@ -174,7 +185,7 @@ impl ResponseHook for CompressResponse {
 impl CompressResponse {
     /// Compresses a body in the first encoding for which there is enough memory, or takes the compressed
     /// body that a cache has kept. Returns `None` if the body stays unchanged.
-    fn compress(&self, body: &mut ResponseBody, encoders: &Rc<Memory>) -> Option<Encoding> {
+    fn compress(&self, body: &mut ResponseBody, encoders: &Arc<Memory>) -> Option<Encoding> {
         let (levels, kept) = (&self.settings.levels, body.encoded());
         for encoding in self.accepted.iter().copied() {
             let form = Form { encoding: encoding.name(), level: levels.get(encoding) };
@@ -191,7 +202,7 @@ impl CompressResponse {
             return Some(encoding);
         }
         if !self.accepted.is_empty() {
-            encoders.counts().skipped.add(1);
+            encoders.counts.skipped.add(1);
         }
         None
     }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 mod adaptive;
 
-use self::adaptive::Adaptive;
+use self::adaptive::{Adaptive, AdaptiveLimits};
 use super::{
     BuildContext, BuildResult, Policy, PolicyType, Stage,
     partition::{self, By, Partition, Property, group_with_own_counters},
@@ -103,7 +103,7 @@ pub(crate) struct Concurrency {
 #[derive(Debug)]
 enum Limit {
     Fixed { by: Box<[Property]>, group: Option<Name>, limit: ConcurrencyLimit, on_partition: OnPartition },
-    Adaptive(Bounds),
+    Adaptive(Bounds, Arc<AdaptiveLimits>),
 }
 
 impl PolicyType for Concurrency {
@@ -115,6 +115,7 @@ impl PolicyType for Concurrency {
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
+        let stats = context.stats();
         let limit = match (spec.limit, &spec.adaptive) {
             (Some(limit), None) => {
                 let by = spec.by.unwrap_or_default().compile(&format!("{path}.by"), &mut violations);
@@ -143,7 +144,10 @@ impl PolicyType for Concurrency {
                         "needs a fixed limit: adaptive limits are found by each node for each route";
                     violations.add(format!("{path}.{field}"), message.to_owned());
                 }
-                Some(Limit::Adaptive(adaptive.compile(&format!("{path}.adaptive"), &mut violations)))
+                Some(Limit::Adaptive(
+                    adaptive.compile(&format!("{path}.adaptive"), &mut violations),
+                    stats.extension(),
+                ))
             }
             (Some(_), Some(_)) | (None, None) => {
                 violations.add(path.clone(), "needs either limit or adaptive".to_owned());
@@ -152,13 +156,9 @@ impl PolicyType for Concurrency {
         };
         let refused = spec.refusal.compile(&format!("{path}.refusal"), &mut violations);
         match (limit, refused) {
-            (Some(limit), Some(refused)) if violations.len() == 0 => Ok(Arc::new(Concurrency {
-                name: name.clone(),
-                limit,
-                shadow: spec.shadow,
-                refused,
-                stats: context.stats(),
-            })),
+            (Some(limit), Some(refused)) if violations.len() == 0 => {
+                Ok(Arc::new(Concurrency { name: name.clone(), limit, shadow: spec.shadow, refused, stats }))
+            }
             _ => Err(violations.into_vec()),
         }
     }
@@ -213,13 +213,10 @@ impl Policy for Concurrency {
                     None => return self.refuse(exchange, || self.too_many()),
                 }
             }
-            Limit::Adaptive(bounds) => {
-                let adaptive_limit = self.stats.adaptive_limit(exchange.route);
-                match Adaptive::start(adaptive_limit, *bounds) {
-                    Some(adaptive) => exchange.hooks.hold(adaptive),
-                    None => return self.refuse(exchange, || self.overloaded()),
-                }
-            }
+            Limit::Adaptive(bounds, limits) => match Adaptive::start(limits.get(exchange.route), *bounds) {
+                Some(adaptive) => exchange.hooks.hold(adaptive),
+                None => return self.refuse(exchange, || self.overloaded()),
+            },
         }
         self.stats.admit();
         Ok(Verdict::Pass)

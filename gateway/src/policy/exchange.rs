@@ -6,18 +6,22 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
 use super::{
-    CONSUMER_HEADER, cache::NodeCache, caller::Caller, directory::Directory, hooks::Hooks,
-    known_keys::KnownKey, outbound::Outbound, rest::Rest, waf::AttackLog,
+    CONSUMER_HEADER,
+    caller::Caller,
+    directory::Directory,
+    hooks::Hooks,
+    known_keys::KnownKey,
+    outbound::Outbound,
+    rest::{NoRest, Rest},
 };
 use crate::{
-    base::{lease::Lease, memory::Memory, rate_limits::RateLimits},
+    base::{lease::Lease, memory::Memory, rate_limits::RateLimits, timer},
     client::{
         client_address::ClientAddress,
         forged,
         upload::{Content, Upload},
     },
     message::{body::ResponseBody, matcher::Arrival, pattern::PathPattern, refusal::Refusal},
-    observe::metrics::Metrics,
     tls::client::ClientCertificate,
 };
 
@@ -65,12 +69,6 @@ pub(crate) struct Exchange<'a> {
     pub(crate) rates: &'a RateLimits,
     /// The memory budget for request bodies, and for trees that are built from them.
     pub(crate) memory: &'a Arc<Memory>,
-    /// What firewalls have found on this node.
-    pub(crate) attacks: &'a Arc<AttackLog>,
-    /// The counts of the worker.
-    pub(crate) metrics: &'a Metrics,
-    /// The cache of this node.
-    pub(crate) cache: &'a Arc<NodeCache>,
     /// Sends requests of the gateway itself.
     pub(crate) outbound: &'a dyn Outbound,
     /// What happens to the request after the policies that have run.
@@ -81,7 +79,66 @@ pub(crate) struct Exchange<'a> {
     pub(crate) hooks: &'a mut Hooks,
 }
 
+/// The parts of an [`Exchange`] that belong to the node and its config.
+pub(crate) struct Environment<'a> {
+    pub(crate) directory: &'a dyn Directory,
+    pub(crate) outbound: &'a dyn Outbound,
+    pub(crate) lease: &'a Lease,
+    pub(crate) rates: &'a RateLimits,
+    pub(crate) memory: &'a Arc<Memory>,
+}
+
+/// The parts of an [`Exchange`] that belong to the request.
+pub(crate) struct RoutedRequest<'a> {
+    pub(crate) route: &'a Name,
+    pub(crate) pattern: &'a PathPattern,
+    pub(crate) id: &'a HeaderValue,
+    pub(crate) method: &'a Method,
+    pub(crate) host: &'a str,
+    pub(crate) path: &'a str,
+    pub(crate) query: Option<&'a str>,
+    pub(crate) headers: &'a mut HeaderMap,
+    pub(crate) body: &'a mut Option<Upload>,
+    pub(crate) arrival: Arrival,
+    pub(crate) client: ClientAddress,
+    pub(crate) certificate: Option<&'a ClientCertificate>,
+}
+
 impl<'a> Exchange<'a> {
+    /// Creates the exchange for a request that begins now. It has no caller, and nothing can run after it.
+    #[inline]
+    pub(crate) fn new(
+        environment: Environment<'a>,
+        request: RoutedRequest<'a>,
+        hooks: &'a mut Hooks,
+    ) -> Self {
+        Self {
+            directory: environment.directory,
+            route: request.route,
+            method: request.method,
+            new_method: None,
+            new_path: None,
+            host: request.host,
+            path: request.path,
+            pattern: request.pattern,
+            query: request.query.map(Cow::Borrowed),
+            headers: request.headers,
+            body: request.body,
+            arrival: request.arrival,
+            id: request.id,
+            client: request.client,
+            certificate: request.certificate,
+            now_us: timer::unix_us(),
+            lease: environment.lease,
+            rates: environment.rates,
+            memory: environment.memory,
+            outbound: environment.outbound,
+            rest: &NoRest,
+            caller: None,
+            hooks,
+        }
+    }
+
     /// Records who sends the request according to this policy, and tells the target the name of the consumer.
     pub(crate) fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
         caller.found_by.get_or_insert_with(|| policy.clone());

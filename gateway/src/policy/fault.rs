@@ -3,27 +3,37 @@
 
 mod panic;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use model::{
     Code, Name,
     route::{Match, ValueMatch},
 };
+use prometheus::proto::MetricType;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::panic::PanicSpec;
-use super::{BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage};
+use super::{BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage, StartContext};
 use crate::{
     base::{random, violations::Violations},
     message::{
         body::ResponseBody,
+        error::Error,
         matcher::{CompiledMatch, Head},
         reading::Reading,
         reason::Reason,
         refusal::Refusal,
     },
+    observe::metrics::counter,
     policy::{
         exchange::{Exchange, Verdict},
         stats::PolicyStats,
@@ -127,7 +137,12 @@ pub(crate) struct Fault {
     abort: Option<(f64, Abort)>,
     panic: Option<PanicSpec>,
     stats: Arc<PolicyStats>,
+    delays: Arc<Delays>,
 }
+
+/// The number of requests that all `fault` policies of the node have delayed.
+#[derive(Debug, Default)]
+struct Delays(AtomicU64);
 
 #[derive(Debug, Clone, Copy)]
 enum Abort {
@@ -173,9 +188,19 @@ impl PolicyType for Fault {
                 abort,
                 panic: spec.panic,
                 stats: context.stats(),
+                delays: context.state(),
             })),
             _ => Err(violations.into_vec()),
         }
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        let delays = Arc::<Delays>::default();
+        node.state.insert(delays.clone());
+        let metric = ("phalanx_fault_delays_total", "Requests that a `fault` policy has delayed.");
+        Ok(node
+            .registry
+            .add(MetricType::COUNTER, metric, &[], move || vec![counter(&[], delays.0.load(Relaxed))])?)
     }
 }
 
@@ -243,7 +268,7 @@ impl Policy for Fault {
         let end = move || abort.map_or(Ok(Verdict::Pass), Abort::response);
         match self.delay {
             Some((percent, duration)) if is_selected(percent) => {
-                exchange.metrics.delays.add(1);
+                self.delays.0.fetch_add(1, Relaxed);
                 Ok(Verdict::wait(async move {
                     tokio::time::sleep(duration).await;
                     move |_: &mut Exchange<'_>| end()

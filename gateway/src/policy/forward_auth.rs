@@ -18,7 +18,7 @@ use self::{
     spec::Spec,
 };
 use super::{
-    BuildContext, BuildResult, Explain, Policy, PolicyType, Stage, facts,
+    BuildContext, BuildResult, Explain, Policy, PolicyType, RequestUse, Stage, facts,
     identity::{self, ClaimedIdentity, Identity, WithShared},
     stats::PolicyStats,
 };
@@ -86,6 +86,10 @@ impl PolicyType for ForwardAuthPolicy {
             }
             _ => Err(violations.into_vec()),
         }
+    }
+
+    fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
+        RequestUse::CONTENT
     }
 }
 

@@ -1,16 +1,20 @@
-//! What policies leave to be done after a request was forwarded: changes of the response, and
-//! places among limited requests.
+//! What policies leave to be done after a request was forwarded: changes of the response, permits
+//! of limits, and fields of the log line.
 
-use std::{cell::Cell, pin::Pin, rc::Rc, sync::Arc};
+use std::{
+    cell::{Cell, RefCell},
+    pin::Pin,
+    sync::Arc,
+};
 
 use http::{HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
 
-use super::{cache::CacheOutcome, compress, csrf::OriginAccess};
+use super::csrf::OriginAccess;
 use crate::{
-    base::{memory::Memory, rate_limits::RateLimits},
+    base::{guard::Guard, memory::Memory, rate_limits::RateLimits},
     message::{body::ResponseBody, error::Fault, headers},
-    observe::access::Attack,
+    observe::access::PolicyFields,
 };
 
 /// What policies leave to be done with the response, and when the exchange ends.
@@ -25,9 +29,9 @@ pub(crate) struct Hooks {
     /// If other callers also get the response: the number of hooks that change only the copy for this
     /// caller.
     own_responses: Option<usize>,
-    cache_outcome: Option<CacheOutcome>,
+    /// The fields that policies add to the log line.
+    pub(crate) log_fields: PolicyFields,
     guards: Vec<Box<dyn Guard>>,
-    attack: Option<Attack>,
     is_compressed: bool,
     origin_access: OriginAccess,
 }
@@ -72,14 +76,6 @@ pub(crate) trait ResponseHook: std::fmt::Debug {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>);
 }
 
-/// Something that an exchange holds until it ends, such as a place among the requests that a limit
-/// allows.
-pub(crate) trait Guard: std::fmt::Debug {
-    /// Called when the target has responded, or has taken too long, at this time since the Unix
-    /// epoch.
-    fn responded(&self, _now_us: u64) {}
-}
-
 /// Facts that response hooks can use.
 pub(crate) struct ResponseFacts<'a> {
     /// The code of the problem document that the gateway has made. `None` for other responses.
@@ -94,12 +90,12 @@ pub(crate) struct ResponseFacts<'a> {
     pub(crate) now_us: &'a dyn Fn() -> u64,
     /// The memory budget for response bodies, and for trees that are built from them.
     pub(crate) memory: &'a Arc<Memory>,
-    /// The memory for encoders of responses.
-    pub(crate) encoders: &'a Rc<compress::Memory>,
+    /// The number of the worker thread, for state that each worker has for itself.
+    pub(crate) worker: usize,
     /// True if a hook has replaced an error of the gateway by a good response.
     pub(crate) has_recovered: Cell<bool>,
-    /// What the cache has done, if that depends on the response.
-    pub(crate) cache_outcome: Cell<Option<CacheOutcome>>,
+    /// The fields that the hook adds to the log line.
+    pub(crate) log_fields: RefCell<PolicyFields>,
 }
 
 impl Hooks {
@@ -139,16 +135,6 @@ impl Hooks {
         self.origin_access
     }
 
-    /// Records what the cache has done, for the access log.
-    pub(crate) fn set_cache_outcome(&mut self, outcome: CacheOutcome) {
-        self.cache_outcome = Some(outcome);
-    }
-
-    /// Returns what the cache has done.
-    pub(crate) fn cache_outcome(&self) -> Option<CacheOutcome> {
-        self.cache_outcome
-    }
-
     /// Records that other callers get the response too, after the hooks that are registered from now on
     /// have changed it. If this caller loses the access, only its own copy ends.
     pub(crate) fn share_response(&mut self) {
@@ -158,16 +144,6 @@ impl Hooks {
     /// True if other callers also get the response.
     pub(crate) fn is_response_shared(&self) -> bool {
         self.own_responses.is_some()
-    }
-
-    /// Records what a firewall has found, for the access log. The highest score counts.
-    pub(crate) fn note_attack(&mut self, attack: Attack) {
-        self.attack = Some(self.attack.filter(|earlier| earlier.score >= attack.score).unwrap_or(attack));
-    }
-
-    /// Returns what firewalls have found.
-    pub(crate) fn attack(&self) -> Option<Attack> {
-        self.attack
     }
 
     /// Holds this until the exchange ends.

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use model::{Name, Violation, document};
+use model::{Config, Kind, Name, Violation, document};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{BuildContext, Policy, StartContext};
-use crate::message::error::Error;
+use crate::{base::violations::Violations, message::error::Error, observe::access::LogField};
 
 /// A compiled policy, or the errors in its config.
 pub(crate) type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
@@ -30,6 +30,8 @@ pub(crate) trait PolicyType: 'static {
     const IS_ONE_PER_ROUTE: bool = false;
     /// True if such policies have [`Policy::operations`] and [`Policy::bypasses`].
     const OFFERS_OPERATIONS: bool = false;
+    /// The fields that such policies add to log lines. Their names consist of `a` to `z` and `_`.
+    const LOG_FIELDS: &'static [LogField] = &[];
     /// What `route explain` does with such policies. By default, it runs the stages up to
     /// [`Stage::Authorize`].
     const EXPLAIN: Explain =
@@ -48,6 +50,16 @@ pub(crate) trait PolicyType: 'static {
     fn schema(generator: &mut SchemaGenerator) -> Schema {
         <Self::Spec as PolicySpec>::schema(generator)
     }
+
+    /// Returns what a policy with these fields reads of a request. `apply` warns if clients can use another
+    /// policy to send the same request in a form that this policy does not see.
+    fn request_use(_fields: &Map<String, Value>) -> RequestUse {
+        RequestUse::default()
+    }
+
+    /// Checks an object that a change puts into `config`, even if no policy uses the object yet. A type
+    /// checks the objects whose content only it understands, such as rule sets.
+    fn check_object(_kind: Kind, _name: &Name, _config: &Config, _violations: &mut Violations) {}
 
     /// Creates the state that all policies of this type share, registers metrics and starts threads.
     /// A data plane calls this once, before it compiles its first config. Checks never call it.
@@ -120,6 +132,38 @@ pub(crate) enum Explain {
     Skip,
     /// The policy may find the caller, but can't run for this reason.
     Unable(&'static str),
+}
+
+/// What a policy reads of a request in order to judge or change it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct RequestUse {
+    /// True if the policy reads the method, the path, the query or the body.
+    pub(crate) reads_content: bool,
+    /// How the policy finds query parameters and members of the body.
+    pub(crate) field_names: FieldNames,
+}
+
+/// How a policy finds query parameters and members of a body by their names.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum FieldNames {
+    /// The policy does not look for names.
+    #[default]
+    Unused,
+    /// A name also matches in another case, and with or without underscores.
+    AnySpelling,
+    /// A name matches only as the config has it.
+    Exact,
+}
+
+impl RequestUse {
+    /// The policy reads the content of a request, and does not look for names.
+    pub(crate) const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
+
+    /// True if the fields of a policy contain one of these texts, such as the name of a variable.
+    pub(crate) fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
+        let json = serde_json::to_string(fields).unwrap_or_default();
+        texts.iter().any(|text| json.contains(text))
+    }
 }
 
 /// Parses a part of a config that can have several forms, after its form is known.

@@ -48,6 +48,12 @@ pub(crate) type StatsVisitor<'v> = &'v mut dyn FnMut(&Name, &PolicyStats);
 #[derive(Clone)]
 pub(crate) struct InstalledPolicies(Arc<dyn Fn(StatsVisitor<'_>) + Send + Sync>);
 
+impl std::fmt::Debug for InstalledPolicies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("InstalledPolicies")
+    }
+}
+
 impl InstalledPolicies {
     /// Creates a handle from a function that visits all installed policies with statistics.
     pub(crate) fn new(visit_all: impl Fn(StatsVisitor<'_>) + Send + Sync + 'static) -> Self {

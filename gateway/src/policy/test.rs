@@ -14,14 +14,10 @@ use serde_json::{Value, json};
 
 use super::{
     BuildContext, Catalog, Policy,
-    cache::NodeCache,
     caller::Caller,
-    compress,
-    exchange::{Exchange, Verdict},
+    exchange::{Environment, Exchange, RoutedRequest, Verdict},
     hooks::{Hooks, ResponseFacts},
     outbound::{Outbound, Outcome},
-    rest::NoRest,
-    waf::AttackLog,
 };
 use crate::{
     base::{lease::Lease, memory::Memory, rate_limits::RateLimits, timer},
@@ -29,10 +25,10 @@ use crate::{
         body::ResponseBody, error::Fault, matcher::Arrival, pattern::PathPattern, reason::Reason,
         refusal::Refusal,
     },
-    observe::metrics::Metrics,
     plan::Plan,
 };
 
+static GET: Method = Method::GET;
 static ANY_PATH: PathPattern = PathPattern::ANY;
 /// The id of every request here.
 static ID: HeaderValue = HeaderValue::from_static("id");
@@ -88,7 +84,6 @@ pub(crate) fn caller(consumer: &str) -> Option<Caller<'static>> {
 pub(crate) struct World {
     pub(crate) lease: Lease,
     pub(crate) rates: Option<Arc<RateLimits>>,
-    pub(crate) attacks: Arc<AttackLog>,
 }
 
 /// An upstream that nobody can reach.
@@ -175,7 +170,6 @@ pub(crate) fn respond_to(
             (fault.response(&ID), fault.problem())
         }
     };
-    let encoders = compress::Memory::new(usize::MAX, Arc::default());
     let facts = ResponseFacts {
         problem,
         id: &ID,
@@ -183,9 +177,9 @@ pub(crate) fn respond_to(
         rates: &RateLimits::standalone(),
         now_us: &timer::unix_us,
         memory: &MEMORY,
-        encoders: &encoders,
+        worker: 0,
         has_recovered: Default::default(),
-        cache_outcome: Default::default(),
+        log_fields: Default::default(),
     };
     hooks.apply(&mut response, &facts);
     response
@@ -224,34 +218,29 @@ fn decide(
 /// Calls a function with the exchange for `GET /`.
 fn with_exchange<T>(world: &World, plan: &Plan, call: impl FnOnce(&mut Exchange<'_>) -> T) -> T {
     let (mut headers, mut hooks) = (HeaderMap::new(), Hooks::default());
-    let (alone, metrics) = (RateLimits::standalone(), Metrics::default());
-    let mut exchange = Exchange {
-        directory: plan,
-        route: &Name::new("all").unwrap(),
-        method: &Method::GET,
-        new_method: None,
-        new_path: None,
+    let (alone, route, mut body) = (RateLimits::standalone(), Name::new("all").unwrap(), None);
+    let request = RoutedRequest {
+        route: &route,
+        method: &GET,
         host: "h",
         path: "/",
         pattern: &ANY_PATH,
         query: None,
         headers: &mut headers,
-        body: &mut None,
+        body: &mut body,
         arrival: Arrival::PLAIN,
         id: &ID,
         client: IpAddr::from([127, 0, 0, 1]).into(),
         certificate: None,
-        now_us: 1_000_000_000,
+    };
+    let environment = Environment {
+        directory: plan,
+        outbound: &Unreachable,
         lease: &world.lease,
         rates: world.rates.as_ref().unwrap_or(&alone),
-        attacks: &world.attacks,
         memory: &MEMORY,
-        metrics: &metrics,
-        cache: &NodeCache::off(),
-        outbound: &Unreachable,
-        rest: &NoRest,
-        caller: None,
-        hooks: &mut hooks,
     };
+    let mut exchange = Exchange::new(environment, request, &mut hooks);
+    exchange.now_us = 1_000_000_000;
     call(&mut exchange)
 }

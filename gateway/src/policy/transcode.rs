@@ -14,7 +14,9 @@ use serde::Deserialize;
 use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, UnknownQuery};
 
 use self::{addresses::Addresses, budget::Limits, reply::ToJson};
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, rest::Effect, stats::PolicyStats};
+use super::{
+    BuildContext, BuildResult, Policy, PolicyType, RequestUse, Stage, rest::Effect, stats::PolicyStats,
+};
 use crate::{
     base::{
         helper::{self, Waiter},
@@ -209,7 +211,7 @@ impl Policy for Transcode {
         Box::new(self.addresses.iter().map(|(path, addresses)| (path.as_str(), addresses.as_slice())))
     }
 
-    fn bypasses(&self, name: &Name, other: &model::Policy) -> Option<String> {
+    fn bypasses(&self, name: &Name, other: RequestUse) -> Option<String> {
         self.describe_bypass(name, other)
     }
 

@@ -4,6 +4,7 @@ mod error;
 mod format;
 mod hook;
 mod mapping;
+mod metrics;
 mod query;
 pub(super) mod soap;
 mod spec;
@@ -24,12 +25,13 @@ use self::{
     mapping::{Changes, Mapping, Work},
     soap::SoapRequest,
 };
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
+use super::{BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, StartContext};
 use crate::{
     base::{helper, violations::Violations},
     client::upload::{Content, Upload},
     message::{
         changed_body::{self, ChangeVersion},
+        error::Error,
         reason::Reason,
         refusal::{Form, Refusal},
     },
@@ -64,6 +66,20 @@ impl PolicyType for Transform {
 
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         compile(name, spec, None, context)
+    }
+
+    fn request_use(fields: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
+        if !fields.contains_key("request") {
+            return RequestUse::default();
+        }
+        // Edits cover all spellings of a name, but an expression reads exactly one member.
+        let is_exact = RequestUse::is_mentioned(fields, &["body.", "body["]);
+        let field_names = if is_exact { FieldNames::Exact } else { FieldNames::AnySpelling };
+        RequestUse { field_names, ..RequestUse::CONTENT }
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        Ok(metrics::register(node)?)
     }
 }
 

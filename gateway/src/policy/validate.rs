@@ -17,7 +17,9 @@ use self::{
     budget::{Budget, Overloaded},
     response::CheckResponse,
 };
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, place, stats::PolicyStats};
+use super::{
+    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, place, stats::PolicyStats,
+};
 use crate::{
     base::{packed, violations::Violations},
     client::upload::Content,
@@ -97,6 +99,10 @@ impl PolicyType for Validate {
             bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
             stats: context.stats(),
         }))
+    }
+
+    fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
+        RequestUse { field_names: FieldNames::AnySpelling, ..RequestUse::CONTENT }
     }
 }
 

@@ -4,7 +4,7 @@ mod counts;
 mod grpc;
 mod inspection;
 mod log;
-pub(crate) mod programs;
+mod programs;
 mod response;
 mod spec;
 mod tune;
@@ -14,31 +14,40 @@ use std::sync::Arc;
 
 use ::waf::{Head, Unclear, request::Request, request::Syntax};
 use http::{HeaderMap, StatusCode, header};
-use model::{Code, Name, api::WafOutcome};
+use model::{Code, Config, Kind, Name, api::WafOutcome};
 
 pub use self::log::AttackLog;
 use self::{
     inspection::{Engine, Exceptions, Inspection, Obstacle, Part},
     programs::Use,
     response::InspectResponse,
+    spec::Spec,
     turns::Turn,
 };
-pub(crate) use self::{log::AttackMetrics, spec::Spec};
-use super::{BuildContext, BuildResult, Explain, Policy, PolicyType, Stage, stats::PolicyStats};
+use super::{
+    BuildContext, BuildResult, Explain, Policy, PolicyType, RequestUse, Stage, StartContext,
+    stats::PolicyStats,
+};
 use crate::{
     base::violations::Violations,
     client::upload::{BEGINNING_MAX, Content, Upload},
     message::{
         decoding::BodyEncoding,
+        error::Error,
         reason::Reason,
         refusal::{Form, Refusal},
     },
-    observe::access::Attack,
+    observe::access::LogField,
     policy::exchange::{Exchange, Verdict},
 };
 
 /// Headers for parts and charsets of a response. Without them, nothing in it can hide from the rules.
 const HIDING_HEADERS: [header::HeaderName; 3] = [header::RANGE, header::IF_RANGE, header::ACCEPT_CHARSET];
+
+/// The log field with the first rule that has found something.
+const RULE: LogField = LogField::Number("waf");
+/// The log field with the score of the request.
+const SCORE: LogField = LogField::Number("score");
 
 #[derive(Debug, Clone)]
 pub(crate) struct Waf {
@@ -51,12 +60,14 @@ pub(crate) struct Waf {
     passes_larger: bool,
     inspects_responses: bool,
     stats: Arc<PolicyStats>,
+    attacks: Arc<AttackLog>,
 }
 
 impl PolicyType for Waf {
     const NAME: &'static str = "waf";
     const STAGE: Stage = Stage::Inspect;
     const OVERRIDABLE: &'static [&'static str] = &["shadow", "threshold"];
+    const LOG_FIELDS: &'static [LogField] = &[RULE, SCORE];
     const EXPLAIN: Explain = Explain::Run;
     type Spec = Spec;
 
@@ -92,7 +103,25 @@ impl PolicyType for Waf {
             passes_larger: spec.passes_larger(),
             inspects_responses: spec.responses,
             stats: context.stats(),
+            attacks: context.state(),
         }))
+    }
+
+    fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
+        RequestUse::CONTENT
+    }
+
+    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
+        let set = config.rule_sets.get(name).filter(|_| kind == Kind::RuleSet);
+        for problem in set.and_then(|entry| programs::check(&entry.spec).err()).into_iter().flatten() {
+            violations.add(format!("rule_sets.{name}"), problem);
+        }
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        let attacks = Arc::<AttackLog>::default();
+        node.state.insert(attacks.clone());
+        Ok(attacks.register_metrics(node.registry)?)
     }
 }
 
@@ -148,7 +177,7 @@ impl Waf {
             let turn = Turn::first();
             inspection.begin(self, part);
             let is_complete = inspection.advance(self, turn);
-            exchange.attacks.add_time(turn.elapsed());
+            self.attacks.add_time(turn.elapsed());
             if is_complete {
                 return next(self, exchange, inspection);
             }
@@ -159,7 +188,7 @@ impl Waf {
             let outcome = inspection.complete(rest.clone(), part).await;
             move |exchange: &mut Exchange<'_>| match outcome {
                 Some((inspection, took)) => {
-                    exchange.attacks.add_time(took);
+                    rest.attacks.add_time(took);
                     next(&rest, exchange, inspection)
                 }
                 None => {
@@ -269,14 +298,19 @@ impl Waf {
             (Some(_), true) => WafOutcome::WouldRefuse,
             (Some(_), false) => WafOutcome::Refused,
         };
-        exchange.attacks.count_searches(inspection.searches());
+        self.attacks.count_searches(inspection.searches());
         if inspection.is_partial {
-            exchange.attacks.count_uninspected();
+            self.attacks.count_uninspected();
         }
         let (score, findings) = inspection.into_findings();
         if let Some(first) = findings.first() {
-            exchange.hooks.note_attack(Attack { rule: first.rule, score });
-            exchange.attacks.add(self.record(exchange, outcome, score), findings);
+            // If a route has several firewalls, the log line has the highest score.
+            let fields = &mut exchange.hooks.log_fields;
+            if fields.number(SCORE).is_none_or(|earlier| earlier < u64::from(score)) {
+                fields.set_number(RULE, first.rule.into());
+                fields.set_number(SCORE, score.into());
+            }
+            self.attacks.add(self.record(exchange, outcome, score), findings);
         }
         match (refusal, outcome) {
             (Some(refusal), WafOutcome::Refused) => {

@@ -7,13 +7,12 @@ use model::{Code, Name};
 
 use super::{Flow, Rejection, Start, Target, background::RouteRest, client_address, services::Services};
 use crate::{
-    base::timer,
     message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
     plan::{Action, CompiledRoute, Matched, Plan},
     policy::{
         GroupedPolicy, Policy, Stage,
         caller::{Caller, CallerId},
-        exchange::{Exchange, Verdict},
+        exchange::{Exchange, RoutedRequest, Verdict},
         facts::RequestCopy,
     },
 };
@@ -46,7 +45,7 @@ impl Flow<'_> {
         target: &Target<'_>,
         start: Start,
     ) -> Result<Authorized, Rejection> {
-        let (route, settings) = (matched.route, &self.services.settings);
+        let route = matched.route;
         let client = client_address(self.services, self.connection, &head.headers);
         self.client = client.single();
         let rest = RouteRest {
@@ -57,34 +56,22 @@ impl Flow<'_> {
             target,
             version: head.version,
         };
-        let mut exchange = Exchange {
-            directory: &***self.plan,
+        let request = RoutedRequest {
             route: &route.name,
             method: &head.method,
-            new_method: None,
-            new_path: None,
             host: &target.host,
             path: &target.path,
             pattern: &route.matches[matched.index].path,
-            query: target.query.map(Cow::Borrowed),
+            query: target.query,
             headers: &mut head.headers,
             body: &mut self.upload,
             arrival: self.connection.arrival(),
             id: self.id,
             client,
             certificate: self.connection.certificate(),
-            now_us: timer::unix_us(),
-            lease: &settings.lease,
-            rates: &settings.rate_limits,
-            memory: &self.services.body_memory,
-            attacks: &settings.attacks,
-            metrics: &self.services.metrics,
-            cache: &self.services.cache,
-            outbound: self.services,
-            rest: &rest,
-            caller: start.caller,
-            hooks: &mut self.hooks,
         };
+        let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut self.hooks);
+        (exchange.rest, exchange.caller) = (&rest, start.caller);
         let policies = policies_to_run(self.plan, route, start.after.as_ref(), &exchange);
         let outcome = self.services.run_policies(policies, &mut exchange).await;
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
@@ -93,7 +80,7 @@ impl Flow<'_> {
         if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref()) {
             self.ending.note.authenticated_by(policy);
         }
-        self.ending.note.attack(exchange.hooks.attack());
+        self.ending.note.take_policy_fields(&mut exchange.hooks.log_fields);
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }

@@ -15,7 +15,7 @@ use panics::{Operation, Panic};
 
 use super::{services::Services, stream::OpenStream, upgrade::Tunnel};
 use crate::{
-    base::timer,
+    base::{guard::Guard, timer},
     client::{connection::Connection, upload::Progress},
     message::{
         body::{BodyError, ResponseBody},
@@ -23,7 +23,6 @@ use crate::{
         reason::Reason,
     },
     observe::{Outcome, access::Note, traffic::Labels},
-    policy::hooks::Guard,
 };
 
 /// The body of a response as the client gets it. The exchange ends when this is dropped.

@@ -61,7 +61,6 @@ use crate::{
     policy::{
         caller::Caller,
         facts::{Params, RequestView},
-        hooks::Guard,
     },
 };
 
@@ -73,9 +72,6 @@ pub(super) struct ComposedRequest<'a> {
     pub(super) query: Option<&'a str>,
     pub(super) caller: Option<Caller<'static>>,
 }
-
-/// The memory of a response is held until the exchange ends.
-impl Guard for Reservation {}
 
 impl Flow<'_> {
     /// Sends the requests of all steps, and returns the response that is built from theirs.

@@ -22,9 +22,8 @@ use crate::{
     observe::{access, metrics::Metrics, samples::Sampler, tap::Taps, traffic::Traffic},
     plan::Plan,
     policy::{
-        cache::NodeCache,
         caller::CallerId,
-        compress::{self, CompressCounts},
+        exchange::Environment,
         hooks::{ResponseFacts, ResponseHook},
     },
     proxy::{
@@ -47,14 +46,10 @@ pub(crate) struct Services {
     pub(crate) access: access::Log,
     pub(crate) sinks: SinkBuffers,
     pub(crate) taps: Arc<Taps>,
-    /// The memory for encoders of responses.
-    pub(crate) encoders: Rc<compress::Memory>,
     /// The memory for bodies that policies need to read. All workers share it.
     pub(crate) body_memory: Arc<Memory>,
     /// The same for responses. Clients that don't read theirs can't use up the memory for requests.
     pub(crate) response_memory: Arc<Memory>,
-    /// The cache of the node.
-    pub(crate) cache: Arc<NodeCache>,
     cancellations: Arc<CancellationsByAddress>,
     plan: RefCell<CurrentPlan>,
     turn: Cell<u64>,
@@ -66,7 +61,6 @@ pub(crate) struct Services {
 pub(crate) struct WorkerCounts {
     pub(crate) exchanges: Arc<Metrics>,
     pub(crate) client: Arc<ClientCounts>,
-    pub(crate) compress: Arc<CompressCounts>,
 }
 
 /// What the services of all workers share.
@@ -82,7 +76,6 @@ pub(crate) struct Shared {
     pub(crate) client: upstream::client::SharedState,
     pub(crate) body_memory: Arc<Memory>,
     pub(crate) response_memory: Arc<Memory>,
-    pub(crate) cache: Arc<NodeCache>,
 }
 
 /// The current Plan, and a pin on it that requests share.
@@ -114,18 +107,9 @@ impl std::ops::Deref for PinnedPlan {
 impl Services {
     /// The services of the worker with this number.
     pub(crate) fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Self {
-        let Shared {
-            settings,
-            plan,
-            cancellations,
-            access,
-            taps,
-            client,
-            body_memory,
-            response_memory,
-            cache,
-        } = shared;
-        let WorkerCounts { exchanges: metrics, client: client_counts, compress } = counts;
+        let Shared { settings, plan, cancellations, access, taps, client, body_memory, response_memory } =
+            shared;
+        let WorkerCounts { exchanges: metrics, client: client_counts } = counts;
         let (limits, workers) = (&settings.limits, settings.worker_count());
         // The thread of the sinks counts its requests like a further worker.
         let mut client = upstream::Client::new(
@@ -147,10 +131,8 @@ impl Services {
             sinks: SinkBuffers::default(),
             taps,
             metrics,
-            encoders: compress::Memory::new(limits.compression_bytes_max / workers, compress),
             body_memory,
             response_memory,
-            cache,
             cancellations,
             plan: RefCell::new(CurrentPlan::new(plan)),
             turn: Cell::new(0),
@@ -179,6 +161,12 @@ impl Services {
         self.owned_streams.end_revoked(&self.plan(), timer::unix_us() / 1_000_000);
     }
 
+    /// Returns what policies can use while they decide about a request in this Plan.
+    pub(super) fn environment<'a>(self: &'a Rc<Self>, plan: &'a Plan) -> Environment<'a> {
+        let (lease, rates) = (&self.settings.lease, &self.settings.rate_limits);
+        Environment { directory: plan, outbound: self, lease, rates, memory: &self.body_memory }
+    }
+
     /// The facts about a response that hooks of policies can use.
     pub(super) fn facts<'a>(
         &'a self,
@@ -192,9 +180,9 @@ impl Services {
             rates: &self.settings.rate_limits,
             now_us: &timer::unix_us,
             memory: &self.response_memory,
-            encoders: &self.encoders,
+            worker: self.client.number,
             has_recovered: Cell::new(false),
-            cache_outcome: Cell::new(None),
+            log_fields: RefCell::default(),
         }
     }
 

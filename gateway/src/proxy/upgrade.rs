@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use panics::Operation;
 
 use crate::{
-    base::task,
+    base::{guard::Guard, task},
     client::connection::Connection,
     message::{
         body::ResponseBody,
@@ -19,7 +19,6 @@ use crate::{
         headers,
         websocket::{self, Key, UPGRADE},
     },
-    policy::hooks::Guard,
     proxy::{owned_streams::OwnedStream, services::Services},
     upstream::{breaker::ConnectionPermit, pool::Lease, raw_body::RawBody},
 };

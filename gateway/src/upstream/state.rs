@@ -11,10 +11,10 @@ use tokio::sync::Notify;
 
 use crate::{
     base::{
+        guard::Guard,
         stripes::{self, STRIPES},
         timer,
     },
-    policy::hooks::Guard,
     upstream::{
         balance::Latency, budget::Budget, figures::ByWorker, health::check_history::NodeResult,
         hedge::ResponseTimes,

@@ -281,9 +281,10 @@ async fn changes_and_purges_remove_responses() {
     let origin = counting("Cache-Control: max-age=60\r\nSurrogate-Key: red blue\r\n").await;
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
-    let purges = &gateway.inner.cache().purges;
+    let cache = gateway.cache();
+    let purges = &cache.purges;
     assert_eq!(header(&get(&mut client, "/a/b?c", "").await.head, "surrogate-key"), None);
-    let stored = gateway.inner.cache().explain(&page("a.example/a/b"));
+    let stored = gateway.cache().explain(&page("a.example/a/b"));
     assert_eq!(
         (&*stored[0].url, &*stored[0].variants[0].tags),
         ("http://a.example/a/b?c", &["red".to_owned(), "blue".into()][..])

@@ -45,7 +45,7 @@ async fn a_refusal_names_the_request_but_not_the_rule() {
     assert_eq!((answer.status, &problem["code"]), (403, &json!("denied")), "{problem}");
     assert!(!answer.body.contains("942100"), "{problem}");
     let id = problem["request_id"].as_str().unwrap();
-    let reports = gateway.inner.attacks(id);
+    let reports = gateway.attacks().explain(id);
     let [report] = &*reports else { panic!("{reports:?}") };
     assert_eq!((report.policy.as_str(), report.outcome, report.score), ("p", WafOutcome::Refused, 5));
     assert_eq!((report.findings[0].rule, report.findings[0].target.as_str()), (942_100, "ARGS:q"));
@@ -198,7 +198,7 @@ async fn refusals_for_limits_have_explanations() {
     let found = |answer: ReceivedResponse| {
         let problem: Value = serde_json::from_str(&answer.body).unwrap();
         let finding =
-            gateway.inner.attacks(problem["request_id"].as_str().unwrap()).remove(0).findings.remove(0);
+            gateway.attacks().explain(problem["request_id"].as_str().unwrap()).remove(0).findings.remove(0);
         format!("{} {} {}", answer.status, finding.rule, finding.target)
     };
     let answer = post(&mut gateway.client().await, "application/json", b"[1, 2, 3, 4]").await;

@@ -94,7 +94,7 @@ async fn reported_findings_can_be_excepted() {
     client.write("GET /?q=drop+table&token=x HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let answer = client.response().await;
     let problem: Value = serde_json::from_str(&answer.body).unwrap();
-    let reports = gateway.inner.attacks(problem["request_id"].as_str().unwrap());
+    let reports = gateway.attacks().explain(problem["request_id"].as_str().unwrap());
     let [report] = &*reports else { panic!("{reports:?}") };
     assert_eq!((report.outcome, report.score, report.threshold), (WafOutcome::Refused, 6, 2));
     let found: Vec<_> = report.findings.iter().map(|one| (one.rule, &*one.target, &*one.message)).collect();
@@ -186,7 +186,7 @@ async fn responses_with_leaks_do_not_reach_the_client() {
     assert_eq!(answer.status, 502);
     assert!(!answer.body.contains("ORA"), "{}", answer.body);
     let problem: Value = serde_json::from_str(&answer.body).unwrap();
-    let reports = gateway.inner.attacks(problem["request_id"].as_str().unwrap());
+    let reports = gateway.attacks().explain(problem["request_id"].as_str().unwrap());
     assert_eq!((reports[0].outcome, reports[0].score, reports[0].threshold), (WafOutcome::Refused, 4, 4));
     assert_eq!((reports[0].findings[0].rule, &*reports[0].findings[0].target), (300, "RESPONSE_BODY"));
     assert_eq!(get(&mut client, "/leak.png", CLIENT).await, 200, "only texts are inspected");

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use gateway::{Gateway, MatchedNames, RecentRequest, TapBatch, TapError, TokenAnswer};
+use gateway::{AttackLog, Gateway, MatchedNames, NodeCache, RecentRequest, TapBatch, TapError, TokenAnswer};
 use model::{
     Name,
     api::{AttackReport, CacheUsage, RefusedAttempt, StoredPage, SuggestedException, TapFilter},
@@ -69,7 +69,7 @@ impl Question for GetAttacks {
 }
 
 async fn get_attacks(node: Arc<Node>, question: GetAttacks) -> Result<Vec<AttackReport>, String> {
-    node.with_gateway(|gateway| gateway.attacks(&question.request_id))
+    Ok(node.policy_state::<AttackLog>()?.explain(&question.request_id))
 }
 
 /// Asks which exceptions would let recent requests pass the firewall.
@@ -87,7 +87,7 @@ async fn suggest_exceptions(
     node: Arc<Node>,
     question: SuggestExceptions,
 ) -> Result<Vec<SuggestedException>, String> {
-    node.with_gateway(|gateway| gateway.waf_exceptions(question.policy.as_ref()))
+    Ok(node.policy_state::<AttackLog>()?.suggest(question.policy.as_ref()))
 }
 
 /// Asks how a node uses its cache.
@@ -100,7 +100,7 @@ impl Question for GetCacheUsage {
 }
 
 async fn get_cache_usage(node: Arc<Node>, _: GetCacheUsage) -> Result<CacheUsage, String> {
-    node.with_gateway(Gateway::cache_usage)
+    Ok(node.policy_state::<NodeCache>()?.usage())
 }
 
 /// Asks what the cache has stored for this URL.
@@ -115,8 +115,9 @@ impl Question for GetCachedPages {
 }
 
 async fn get_cached_pages(node: Arc<Node>, question: GetCachedPages) -> Result<Vec<StoredPage>, String> {
-    let lookup = node.with_gateway(|gateway| gateway.explain_cache(question.url))??;
-    lookup.await.map_err(|error| error.to_string())
+    let (cache, plan) = (node.policy_state::<NodeCache>()?, node.with_gateway(Gateway::plan)?);
+    let lookup = move || cache.explain_url(question.url, plan.config(), |request| plan.explain(request));
+    panics::spawn_blocking(lookup).await.map_err(|error| error.to_string())?
 }
 
 /// Asks which requests to the admin API a node has refused.

@@ -93,7 +93,7 @@ pub(super) async fn start(
     let (sender, refresh_jobs) = mpsc::channel(refreshes::WAITING_MAX);
     proxy.refreshes = sender;
     let (sender, changed_pages) = mpsc::channel(purges::WAITING_MAX);
-    proxy.changed_pages = sender;
+    proxy.policy_inputs.insert(gateway::ChangedPages(sender));
     let audit_log = watch::Sender::new(gateway::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
     let traffic = Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, &registry)
@@ -111,7 +111,8 @@ pub(super) async fn start(
     let port = PeerPort::bind(&settings).await?;
     let mut newest = gateway.installed();
     let (install, installed) = watch::channel(newest.borrow().revision);
-    let (cache, known_purges) = (gateway.cache().clone(), storage.purges());
+    let (cache, known_purges) =
+        (gateway.policy_state::<gateway::NodeCache>().unwrap_or_default(), storage.purges());
     let (purge, purged) = watch::channel(known_purges.borrow().newest());
     let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
         let node = Arc::new(Node {

@@ -13,7 +13,7 @@ use compact_str::CompactString;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 use model::{Name, Revision};
 
-use super::{Condition, StepLine, line::truncate, steps::StepRequest};
+use super::{Condition, PolicyFields, StepLine, line::truncate, steps::StepRequest};
 use crate::{
     message::reason::Reason,
     observe::{tap::Capture, trace::Trace},
@@ -57,20 +57,10 @@ pub(crate) struct Entry {
     pub(super) steps: Vec<StepLine>,
     /// The requests of steps that have spans. All running steps add to it.
     pub(super) step_requests: RefCell<Vec<StepRequest>>,
-    pub(super) cache: Option<&'static str>,
-    pub(super) attack: Option<Attack>,
+    pub(super) policy_fields: PolicyFields,
     pub(super) trace: Option<Trace>,
     /// Headers and bodies for taps.
     pub(crate) capture: Option<Box<Capture>>,
-}
-
-/// What firewalls have found in a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Attack {
-    /// The first rule that has found something.
-    pub(crate) rule: u32,
-    /// The score of the request.
-    pub(crate) score: u32,
 }
 
 #[derive(Debug)]
@@ -125,8 +115,7 @@ impl Entry {
             earlier_attempts: Vec::new(),
             steps: Vec::new(),
             step_requests: RefCell::default(),
-            cache: None,
-            attack: None,
+            policy_fields: PolicyFields::default(),
             trace: None,
             capture: None,
         }
@@ -243,11 +232,11 @@ impl Note {
         }
     }
 
-    /// Records the headers of the response, and what the cache has done.
+    /// Records the headers of the response, and takes the fields that policies have set.
     #[inline]
-    pub(crate) fn respond(&mut self, headers: &HeaderMap, cache: Option<&'static str>) {
+    pub(crate) fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
         if let Some(entry) = &mut self.0 {
-            entry.cache = cache;
+            entry.policy_fields.take_from(fields);
             if let Some(capture) = &mut entry.capture {
                 capture.read_response_head(headers);
             }
@@ -262,10 +251,10 @@ impl Note {
         }
     }
 
-    /// Records what firewalls have found.
-    pub(crate) fn attack(&mut self, attack: Option<Attack>) {
+    /// Takes the fields that policies have set until now.
+    pub(crate) fn take_policy_fields(&mut self, fields: &mut PolicyFields) {
         if let Some(entry) = &mut self.0 {
-            entry.attack = attack;
+            entry.policy_fields.take_from(fields);
         }
     }
 

@@ -15,7 +15,7 @@ impl Line<'_> {
     /// Writes these fields and request headers as a JSON object. Cuts texts at `text_bytes_max`.
     pub(crate) fn write_json(
         &self,
-        fields: Fields,
+        fields: Fields<'_>,
         headers: &[HeaderName],
         text_bytes_max: usize,
         to: &mut Vec<u8>,
@@ -24,9 +24,9 @@ impl Line<'_> {
         self.each(
             fields,
             #[inline(always)]
-            |field, item| {
+            |name, item| {
                 to.extend_from_slice(b",\"");
-                to.extend_from_slice(field.name().as_bytes());
+                to.extend_from_slice(name.as_bytes());
                 to.extend_from_slice(b"\":");
                 match item {
                     Item::Text(text) => json_text(truncate(text, text_bytes_max), to),
@@ -61,8 +61,8 @@ impl Line<'_> {
     /// Writes the line as text.
     pub(super) fn write_text(&self, to: &mut Vec<u8>) {
         use Field::{
-            Auth, BytesIn, BytesOut, Cache, Client, Consumer, DurationMs, Hedges, Host, Method, Path, Policy,
-            Reason, RequestId, Retries, Route, Score, Status, Target, TargetMs, TraceId, Upstream, Waf,
+            Auth, BytesIn, BytesOut, Client, Consumer, DurationMs, Hedges, Host, Method, Path, Policy,
+            Reason, RequestId, Retries, Route, Status, Target, TargetMs, TraceId, Upstream,
         };
         plain(Item::Time(self.unix_us()), to);
         for field in [Client, Method, Host, Path, Status] {
@@ -72,18 +72,18 @@ impl Line<'_> {
         for (name, field) in [("in", BytesIn), ("out", BytesOut), ("ms", DurationMs)] {
             self.write_pair(name, field, to);
         }
-        for field in
-            [Reason, Policy, Route, Consumer, Auth, Upstream, Target, Cache, TargetMs, Retries, Hedges]
-        {
+        for field in [Reason, Policy, Route, Consumer, Auth, Upstream, Target] {
+            self.write_pair(field.name(), field, to);
+        }
+        self.entry.policy_fields.texts().for_each(|(name, item)| pair(name, item, to));
+        for field in [TargetMs, Retries, Hedges] {
             self.write_pair(field.name(), field, to);
         }
         // Writing to a Vec never fails.
         if self.entry.hedges > 0 {
             let _ = write!(to, " hedge_won={}", self.entry.hedge_won);
         }
-        for field in [Waf, Score] {
-            self.write_pair(field.name(), field, to);
-        }
+        self.entry.policy_fields.numbers().for_each(|(name, item)| pair(name, item, to));
         for (at, step) in self.entry.steps.iter().enumerate() {
             let status = step.status.map(|status| status.to_string());
             let result = step.reason.or(status.as_deref()).unwrap_or(step.outcome);

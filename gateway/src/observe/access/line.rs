@@ -15,7 +15,7 @@ const METHOD_BYTES_MAX: usize = 32;
 
 macro_rules! fields {
     ($($field:ident $name:literal,)*) => {
-        /// A field of a log line. `docs/recipes/operations.md` explains each of them.
+        /// A field that the proxy itself writes. `docs/recipes/operations.md` explains each of them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Field {
             $($field,)*
@@ -38,13 +38,22 @@ macro_rules! fields {
         }
 
         impl<'e> Line<'e> {
-            /// Calls `visit` with each of these fields that has a value. Unlike a loop, this lets the
-            /// compiler make code for each field.
+            /// Calls `visit` with the name and the value of each of these fields that has a value. Unlike
+            /// a loop, this lets the compiler make code for each field.
             #[inline]
-            pub(super) fn each(&self, fields: Fields, mut visit: impl FnMut(Field, Item<'e>)) {
-                $(if fields.has(Field::$field) && let Some(item) = self.get(Field::$field) {
-                    visit(Field::$field, item);
-                })*
+            pub(super) fn each(&self, fields: Fields<'_>, mut visit: impl FnMut(&'static str, Item<'e>)) {
+                $(
+                    if matches!(Field::$field, Field::Steps) {
+                        let added = &self.entry.policy_fields;
+                        let added = added.texts().chain(added.numbers());
+                        for (name, item) in added.filter(|(name, _)| !fields.omitted.contains(name)) {
+                            visit(name, item);
+                        }
+                    }
+                    if fields.has(Field::$field) && let Some(item) = self.get(Field::$field) {
+                        visit($name, item);
+                    }
+                )*
             }
         }
     };
@@ -72,9 +81,6 @@ fields! {
     Retries "retries",
     Hedges "hedges",
     HedgeWon "hedge_won",
-    Cache "cache",
-    Waf "waf",
-    Score "score",
     Steps "steps",
     RequestId "request_id",
     TraceId "trace_id",
@@ -83,19 +89,30 @@ fields! {
 
 /// A set of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fields(u64);
+pub(crate) struct Fields<'a> {
+    bits: u64,
+    /// The fields of policies that are not in the set.
+    omitted: &'a [&'static str],
+}
 
-impl Fields {
-    pub(crate) const ALL: Self = Self(u64::MAX);
+impl Fields<'static> {
+    pub(crate) const ALL: Self = Self { bits: u64::MAX, omitted: &[] };
     /// The fields in the access log of a node.
     pub(super) const ACCESS_LOG: Self = Self::ALL.without(Field::Code).without(Field::Revision);
+}
 
+impl Fields<'_> {
     pub(crate) const fn without(self, field: Field) -> Self {
-        Self(self.0 & !(1 << field as u32))
+        Self { bits: self.bits & !(1 << field as u32), ..self }
+    }
+
+    /// Returns the set without the fields of policies that have these names.
+    pub(super) fn omitting<'o>(self, omitted: &'o [&'static str]) -> Fields<'o> {
+        Fields { bits: self.bits, omitted }
     }
 
     pub(super) const fn has(self, field: Field) -> bool {
-        self.0 & (1 << field as u32) != 0
+        self.bits & (1 << field as u32) != 0
     }
 }
 
@@ -174,9 +191,6 @@ impl<'e> Line<'e> {
             Field::Retries => Some(number(entry.retries())),
             Field::Hedges => (entry.hedges > 0).then(|| number(entry.hedges)),
             Field::HedgeWon => entry.hedge_won.then_some(Item::True),
-            Field::Cache => entry.cache.map(Item::Text),
-            Field::Waf => entry.attack.map(|attack| number(attack.rule)),
-            Field::Score => entry.attack.map(|attack| number(attack.score)),
             Field::Steps => (!entry.steps.is_empty()).then_some(Item::Steps(&entry.steps)),
             Field::RequestId => entry.id.to_str().ok().map(Item::Text),
             Field::TraceId => Some(Item::Trace(&entry.trace.as_ref()?.id)),

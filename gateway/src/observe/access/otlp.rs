@@ -119,7 +119,11 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
         attributes.optional("phalanx.consumer", line.text(Field::Consumer));
         attributes.optional("phalanx.auth", line.text(Field::Auth));
         attributes.optional("phalanx.policy", line.text(Field::Policy));
-        attributes.optional("phalanx.cache", entry.cache);
+        for (name, item) in entry.policy_fields.texts() {
+            if let Item::Text(text) = item {
+                attributes.text(&["phalanx.", name].concat(), text);
+            }
+        }
         attributes.optional("phalanx.request_id", line.text(Field::RequestId));
     });
 }
@@ -162,7 +166,7 @@ fn write_attempt(
 }
 
 /// Appends a log line, with these fields and request headers as attributes.
-pub(super) fn write_line(line: &Line<'_>, fields: Fields, headers: &[HeaderName], to: &mut Vec<u8>) {
+pub(super) fn write_line(line: &Line<'_>, fields: Fields<'_>, headers: &[HeaderName], to: &mut Vec<u8>) {
     let word = |field| line.text(field).filter(|_| fields.has(field)).unwrap_or("-");
     let status = if fields.has(Field::Status) { line.outcome.status.as_str() } else { "-" };
     let trace = line.entry.trace.as_ref().filter(|_| fields.has(Field::TraceId));
@@ -175,12 +179,12 @@ pub(super) fn write_line(line: &Line<'_>, fields: Fields, headers: &[HeaderName]
     };
     record.write(to, |attributes| {
         // The record itself has the time and the trace.
-        line.each(fields.without(Field::Timestamp).without(Field::TraceId), |field, item| match item {
-            Item::Text(text) => attributes.text(field.name(), text),
-            Item::Number(number) => attributes.whole(field.name(), number),
-            Item::Millis(duration) => attributes.double(field.name(), millis(duration)),
-            Item::True => attributes.boolean(field.name(), true),
-            other => add_plain(attributes, field.name(), other),
+        line.each(fields.without(Field::Timestamp).without(Field::TraceId), |name, item| match item {
+            Item::Text(text) => attributes.text(name, text),
+            Item::Number(number) => attributes.whole(name, number),
+            Item::Millis(duration) => attributes.double(name, millis(duration)),
+            Item::True => attributes.boolean(name, true),
+            other => add_plain(attributes, name, other),
         });
         for (name, value) in line.headers(headers) {
             attributes.text(&["headers.", name].concat(), value);

@@ -1,14 +1,20 @@
 //! Conditions for log lines: which requests appear in the access log, a sink or a tap.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU8, Ordering::Relaxed},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use expression::{COST_ON_WORKER, Facts, Name, Problem, Program, Scope, Value};
 use model::route::AccessLog;
 
-use super::line::{Field, Item, Line, millis};
+use super::{
+    LogField,
+    line::{Field, Item, Line, millis},
+};
 use crate::base::violations::Violations;
 
 /// Results for the statuses below this are remembered.
@@ -39,25 +45,36 @@ impl From<Option<&AccessLog>> for LogRule {
 pub(crate) struct Condition {
     program: Program,
     cost_max: u64,
+    policy_fields: Box<[LogField]>,
     /// If the expression reads only the status: its result for each status, as 0, 1 or [`UNKNOWN`].
     /// Otherwise empty.
     by_status: Box<[AtomicU8]>,
 }
 
 impl Condition {
-    /// Compiles an expression. A run may cost `cost_max`, as for [`Program::run`].
-    pub(crate) fn new(text: &str, cost_max: u64) -> Result<Self, Vec<Problem>> {
+    /// Compiles an expression. A run may cost `cost_max`, as for [`Program::run`]. The expression
+    /// can read `policy_fields` and the fields of the proxy.
+    pub(crate) fn new(text: &str, policy_fields: &[LogField], cost_max: u64) -> Result<Self, Vec<Problem>> {
         let fields = Field::ALL.iter().filter(|field| !matches!(field, Field::Timestamp | Field::Steps));
-        let scope = fields.fold(Scope::new(), |scope, field| scope.value(field.name()));
+        let names = fields.map(|field| field.name()).chain(policy_fields.iter().map(|field| field.name()));
+        let scope = names.fold(Scope::new(), |scope, name| scope.value(name));
         let program = Program::compile(text, &scope)?;
         let is_by_status = program.names().iter().all(|name| name.as_str() == Field::Status.name());
         let statuses = if is_by_status { STATUS_END } else { 0 };
-        Ok(Self { program, cost_max, by_status: (0..statuses).map(|_| AtomicU8::new(UNKNOWN)).collect() })
+        let by_status = (0..statuses).map(|_| AtomicU8::new(UNKNOWN)).collect();
+        Ok(Self { program, cost_max, policy_fields: policy_fields.into(), by_status })
     }
 
     /// Compiles the expression at this path of the config.
-    pub(crate) fn compile(text: &str, path: &str, violations: &mut Violations) -> Option<Self> {
-        Self::new(text, COST_ON_WORKER).map_err(|problems| violations.add_problems(path, &problems)).ok()
+    pub(crate) fn compile(
+        text: &str,
+        policy_fields: &[LogField],
+        path: &str,
+        violations: &mut Violations,
+    ) -> Option<Self> {
+        Self::new(text, policy_fields, COST_ON_WORKER)
+            .map_err(|problems| violations.add_problems(path, &problems))
+            .ok()
     }
 
     /// True if a line fulfils the condition. A condition that fails counts as false.
@@ -65,7 +82,8 @@ impl Condition {
         let known = self.by_status.get(usize::from(line.outcome.status.as_u16()));
         match known.map(|known| known.load(Relaxed)) {
             Some(UNKNOWN) | None => {
-                let result = self.program.run_condition(line, self.cost_max).unwrap_or(false);
+                let facts = LineFacts { line, policy_fields: &self.policy_fields };
+                let result = self.program.run_condition(&facts, self.cost_max).unwrap_or(false);
                 if let Some(known) = known {
                     known.store(result.into(), Relaxed);
                 }
@@ -79,18 +97,34 @@ impl Condition {
 /// Compiles the condition that a route has for its lines.
 pub(crate) fn condition(
     spec: Option<&AccessLog>,
+    policy_fields: &[LogField],
     path: &str,
     violations: &mut Violations,
 ) -> Option<Arc<Condition>> {
     let Some(AccessLog::When(text)) = spec else { return None };
-    Condition::compile(text, path, violations).map(Arc::new)
+    Condition::compile(text, policy_fields, path, violations).map(Arc::new)
 }
 
-/// Fields that a line lacks are `''`, 0 or false.
-impl Facts for Line<'_> {
+/// A line as conditions see it. Fields that it lacks are `''`, 0 or false.
+struct LineFacts<'a, 'e> {
+    line: &'a Line<'e>,
+    policy_fields: &'a [LogField],
+}
+
+impl Facts for LineFacts<'_, '_> {
     fn value(&self, name: &Name) -> Option<Value> {
-        let field = Field::from_name(name.as_str())?;
-        Some(match self.get(field) {
+        let (item, default) = match Field::from_name(name.as_str()) {
+            Some(field @ Field::TargetMs) => (self.line.get(field), Some(Item::Millis(Duration::ZERO))),
+            Some(field @ Field::Hedges) => (self.line.get(field), Some(Item::Number(0))),
+            Some(field @ Field::HedgeWon) => return Some(self.line.get(field).is_some().into()),
+            Some(field) => (self.line.get(field), None),
+            None => {
+                let field = *self.policy_fields.iter().find(|field| field.name() == name.as_str())?;
+                let zero = matches!(field, LogField::Number(_)).then_some(Item::Number(0));
+                (self.line.entry.policy_fields.get(field), zero)
+            }
+        };
+        Some(match item.or(default) {
             Some(Item::Text(text)) => text.into(),
             Some(Item::Number(number)) => i64::try_from(number).ok()?.into(),
             Some(Item::Millis(duration)) => millis(duration).into(),
@@ -98,12 +132,7 @@ impl Facts for Line<'_> {
             Some(Item::Address(ip)) => ip.to_string().into(),
             Some(Item::Trace(id)) => model::hexadecimal::format(id).into(),
             Some(Item::Time(_) | Item::Steps(_)) => return None,
-            None => match field {
-                Field::TargetMs => 0.0_f64.into(),
-                Field::Hedges | Field::Waf | Field::Score => 0_i64.into(),
-                Field::HedgeWon => false.into(),
-                _ => "".into(),
-            },
+            None => "".into(),
         })
     }
 }
@@ -123,8 +152,8 @@ mod tests {
 
     #[test]
     fn results_are_remembered_only_if_they_depend_on_nothing_but_the_status() {
-        let errors = Condition::new("status >= 500", 100).unwrap();
-        let uploads = Condition::new("status >= 500 && bytes_in > 0", 100).unwrap();
+        let errors = Condition::new("status >= 500", &[], 100).unwrap();
+        let uploads = Condition::new("status >= 500 && bytes_in > 0", &[], 100).unwrap();
         for (status, bytes_in) in [(200, 0), (502, 0), (502, 1), (200, 1), (999, 1), (502, 0)] {
             assert_eq!(takes(&errors, status, bytes_in), status >= 500);
             assert_eq!(takes(&uploads, status, bytes_in), status >= 500 && bytes_in > 0);
@@ -135,6 +164,7 @@ mod tests {
     fn missing_fields_are_empty() {
         let text = "code == '' && trace_id == '' && cache == '' && waf == 0 && target_ms == 0 && !hedge_won \
                     && revision == 7";
-        assert!(takes(&Condition::new(text, 100).unwrap(), 200, 0));
+        let fields = [LogField::Text("cache"), LogField::Number("waf")];
+        assert!(takes(&Condition::new(text, &fields, 100).unwrap(), 200, 0));
     }
 }

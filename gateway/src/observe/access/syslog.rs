@@ -26,7 +26,7 @@ const INFO: &str = "<134>1 ";
 pub(super) fn write_line(
     node: &str,
     line: &Line<'_>,
-    fields: Fields,
+    fields: Fields<'_>,
     headers: &[HeaderName],
     to: &mut Vec<u8>,
 ) {

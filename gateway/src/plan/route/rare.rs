@@ -72,10 +72,15 @@ impl RareParts {
         path: &str,
         matches: &[CompiledMatch],
         headers: [&CompiledHeaders; 2],
+        log_fields: &[access::LogField],
         violations: &mut Violations,
     ) -> Option<Box<Self>> {
-        let log_condition =
-            access::condition(spec.access_log.as_ref(), &format!("{path}.access_log"), violations);
+        let log_condition = access::condition(
+            spec.access_log.as_ref(),
+            log_fields,
+            &format!("{path}.access_log"),
+            violations,
+        );
         let by_prefix = |to: Option<&PathRewrite>| matches!(to, Some(PathRewrite::Prefix(_)));
         let redirected = spec.redirect.as_ref().and_then(|redirect| redirect.path.as_ref());
         let split_paths = spec.upstreams.iter().enumerate();

@@ -29,7 +29,7 @@ impl Cache {
         let is_grpc = Call::from_request(exchange.method, exchange.headers).is_some();
         if !matches!(*exchange.method, Method::OPTIONS | Method::TRACE) && !is_grpc {
             exchange.hooks.on_response(Invalidate {
-                cache: exchange.cache.clone(),
+                cache: self.node.clone(),
                 host: exchange.host.into(),
                 path: exchange.path.into(),
             });
@@ -40,7 +40,7 @@ impl Cache {
     /// Lets a GET or HEAD request pass, and keeps the reason for `gwctl cache explain`.
     pub(super) fn bypass_read(self: &Arc<Self>, exchange: &mut Exchange<'_>, reason: Unstorable) -> Verdict {
         if let Some(key) = key::key(exchange, self.effect(exchange).version, &[]) {
-            exchange.cache.remember(&key, reason, false, exchange.now_us / 1000);
+            self.node.remember(&key, reason, false, exchange.now_us / 1000);
         }
         let stored = Some(Err(reason));
         self.bypass(exchange, CacheStatus::Forwarded { why: Forwarded::Bypass, status: None, stored })
@@ -77,7 +77,9 @@ impl ResponseHook for Invalidate {
         for mark in marks {
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If too many wait, the other nodes keep the page until it expires.
-            let _ = self.cache.changed_pages.try_send(mark);
+            if let Some(others) = &self.cache.changed_pages {
+                let _ = others.0.try_send(mark);
+            }
         }
     }
 }

@@ -1,10 +1,13 @@
 //! Lists the stored responses of a URL, or says why there are none, for people who run the gateway.
 
 use cache::Unstorable;
-use model::api::{NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant};
+use model::{
+    Config,
+    api::{ExplainRequest, Explanation, NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant},
+};
 
 use super::{
-    NodeCache, PageAddress,
+    CachePolicy, NodeCache, PageAddress,
     entry::{Entry, Page},
     key::KeyUrl,
     purges::Purged,
@@ -12,6 +15,7 @@ use super::{
 use crate::{
     base::timer,
     message::{host, path},
+    policy::PolicyType,
 };
 
 impl NodeCache {
@@ -50,9 +54,29 @@ impl NodeCache {
         pages.collect()
     }
 
-    /// Returns why this node stores nothing at all, if that is so.
-    pub(crate) fn obstacle(&self) -> Option<NotStored> {
-        (!self.is_on()).then(|| not_stored(Unstorable::Off))
+    /// Like [`explain`](Self::explain), but if nothing is stored, also says why `config` or the node
+    /// prevents that. `explain_route` finds the route of a request.
+    ///
+    /// # Errors
+    /// A sentence that names the error in the URL.
+    pub fn explain_url(
+        &self,
+        url: String,
+        config: &Config,
+        explain_route: impl FnOnce(&ExplainRequest) -> Explanation,
+    ) -> Result<Vec<StoredPage>, String> {
+        let mut pages = self.explain(&PageAddress::parse(&url)?);
+        if pages.is_empty() {
+            let has_scheme = url.split('?').next().is_some_and(|start| start.contains("://"));
+            let absolute = if has_scheme { url.clone() } else { format!("https://{url}") };
+            let request = ExplainRequest { method: "GET".into(), url: absolute, ..ExplainRequest::default() };
+            let (route, obstacle) = find_obstacle(config, explain_route(&request));
+            if let Some(obstacle) = obstacle.or_else(|| (!self.is_on()).then(|| not_stored(Unstorable::Off)))
+            {
+                pages.push(StoredPage { route, url, variants: Vec::new(), not_stored: Some(obstacle) });
+            }
+        }
+        Ok(pages)
     }
 
     fn describe(&self, entry: &Entry, now_ms: u64) -> StoredVariant {
@@ -69,6 +93,21 @@ impl NodeCache {
             is_purged: entry.purged(&self.purges) != Purged::No,
         }
     }
+}
+
+/// Returns the name of the route that was found, and why the config keeps its responses from being cached.
+fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStored>) {
+    let Some((name, route)) = found.route.and_then(|name| config.routes.get_key_value(&name)) else {
+        let why = "no route takes a GET request without headers; see `gwctl route explain`".to_owned();
+        return (
+            String::new(),
+            found.refused.is_none().then(|| NotStored { reason: "no-route".into(), why }),
+        );
+    };
+    let mut policies = route.spec.policies.iter().filter_map(|name| config.policies.get(name));
+    let has_cache = policies.any(|policy| policy.spec.kind == CachePolicy::NAME);
+    let why = format!("a GET request without headers takes the route {name}, which has no `cache` policy");
+    (name.to_string(), (!has_cache).then(|| NotStored { reason: "no-policy".into(), why }))
 }
 
 fn not_stored(reason: Unstorable) -> NotStored {

@@ -142,8 +142,8 @@ impl StoreResponse {
         if self.is_in_background {
             return;
         }
-        self.policy.stats.count_cache(outcome, 0);
-        facts.cache_outcome.set(Some(outcome));
+        self.policy.counts.count(outcome, 0);
+        facts.log_fields.borrow_mut().set_text(super::OUTCOME, outcome.as_str());
         if self.policy.settings.has_status_header {
             let status = status.map(|status| status.as_u16());
             let value = CacheStatus::Forwarded { why: self.why, status, stored }.to_value();

@@ -54,8 +54,8 @@ impl Cache {
 
     /// Records what the cache has done for a request.
     pub(super) fn count(&self, exchange: &mut Exchange<'_>, outcome: CacheOutcome, sent_bytes: u64) {
-        self.stats.count_cache(outcome, sent_bytes);
-        exchange.hooks.set_cache_outcome(outcome);
+        self.counts.count(outcome, sent_bytes);
+        exchange.hooks.log_fields.set_text(super::OUTCOME, outcome.as_str());
     }
 
     /// Decides about a request that the cache handles.
@@ -67,7 +67,7 @@ impl Cache {
         let now_ms = timer::unix_us() / 1000;
         let mut fetch = None;
         let (page, stale, why) = loop {
-            let page = exchange.cache.store.get(&request.key);
+            let page = self.node.store.get(&request.key);
             let (stale, why) = match self.find(exchange, &request, page.as_deref(), now_ms) {
                 StoredResponse::Usable(entry, usable) => {
                     let is_answered = match usable {
@@ -88,7 +88,7 @@ impl Cache {
                 break (page, stale, why);
             }
             let key = request.fetch_key(page.as_deref(), exchange.headers);
-            let fetches = &exchange.cache.fetches;
+            let fetches = &self.node.fetches;
             let place = match can_be_shared(exchange, stale.as_deref()) {
                 true => Some(fetches.place(&key)),
                 false => fetches.find(&key).map(Place::Later),
@@ -97,7 +97,7 @@ impl Cache {
                 // The response may have arrived since the look into the store.
                 Some(Place::First(first)) => fetch = Some(first),
                 Some(Place::Later(other)) if request.may_wait(now_ms) => {
-                    return Ok(self.wait(exchange.cache, request, other, now_ms));
+                    return Ok(self.wait(&self.node, request, other, now_ms));
                 }
                 _ => break (page, stale, why),
             }
@@ -124,7 +124,7 @@ impl Cache {
                 _ => Forwarded::VaryMiss,
             });
         };
-        let usable = match entry.purged(&exchange.cache.purges) {
+        let usable = match entry.purged(&self.node.purges) {
             // The entry stays until the next response replaces it. It shows that the page is public, so
             // clients with cookies wait for one fetch too.
             Purged::Hard => return StoredResponse::Nothing(Forwarded::UriMiss),
@@ -176,7 +176,7 @@ impl Cache {
         now_ms: u64,
     ) -> Option<Verdict> {
         let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
-        request.offer_encoded(exchange.cache, entry, self.settings.bytes_max, &mut response);
+        request.offer_encoded(&self.node, entry, self.settings.bytes_max, &mut response);
         let (outcome, ttl_s) = match usable {
             Usable::Fresh(left_s) => (CacheOutcome::Hit, i64::from(left_s)),
             Usable::WhileRevalidating(stale_s) => (CacheOutcome::Stale, -i64::from(stale_s)),
@@ -205,20 +205,20 @@ impl Cache {
     /// if the node has too many such requests.
     fn refresh(self: &Arc<Self>, exchange: &Exchange<'_>, request: &Request, entry: &Arc<Entry>) -> bool {
         let key = [&request.key[..], &entry.selected_by].concat();
-        let Place::First(fetch) = exchange.cache.fetches.place(&key) else { return true };
-        let Some(permit) = exchange.cache.fetches.start_refresh() else { return false };
+        let Place::First(fetch) = self.node.fetches.place(&key) else { return true };
+        let Some(permit) = self.node.fetches.start_refresh() else { return false };
         let mut headers = exchange.headers.clone();
         update::add_validators(&mut headers, &entry.headers);
         let hook = StoreResponse {
             policy: self.clone(),
-            cache: exchange.cache.clone(),
+            cache: self.node.clone(),
             request: request.clone(),
             route: exchange.route.clone(),
             url: (exchange.host.into(), exchange.path.into()),
             method: Method::GET,
             headers: exchange.headers.clone(),
             requested_ms: timer::unix_us() / 1000,
-            known_purge: exchange.cache.purges.newest(),
+            known_purge: self.node.purges.newest(),
             stale: Some(entry.clone()),
             is_validation: true,
             why: Forwarded::Stale,
@@ -264,14 +264,14 @@ impl Cache {
         exchange.hooks.share_response();
         exchange.hooks.on_response(StoreResponse {
             policy: self.clone(),
-            cache: exchange.cache.clone(),
+            cache: self.node.clone(),
             request,
             route: exchange.route.clone(),
             url: (exchange.host.into(), exchange.path.into()),
             method: exchange.method.clone(),
             headers,
             requested_ms: now_ms,
-            known_purge: exchange.cache.purges.newest(),
+            known_purge: self.node.purges.newest(),
             stale,
             is_validation,
             why,

@@ -17,7 +17,10 @@ use super::{
     purges::{Mark, Purged, Purges},
     store::Store,
 };
-use crate::base::{limits::Limits, memory::Memory, timer};
+use crate::{
+    base::{limits::Limits, memory::Memory, timer},
+    policy::InstalledPolicies,
+};
 
 /// How often the number of purges is checked.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,16 +29,22 @@ const PURGES_UNCHECKED_MAX: u64 = 32_768;
 /// How long the reason is kept why a response can't be stored, in milliseconds.
 const UNSTORABLE_MS: u64 = 120_000;
 
+/// Gets the cached pages that clients have changed, for the caches of the other nodes. The owner of the
+/// data plane adds it to the inputs for policy types.
+#[derive(Debug, Clone)]
+pub struct ChangedPages(pub mpsc::Sender<Mark>);
+
 /// The cache of a node.
 #[derive(Debug)]
 pub struct NodeCache {
     pub(super) store: Store,
-    bytes_max: u64,
+    pub(super) bytes_max: u64,
+    /// The policies that use the cache, for its statistics.
+    pub(super) policies: InstalledPolicies,
     pub(super) fetches: Arc<Fetches>,
     /// The purges that this node knows.
     pub purges: Purges,
-    /// Gets the pages that clients have changed, for the caches of the other nodes.
-    pub(super) changed_pages: mpsc::Sender<Mark>,
+    pub(super) changed_pages: Option<ChangedPages>,
     /// The memory for all bodies: stored, arriving, and removed but still read by clients.
     pub(super) memory: Arc<Memory>,
     is_on: bool,
@@ -45,35 +54,26 @@ pub struct NodeCache {
     maintenance: OnceLock<Option<Sender<()>>>,
 }
 
-/// How a node uses its cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct CacheUsage {
-    /// The memory of stored responses, in bytes.
-    pub(crate) bytes: u64,
-    /// The memory for them.
-    pub(crate) bytes_max: u64,
-    /// The number of pages.
-    pub(crate) entries: u64,
-    /// How many pages were removed because there was no room for them.
-    pub(crate) evictions: u64,
-    /// The number of purges.
-    pub(crate) purges: u64,
-    /// The number of requests that wait for others.
-    pub(crate) waiting: u64,
+/// The default cache stores nothing.
+impl Default for NodeCache {
+    fn default() -> Self {
+        let limits = Limits { cache_memory: 0, ..Limits::default() };
+        Self::new(&limits, None, InstalledPolicies::new(|_| ()))
+    }
 }
 
 impl NodeCache {
-    /// Creates a cache that stores nothing.
-    pub(crate) fn off() -> Arc<Self> {
-        Self::new(&Limits { cache_memory: 0, ..Limits::default() }, mpsc::channel(1).0)
-    }
-
     /// Creates a cache. `changed_pages` gets the pages that clients have changed.
-    pub(crate) fn new(limits: &Limits, changed_pages: mpsc::Sender<Mark>) -> Arc<Self> {
+    pub(super) fn new(
+        limits: &Limits,
+        changed_pages: Option<ChangedPages>,
+        policies: InstalledPolicies,
+    ) -> Self {
         // An eighth is for bodies that arrive, or that clients still read.
         let bytes = limits.cache_memory;
         let bytes_max = bytes - bytes / 8;
-        Arc::new(Self {
+        Self {
+            policies,
             store: Store::new(bytes_max),
             bytes_max: bytes_max as u64,
             changed_pages,
@@ -83,18 +83,6 @@ impl NodeCache {
             is_on: bytes > 0,
             wait_ms: timer::millis(limits.cache_wait),
             maintenance: OnceLock::new(),
-        })
-    }
-
-    /// Returns how much is stored, and how often entries were removed.
-    pub(crate) fn usage(&self) -> CacheUsage {
-        CacheUsage {
-            bytes: self.store.bytes(),
-            bytes_max: self.bytes_max,
-            entries: self.store.len(),
-            evictions: self.store.evictions(),
-            purges: self.purges.newest(),
-            waiting: self.fetches.waiting() as u64,
         }
     }
 

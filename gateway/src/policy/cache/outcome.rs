@@ -2,7 +2,7 @@
 
 /// What the cache has done for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CacheOutcome {
+pub(super) enum CacheOutcome {
     /// A fresh response was stored.
     Hit,
     /// The client got a stale response.
@@ -19,11 +19,11 @@ pub(crate) enum CacheOutcome {
 
 impl CacheOutcome {
     /// All outcomes. The number of an outcome is its index.
-    pub(crate) const ALL: [Self; 6] =
+    pub(super) const ALL: [Self; 6] =
         [Self::Hit, Self::Stale, Self::Revalidated, Self::Joined, Self::Miss, Self::Bypass];
 
     /// Returns the name in metrics and in the access log.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Hit => "hit",
             Self::Stale => "stale",

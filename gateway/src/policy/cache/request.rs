@@ -48,7 +48,7 @@ impl Cache {
     /// The reason why the cache does not handle the request.
     pub(super) fn read(&self, exchange: &mut Exchange<'_>) -> Result<Request, Unstorable> {
         let effect = self.effect(exchange);
-        if !exchange.cache.is_on() {
+        if !self.node.is_on() {
             return Err(Unstorable::Off);
         }
         if effect.is_personal {
@@ -84,10 +84,10 @@ impl Cache {
             key: key::key(exchange, effect.version, &self.settings.owners)
                 .ok_or(Unstorable::UnknownCaller)?,
             needs_consent: self.needs_consent(exchange),
-            waits_until_ms: exchange.now_us / 1000 + exchange.cache.wait_ms,
+            waits_until_ms: exchange.now_us / 1000 + self.node.wait_ms,
             waits: 0,
             other: None,
-            known_purge: exchange.cache.purges.newest(),
+            known_purge: self.node.purges.newest(),
             purged_after: None,
             is_compressed: exchange.hooks.is_compressed()
                 && exchange.headers.contains_key(header::ACCEPT_ENCODING),

@@ -81,7 +81,7 @@ impl Cache {
         request: &mut Request,
         progress: Progress,
     ) -> Option<Verdict> {
-        let (now_ms, purges) = (timer::unix_us() / 1000, &exchange.cache.purges);
+        let (now_ms, purges) = (timer::unix_us() / 1000, &self.node.purges);
         let (entry, outcome, status) = match progress {
             Progress::Found(entry) | Progress::Failed(entry) if !entry.fits(exchange.headers) => {
                 request.other = Some(entry);
@@ -109,7 +109,7 @@ impl Cache {
             return None;
         }
         let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
-        request.offer_encoded(exchange.cache, &entry, self.settings.bytes_max, &mut response);
+        request.offer_encoded(&self.node, &entry, self.settings.bytes_max, &mut response);
         Some(self.respond(exchange, response, outcome, status))
     }
 }

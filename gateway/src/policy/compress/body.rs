@@ -8,7 +8,10 @@ use std::{
 use bytes::Bytes;
 use http_body::{Body, Frame};
 
-use super::encoding::{Encoder, Encoding, MemoryReservation};
+use super::{
+    encoding::{Encoder, Encoding},
+    memory::MemoryReservation,
+};
 use crate::message::body::{BodyError, BodyStream, ResponseBody};
 
 /// The most bytes that are compressed at once.

@@ -1,16 +1,11 @@
 //! The compression algorithms: levels, memory, and a common interface.
 
-use std::{
-    cell::Cell,
-    io::{self, Write},
-    rc::Rc,
-    sync::Arc,
-};
+use std::io::{self, Write};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{base::violations::Violations, policy::compress::CompressCounts};
+use crate::base::violations::Violations;
 
 /// All encodings, in the order of the enum.
 pub(crate) const ENCODINGS: [Encoding; 3] = [Encoding::Gzip, Encoding::Br, Encoding::Zstd];
@@ -189,50 +184,6 @@ impl Encoder {
     }
 }
 
-/// The memory budget for the encoders of a worker. If it is used up, responses are not compressed.
-#[derive(Debug)]
-pub(crate) struct Memory {
-    left_bytes: Cell<usize>,
-    counts: Arc<CompressCounts>,
-}
-
-impl Memory {
-    pub(crate) fn new(bytes: usize, counts: Arc<CompressCounts>) -> Rc<Self> {
-        Rc::new(Self { left_bytes: Cell::new(bytes), counts })
-    }
-
-    /// Returns the worker's counts of compressed responses.
-    pub(super) fn counts(&self) -> &CompressCounts {
-        &self.counts
-    }
-
-    /// Reserves memory. Returns `None` if there is not enough left.
-    pub(super) fn take(self: &Rc<Self>, bytes: usize) -> Option<MemoryReservation> {
-        self.left_bytes.set(self.left_bytes.get().checked_sub(bytes)?);
-        Some(MemoryReservation { memory: self.clone(), bytes })
-    }
-}
-
-/// The memory that is reserved for an encoder. Dropping it returns the memory.
-#[derive(Debug)]
-pub(super) struct MemoryReservation {
-    memory: Rc<Memory>,
-    bytes: usize,
-}
-
-impl MemoryReservation {
-    /// Returns the worker's counts of compressed responses.
-    pub(super) fn counts(&self) -> &CompressCounts {
-        &self.memory.counts
-    }
-}
-
-impl Drop for MemoryReservation {
-    fn drop(&mut self) {
-        self.memory.left_bytes.set(self.memory.left_bytes.get() + self.bytes);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -243,15 +194,5 @@ mod tests {
             assert_eq!(encoding as usize, at);
             assert_eq!(Encoding::from_name(encoding.name().to_ascii_uppercase().as_bytes()), Some(encoding));
         }
-    }
-
-    #[test]
-    fn dropped_reservations_free_their_memory() {
-        let memory = Memory::new(10, Arc::default());
-        let reservation = memory.take(6).unwrap();
-        assert!(memory.take(6).is_none());
-        let other = memory.take(4).unwrap();
-        drop((reservation, other));
-        assert!(memory.take(10).is_some());
     }
 }

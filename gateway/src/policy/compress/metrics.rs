@@ -8,7 +8,7 @@ use crate::observe::metrics::{Count, Counts, Workers};
 /// The counts of compressed responses of one worker.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct CompressCounts {
+pub(super) struct CompressCounts {
     /// Bytes before compression, by [`Encoding`].
     pub(super) bytes_in: [Count; ENCODINGS.len()],
     /// Bytes after compression, by [`Encoding`].

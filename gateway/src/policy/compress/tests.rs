@@ -301,10 +301,10 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
         levels: Levels::default(),
         types: Types::default_types(),
         min_size: 0,
+        budgets: Arc::new(Budgets::new(1 << 20, 1)),
     };
     let settings = Arc::new(settings);
-    let counts = Arc::<CompressCounts>::default();
-    let encoders = Memory::new(1 << 20, counts.clone());
+    let counts = &settings.budgets.0[0].counts;
     let hook = || {
         let accepted = settings.encodings.iter().copied().collect();
         Box::new(CompressResponse {
@@ -320,10 +320,10 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
         rates: &crate::base::rate_limits::RateLimits::standalone(),
         now_us: &|| 0,
         memory: &crate::policy::test::MEMORY,
-        encoders: &encoders,
+        worker: 0,
         is_from_policy: false,
         has_recovered: Default::default(),
-        cache_outcome: Default::default(),
+        log_fields: Default::default(),
     };
     let mut responses: Vec<_> = (0..3).map(|_| response("text/plain", vec![data(b"text")])).collect();
     responses.iter_mut().for_each(|response| hook().respond(response, &facts));

@@ -3,14 +3,51 @@
 use std::{
     sync::{
         Arc,
-        atomic::Ordering::{AcqRel, Relaxed},
+        atomic::{
+            AtomicU32,
+            Ordering::{AcqRel, Relaxed},
+        },
     },
     time::Instant,
 };
 
-use limits::Bounds;
+use arc_swap::ArcSwap;
+use imbl::OrdMap;
+use limits::{Bounds, Gradient};
+use model::Name;
 
-use crate::policy::{hooks::Guard, stats::AdaptiveLimit};
+use crate::base::guard::Guard;
+
+/// The maximum number of routes with an adaptive limit. Above that, all limits start again.
+const ROUTES_MAX: usize = 100_000;
+
+/// The adaptive limits of a policy, by route. They last through changes of the policy.
+#[derive(Debug, Default)]
+pub(super) struct AdaptiveLimits(ArcSwap<OrdMap<Name, Arc<AdaptiveLimit>>>);
+
+/// The adaptive concurrency limit of a route.
+#[derive(Debug, Default)]
+pub(super) struct AdaptiveLimit {
+    in_flight: AtomicU32,
+    /// Computes the limit.
+    gradient: Gradient,
+}
+
+impl AdaptiveLimits {
+    /// Returns the limit of this route.
+    pub(super) fn get(&self, route: &Name) -> Arc<AdaptiveLimit> {
+        if let Some(adaptive_limit) = self.0.load().get(route) {
+            return adaptive_limit.clone();
+        }
+        let new = Arc::<AdaptiveLimit>::default();
+        self.0.rcu(|known| {
+            let mut known = if known.len() < ROUTES_MAX { OrdMap::clone(known) } else { OrdMap::new() };
+            known.entry(route.clone()).or_insert_with(|| new.clone());
+            known
+        });
+        self.0.load().get(route).cloned().unwrap_or(new)
+    }
+}
 
 /// A request in flight on a route with an adaptive limit.
 #[derive(Debug)]
@@ -38,8 +75,6 @@ impl Guard for Adaptive {
         self.adaptive_limit.gradient.sample(self.bounds, took_us, self.in_flight, now_us);
     }
 }
-
-impl Guard for limits::Permit {}
 
 impl Drop for Adaptive {
     fn drop(&mut self) {

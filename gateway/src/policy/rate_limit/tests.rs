@@ -68,17 +68,16 @@ impl Node {
     fn respond(&self, mut outcome: Outcome, headers: &HeaderMap) -> HeaderMap {
         let mut response = Response::new(ResponseBody::empty());
         response.headers_mut().clone_from(headers);
-        let encoders = crate::policy::compress::Memory::new(0, Arc::default());
         let facts = ResponseFacts {
             problem: None,
             id: &HeaderValue::from_static("id"),
             rates: self.rates(),
             now_us: &|| self.now_us,
             memory: &crate::policy::test::MEMORY,
-            encoders: &encoders,
+            worker: 0,
             is_from_policy: false,
             has_recovered: Default::default(),
-            cache_outcome: Default::default(),
+            log_fields: Default::default(),
         };
         outcome.hooks.apply(&mut response, &facts);
         response.into_parts().0.headers

@@ -11,7 +11,7 @@ use transcode::Schema;
 use super::Transcode;
 use crate::{
     message::{matcher::Head, pattern::Address, reason::Reason, refusal::Refusal},
-    policy::{PolicyType, authorize, exchange::Exchange, forward_auth, transform, validate, waf},
+    policy::{FieldNames, RequestUse, exchange::Exchange},
 };
 
 /// The standard methods for reflection and health checks. They change nothing, and have no JSON form.
@@ -62,34 +62,18 @@ impl Transcode {
     }
 
     /// Says how clients can get around another policy of the same route, if they can.
-    pub(super) fn describe_bypass(&self, name: &Name, other: &model::Policy) -> Option<String> {
-        let body = serde_json::to_string(&other.body).unwrap_or_default();
-        let mentions = |words: &[&str]| words.iter().any(|word| body.contains(word));
-        let (judges_request, names_fields) = match &*other.kind {
-            authorize::Authorize::NAME => (
-                mentions(&["\"methods\"", "request.method", "request.path", "request.query"]),
-                mentions(&["request.query"]),
-            ),
-            transform::Transform::NAME => {
-                (other.body.contains_key("request"), other.body.contains_key("request"))
-            }
-            validate::Validate::NAME => (true, true),
-            waf::Waf::NAME | forward_auth::ForwardAuthPolicy::NAME => (true, false),
-            _ => (false, false),
-        };
+    pub(super) fn describe_bypass(&self, name: &Name, other: RequestUse) -> Option<String> {
         let own = &self.name;
-        if self.allows_grpc && judges_request {
+        if self.allows_grpc && other.reads_content {
             return Some(format!(
                 "policy {name} doesn't see the JSON form of gRPC calls, so they can bypass it: \
                  remove `grpc: true` from policy {own}"
             ));
         }
-        if !names_fields || self.options.has_strict_names {
+        if other.field_names == FieldNames::Unused || self.options.has_strict_names {
             return None;
         }
-        // Edits and checks cover all spellings of a name, but an expression reads exactly one member.
-        let reads_body = &*other.kind == transform::Transform::NAME && mentions(&["body.", "body["]);
-        let (field, json) = if reads_body {
+        let (field, json) = if other.field_names == FieldNames::Exact {
             ("page_size", "pageSize")
         } else {
             self.schema.field_names().find(|(field, json)| !Spelling::Json.matches(json, field))?

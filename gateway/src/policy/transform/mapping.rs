@@ -9,6 +9,7 @@ use http::{HeaderMap, StatusCode, header};
 use super::{
     error::MappingError,
     format::{Converter, Format, ReadBody},
+    metrics::MappingCounts,
     query::{ChangedQuery, CompiledQuery},
     spec::{EditSpec, MappingSpec, Otherwise},
 };
@@ -58,7 +59,7 @@ pub(super) struct Mapping {
     /// True if bodies that are not what their type says pass unchanged.
     passes_invalid: bool,
     passes_other: bool,
-    stats: Arc<PolicyStats>,
+    counts: Arc<MappingCounts>,
 }
 
 #[derive(Debug)]
@@ -149,7 +150,7 @@ impl Mapping {
         spec: MappingSpec,
         scope: &Scope,
         path: &str,
-        stats: &Arc<PolicyStats>,
+        stats: &PolicyStats,
         violations: &mut Violations,
     ) -> Option<Self> {
         let before = violations.len();
@@ -199,7 +200,7 @@ impl Mapping {
             passes_larger: spec.larger == Otherwise::Pass,
             passes_invalid: spec.invalid == Otherwise::Pass,
             passes_other: spec.other == Otherwise::Pass,
-            stats: stats.clone(),
+            counts: stats.extension(),
         })
     }
 
@@ -267,7 +268,7 @@ impl Mapping {
             Err(MappingError::Expression(failure)) => &[failure.reason()],
             Err(_) => &[],
         };
-        self.stats.count_mapping(began.elapsed(), failures);
+        self.counts.count(began.elapsed(), failures);
         outcome
     }
 

@@ -1,7 +1,5 @@
 //! The mapping of single messages. gateway/tests/data_plane/transform.rs sends them over sockets.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
@@ -29,7 +27,7 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
     let spec: Spec = serde_json::from_value(json!({"response": response})).unwrap();
     let mut violations = Violations::default();
     let mapping =
-        Mapping::compile(spec.response.unwrap(), response_scope(), "r", &Arc::default(), &mut violations);
+        Mapping::compile(spec.response.unwrap(), response_scope(), "r", &Default::default(), &mut violations);
     assert_eq!(violations.into_vec(), []);
     let headers = HeaderMap::from_iter([("x-a".parse().unwrap(), HeaderValue::from_static("1"))]);
     let request = RequestView {

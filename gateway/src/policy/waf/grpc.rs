@@ -31,7 +31,7 @@ pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     let Some(finding) = ::waf::unclear_body(NOT_GRPC, &policy.exceptions.built_in) else { return };
     let outcome = if policy.is_shadow { WafOutcome::WouldRefuse } else { WafOutcome::Refused };
     let report = Some((policy.record(exchange, outcome, finding.score), (&finding).into()));
-    let attacks = exchange.attacks.clone();
+    let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
         body.filter(BeginningCheck { beginning: Vec::new(), report, attacks });
     }

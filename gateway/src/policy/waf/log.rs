@@ -1,7 +1,6 @@
 //! What the firewalls of a node have found.
 
 use std::{
-    collections::HashMap,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
@@ -16,15 +15,12 @@ use model::{
     api::{AttackReport, ReportedFinding, WafOutcome},
     credential::{self, HIDDEN},
 };
-use prometheus::{
-    core::{Collector, Desc},
-    proto::{Counter, Metric, MetricFamily, MetricType},
-};
+use prometheus::proto::{Counter, Metric, MetricType};
 
 use super::counts::RuleCounts;
 use crate::{
     base::stripes::{self, STRIPES},
-    observe::metrics::{counter, family},
+    observe::metrics::{Registry, counter},
 };
 
 /// The number of findings that a node keeps.
@@ -190,43 +186,24 @@ const UNINSPECTED: (&str, &str) = (
      or an exception ignores it.",
 );
 
-/// Exports the counts of an [`AttackLog`].
-pub(crate) struct AttackMetrics {
-    log: Arc<AttackLog>,
-    descs: [Desc; 4],
-}
-
-impl AttackMetrics {
-    pub(crate) fn new(log: Arc<AttackLog>) -> Result<Self, prometheus::Error> {
-        let desc = |(name, help): (&str, &str), labels: &[&str]| {
-            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.into(), help.into(), labels, HashMap::new())
+impl AttackLog {
+    /// Registers the metrics of all `waf` policies.
+    pub(super) fn register_metrics(self: &Arc<Self>, registry: &Registry) -> Result<(), prometheus::Error> {
+        let add = |metric, labels: &[&str], read: fn(&Self) -> Vec<Metric>| {
+            let log = self.clone();
+            registry.add(MetricType::COUNTER, metric, labels, move || read(&log))
         };
-        let descs =
-            [desc(FINDINGS, &["rule"])?, desc(SECONDS, &[])?, desc(SEARCHES, &[])?, desc(UNINSPECTED, &[])?];
-        Ok(Self { log, descs })
-    }
-}
-
-impl Collector for AttackMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let rules = self.log.by_rule.all();
-        let findings = rules.map(|(rule, count)| counter(&[("rule", &rule.to_string())], count));
-        let nanoseconds: u64 = self.log.times.iter().map(|time| time.0.load(Relaxed)).sum();
-        let (mut seconds, mut total) = (Metric::default(), Counter::default());
-        total.set_value(nanoseconds as f64 / 1e9);
-        seconds.set_counter(total);
-        let searches = counter(&[], self.log.searches.load(Relaxed));
-        let uninspected = counter(&[], self.log.uninspected.load(Relaxed));
-        vec![
-            family(FINDINGS, MetricType::COUNTER, findings.collect()),
-            family(SECONDS, MetricType::COUNTER, vec![seconds]),
-            family(SEARCHES, MetricType::COUNTER, vec![searches]),
-            family(UNINSPECTED, MetricType::COUNTER, vec![uninspected]),
-        ]
+        add(FINDINGS, &["rule"], |log| {
+            log.by_rule.all().map(|(rule, count)| counter(&[("rule", &rule.to_string())], count)).collect()
+        })?;
+        add(SECONDS, &[], |log| {
+            let nanoseconds: u64 = log.times.iter().map(|time| time.0.load(Relaxed)).sum();
+            let (mut seconds, mut total) = (Metric::default(), Counter::default());
+            total.set_value(nanoseconds as f64 / 1e9);
+            seconds.set_counter(total);
+            vec![seconds]
+        })?;
+        add(SEARCHES, &[], |log| vec![counter(&[], log.searches.load(Relaxed))])?;
+        add(UNINSPECTED, &[], |log| vec![counter(&[], log.uninspected.load(Relaxed))])
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn program(set: &Arc<FileSet>, usage: Use) -> Result<Arc<Program>, Ve
 }
 
 /// Compiles all rules of a set, to find its mistakes. Returns them as sentences.
-pub(crate) fn check(set: &FileSet) -> Result<(), Vec<String>> {
+pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
     compile(set, Use { paranoia: PARANOIA_MAX, has_responses: true }).map(drop)
 }
 

@@ -91,7 +91,7 @@ impl InspectResponse {
             is_shadow: policy.is_shadow,
             bytes_max: policy.bytes_max,
             stats: policy.stats.clone(),
-            attacks: exchange.attacks.clone(),
+            attacks: policy.attacks.clone(),
             failure: None,
         }
     }

@@ -11,13 +11,7 @@ use crate::{
 };
 
 /// Runs the policy on a request with this query, header and body. Returns the kind of the answer.
-fn run(
-    world: &World,
-    policy: &dyn Policy,
-    query: &str,
-    header: (&'static str, &str),
-    body: &[u8],
-) -> Option<(Reason, u16)> {
+fn run(policy: &dyn Policy, query: &str, header: (&'static str, &str), body: &[u8]) -> Option<(Reason, u16)> {
     let plan = Plan::empty().install(&config(&[])).unwrap();
     let mut upload = (!body.is_empty()).then(|| Upload::from_bytes(Bytes::copy_from_slice(body)));
     let prepare = |exchange: &mut Exchange<'_>| {
@@ -25,9 +19,18 @@ fn run(
         exchange.headers.insert(header.0, HeaderValue::from_str(header.1).unwrap());
         std::mem::swap(exchange.body, &mut upload);
     };
-    let refusal = run_under(world, &plan, policy, prepare, |_| ()).err()?;
+    let refusal = run_under(&World::default(), &plan, policy, prepare, |_| ()).err()?;
     let status = refusal.form.and_then(|form| form.status).map_or(0, |status| status.as_u16());
     Some((refusal.reason, status))
+}
+
+/// Returns a policy with `shadow: true`, and the log of its findings.
+fn in_shadow_mode() -> (Arc<dyn Policy>, Arc<AttackLog>) {
+    let (mut state, attacks) = (crate::policy::StateMap::default(), Arc::<AttackLog>::default());
+    state.insert(attacks.clone());
+    let spec = serde_json::from_str(r#"{"type": "waf", "shadow": true}"#).unwrap();
+    let context = BuildContext { node: Some(&state), ..crate::policy::test::context() };
+    (context.build(&Name::new("p").unwrap(), &spec).unwrap(), attacks)
 }
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -36,56 +39,50 @@ const ATTACK: &str = "q=1'%20or%201=1--";
 
 #[test]
 fn requests_with_attacks_are_refused_from_the_threshold_on() {
-    let world = World::default();
     let strict = policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let tolerant = policy(r#"{"type": "waf", "shadow": false, "threshold": 10}"#).unwrap();
-    assert_eq!(run(&world, &*strict, "q=1", FORM, b"a=b"), None);
-    assert_eq!(run(&world, &*strict, ATTACK, FORM, b""), Some((Reason::AttackFound, 0)));
-    assert_eq!(run(&world, &*strict, "", JSON, br#"["<script>"]"#), Some((Reason::AttackFound, 0)));
-    assert_eq!(run(&world, &*tolerant, ATTACK, FORM, b""), None);
+    assert_eq!(run(&*strict, "q=1", FORM, b"a=b"), None);
+    assert_eq!(run(&*strict, ATTACK, FORM, b""), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&*strict, "", JSON, br#"["<script>"]"#), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&*tolerant, ATTACK, FORM, b""), None);
     // The findings in the head and in the body count together.
-    assert_eq!(run(&world, &*tolerant, ATTACK, FORM, b"a=<script>"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&*tolerant, ATTACK, FORM, b"a=<script>"), Some((Reason::AttackFound, 0)));
 }
 
 #[test]
 fn a_helper_thread_finds_attacks_in_long_bodies() {
     let built = policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let form = format!("a={}&b=<script>", "x".repeat(8_000));
-    assert_eq!(run(&World::default(), &*built, "", FORM, form.as_bytes()), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&*built, "", FORM, form.as_bytes()), Some((Reason::AttackFound, 0)));
 }
 
 #[test]
 fn bodies_that_can_not_be_inspected_are_refused() {
-    let world = World::default();
     let built = policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#).unwrap();
     let unclear = |status| Some((Reason::RequestUnclear, status));
-    assert_eq!(run(&world, &*built, "", JSON, b"{"), unclear(0));
-    assert_eq!(
-        run(&world, &*built, "", ("content-type", "application/json; charset=utf-7"), b"{}"),
-        unclear(415)
-    );
-    assert_eq!(run(&world, &*built, "", FORM, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
+    assert_eq!(run(&*built, "", JSON, b"{"), unclear(0));
+    assert_eq!(run(&*built, "", ("content-type", "application/json; charset=utf-7"), b"{}"), unclear(415));
+    assert_eq!(run(&*built, "", FORM, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
     // Other bodies are not inspected.
     let png = ("content-type", "image/png");
-    assert_eq!(run(&world, &*built, "", png, b"\x89PNG<script>123"), None);
+    assert_eq!(run(&*built, "", png, b"\x89PNG<script>123"), None);
     // But a body that looks like a form may be one.
-    assert_eq!(run(&world, &*built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
-    assert_eq!(run(&world, &*built, "", png, b"a=<script>"), Some((Reason::AttackFound, 0)));
+    assert_eq!(run(&*built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
+    assert_eq!(run(&*built, "", png, b"a=<script>"), Some((Reason::AttackFound, 0)));
     let passing = policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#).unwrap();
-    assert_eq!(run(&world, &*passing, "", FORM, b"a=<script>9"), None);
+    assert_eq!(run(&*passing, "", FORM, b"a=<script>9"), None);
     let excepting =
         r#"{"type": "waf", "shadow": false, "except": [{"rules": [200002], "target": "REQUEST_BODY"}]}"#;
-    assert_eq!(run(&world, &*policy(excepting).unwrap(), "", JSON, b"{"), None);
+    assert_eq!(run(&*policy(excepting).unwrap(), "", JSON, b"{"), None);
 }
 
 #[test]
 fn in_shadow_mode_requests_are_only_counted_and_recorded() {
-    let world = World::default();
-    let built = policy(r#"{"type": "waf", "shadow": true}"#).unwrap();
-    assert_eq!(run(&world, &*built, ATTACK, FORM, b""), None);
-    assert_eq!(run(&world, &*built, "", JSON, b"{"), None);
+    let (built, attacks) = in_shadow_mode();
+    assert_eq!(run(&*built, ATTACK, FORM, b""), None);
+    assert_eq!(run(&*built, "", JSON, b"{"), None);
     assert_eq!(built.stats().unwrap().sums(), [0, 0, 2]);
-    let reports = world.attacks.explain("id");
+    let reports = attacks.explain("id");
     assert_eq!(reports.len(), 1, "both requests have the same id here");
     let found: Vec<_> =
         reports[0].findings.iter().map(|finding| (finding.rule, finding.target.as_str())).collect();
@@ -93,15 +90,14 @@ fn in_shadow_mode_requests_are_only_counted_and_recorded() {
         (reports[0].outcome, found),
         (WafOutcome::WouldRefuse, vec![(942_100, "ARGS:q"), (200_002, "REQUEST_BODY")])
     );
-    assert!(world.attacks.explain("other").is_empty());
+    assert!(attacks.explain("other").is_empty());
 }
 
 #[test]
 fn values_with_names_of_credentials_are_hidden() {
-    let world = World::default();
-    let built = policy(r#"{"type": "waf", "shadow": true}"#).unwrap();
-    run(&world, &*built, "comment=<script>&password=<script>", FORM, b"");
-    let findings = world.attacks.explain("id").swap_remove(0).findings;
+    let (built, attacks) = in_shadow_mode();
+    run(&*built, "comment=<script>&password=<script>", FORM, b"");
+    let findings = attacks.explain("id").swap_remove(0).findings;
     let values: Vec<_> =
         findings.iter().map(|finding| (finding.target.as_str(), finding.value.as_str())).collect();
     assert_eq!(values, [("ARGS:comment", "<script>"), ("ARGS:password", model::credential::HIDDEN)]);
@@ -128,7 +124,7 @@ fn credentials_in_other_values_are_hidden() {
         ("REQUEST_URI", "/?q=<a>&token=x", "<a>", [HIDDEN, "<a>", "SQL: <a>"]),
         ("REQUEST_BODY", "{\"password\": \"x\"}", "{", [HIDDEN, "{", "SQL: {"]),
     ] {
-        let world = World::default();
+        let attacks = AttackLog::default();
         let inspection = log::Inspection {
             id: HeaderValue::from_static("id"),
             policy: Name::new("p").unwrap(),
@@ -138,8 +134,8 @@ fn credentials_in_other_values_are_hidden() {
             score: 5,
             threshold: 5,
         };
-        world.attacks.add(inspection, vec![finding(target, value, matched)]);
-        let found = world.attacks.explain("id").swap_remove(0).findings.swap_remove(0);
+        attacks.add(inspection, vec![finding(target, value, matched)]);
+        let found = attacks.explain("id").swap_remove(0).findings.swap_remove(0);
         assert_eq!([found.value, found.matched, found.message], expected, "{target}");
     }
 }
@@ -172,7 +168,7 @@ fn groups_can_have_another_threshold() {
         let fields = [(field.to_owned(), value.into())].into_iter().collect();
         crate::policy::build_override(&name, &spec, &group, &fields, crate::policy::test::context())
     };
-    assert_eq!(run(&World::default(), &*with("threshold", 10).unwrap(), ATTACK, FORM, b""), None);
+    assert_eq!(run(&*with("threshold", 10).unwrap(), ATTACK, FORM, b""), None);
     assert!(with("max", 10).unwrap_err()[0].message.contains("shadow, threshold"));
 }
 

@@ -13,7 +13,6 @@ use super::{
     send::{Sending, Upstreams},
 };
 use crate::{
-    base::timer,
     client::upload::{RequestBody, Upload},
     message::{
         body::{BodyStream, ResponseBody, Unframed},
@@ -22,7 +21,7 @@ use crate::{
         reason::Reason,
     },
     policy::{
-        exchange::Exchange,
+        exchange::{Exchange, RoutedRequest},
         hooks::{Hooks, ResponseFacts},
     },
     proxy::{authorize::changed_query, forward::origin_form},
@@ -123,36 +122,23 @@ impl Upstreams<'_> {
         let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         let host = host.and_then(host::canonical).map(Cow::into_owned);
         let rest = StepRest { upstreams: self, step, path: head.uri.path() };
-        let settings = &self.services.settings;
-        let mut exchange = Exchange {
-            directory: &***self.plan,
+        let request = RoutedRequest {
             route: &self.route.name,
             method: &head.method,
-            new_method: None,
-            new_path: None,
             host: host.as_deref().unwrap_or_default(),
             path: head.uri.path(),
             // The variables belong to the path that the client has requested.
             pattern: &PathPattern::ANY,
-            query: head.uri.query().map(Cow::Borrowed),
+            query: head.uri.query(),
             headers: &mut head.headers,
             body: &mut upload,
             arrival: self.connection.arrival(),
             id: self.id,
             client: self.client,
             certificate: self.connection.certificate(),
-            now_us: timer::unix_us(),
-            lease: &settings.lease,
-            rates: &settings.rate_limits,
-            memory: &self.services.body_memory,
-            attacks: &settings.attacks,
-            metrics: &self.services.metrics,
-            cache: &self.services.cache,
-            outbound: self.services,
-            rest: &rest,
-            caller: self.caller.cloned(),
-            hooks: &mut start.hooks,
         };
+        let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut start.hooks);
+        (exchange.rest, exchange.caller) = (&rest, self.caller.cloned());
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
         let policies = names.iter().map(|name| self.plan.policies.get(name).map(|policy| &**policy));
         let answered = self.services.run_policies(policies, &mut exchange).await;

@@ -21,7 +21,8 @@ async fn each_obstacle_has_its_reason() {
     ];
     let gateway = cached_with(&origin, json!({}), &objects);
     let explain = async |path: &str| {
-        let pages = gateway.inner.explain_cache(format!("a.example{path}")).unwrap().await.unwrap();
+        let (plan, url) = (gateway.inner.plan(), format!("a.example{path}"));
+        let pages = gateway.cache().explain_url(url, plan.config(), |request| plan.explain(request)).unwrap();
         pages.first().map(|page| page.not_stored.clone().unwrap().reason)
     };
     let mut client = gateway.client().await;
@@ -50,6 +51,6 @@ async fn many_queries_do_not_hide_the_page() {
         get(&mut client, &format!("/?{number}"), "").await;
     }
     get(&mut client, "/", "").await;
-    let pages = gateway.inner.cache().explain(&page("a.example/"));
+    let pages = gateway.cache().explain(&page("a.example/"));
     assert_eq!((pages.len(), &*pages[0].url), (STORED_PAGES_MAX, "http://a.example/"));
 }

@@ -73,7 +73,7 @@ async fn many_clients_read_one_response_while_it_arrives() {
     }
     let metric = "phalanx_cache_requests_total{policy=\"pages\",outcome=\"joined\"}";
     assert_eq!(gateway.metric(metric), Some(999.0));
-    wait_until(|| !gateway.inner.cache().explain(&page("a/")).is_empty()).await;
+    wait_until(|| !gateway.cache().explain(&page("a/")).is_empty()).await;
     let mut late = gateway.client().await;
     late.write("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     assert_eq!(late.response().await.body, "onetwo");
@@ -100,7 +100,7 @@ async fn a_response_that_is_not_stored_sends_all_clients_to_the_target() {
     for client in &mut clients[1..] {
         assert_eq!(client.response().await.body, "ok");
     }
-    let explained = gateway.inner.cache().explain(&page("a/"));
+    let explained = gateway.cache().explain(&page("a/"));
     assert_eq!(explained[0].not_stored.as_ref().unwrap().reason, "no-store");
 }
 
@@ -182,9 +182,8 @@ async fn a_large_body_reaches_its_clients_without_being_stored() {
     let got = tokio::join!(read(&mut one), read(&mut two), read(&mut three));
     assert_eq!(got, (parts << 16, parts << 16, parts << 16));
     sending.await.unwrap();
-    let reason = || {
-        gateway.inner.cache().explain(&page("a/")).first()?.not_stored.as_ref().map(|why| why.reason.clone())
-    };
+    let reason =
+        || gateway.cache().explain(&page("a/")).first()?.not_stored.as_ref().map(|why| why.reason.clone());
     wait_until(|| reason().as_deref() == Some("too-large")).await;
 }
 
@@ -194,7 +193,7 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n").await;
     let mut first = target.request().await;
-    gateway.inner.cache().purges.add(page("a.example/").page().next().unwrap(), gateway::PurgeKind::Hard);
+    gateway.cache().purges.add(page("a.example/").page().next().unwrap(), gateway::PurgeKind::Hard);
     let response = |body: &str| {
         format!(
             "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}"
@@ -230,7 +229,7 @@ async fn store(gateway: &TestGateway, target: &Target, headers: &str) {
     let (mut clients, mut first) = many(gateway, target, 1).await;
     first.write_all(&closing(200, headers, "old")).await.unwrap();
     assert_eq!(clients[0].response().await.body, "old");
-    wait_until(|| !gateway.inner.cache().explain(&page("a/")).is_empty()).await;
+    wait_until(|| !gateway.cache().explain(&page("a/")).is_empty()).await;
 }
 
 const PUBLIC: &str = "Cache-Control: public, max-age=3600";
@@ -239,7 +238,7 @@ const PUBLIC: &str = "Cache-Control: public, max-age=3600";
 async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
     let (target, gateway) = Target::start(json!({})).await;
     store(&gateway, &target, PUBLIC).await;
-    gateway.inner.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
+    gateway.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
     let clients = ten(&gateway, "Cookie: a=b\r\n").await;
     waiting(&gateway, 9).await;
     target.request().await.write_all(&closing(200, PUBLIC, "new")).await.unwrap();
@@ -252,7 +251,7 @@ async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
 async fn clients_that_come_after_a_purge_share_a_new_fetch() {
     let (target, gateway) = Target::start(json!({})).await;
     let (early, mut first) = many(&gateway, &target, 2).await;
-    gateway.inner.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
+    gateway.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
     let late = ten(&gateway, "").await;
     waiting(&gateway, 11).await;
     // The old body is still on its way while the new one is fetched.

@@ -25,7 +25,7 @@ async fn trailers_are_stored_too() {
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     for status in ["fwd=uri-miss; stored", "hit; ttl="] {
-        wait_until(|| origin.count() == 0 || !gateway.inner.cache().explain(&page("a/")).is_empty()).await;
+        wait_until(|| origin.count() == 0 || !gateway.cache().explain(&page("a/")).is_empty()).await;
         client.write("GET / HTTP/1.1\r\nHost: a\r\nTE: trailers\r\nConnection: TE\r\n\r\n").await;
         let head = client.head().await;
         assert!(header(&head, "cache-status").unwrap().contains(status), "{head}");

@@ -63,7 +63,7 @@ async fn a_304_removes_neither_tags_nor_names_from_vary() {
     let mut client = gateway.client().await;
     get(&mut client, "/", "X-Team: 1\r\n").await;
     get(&mut client, "/", "X-Team: 1\r\n").await;
-    assert_eq!(gateway.inner.cache().explain(&page("a.example/"))[0].variants[0].tags, ["shop", "red"]);
+    assert_eq!(gateway.cache().explain(&page("a.example/"))[0].variants[0].tags, ["shop", "red"]);
     assert_eq!(get(&mut client, "/", "X-Team: 2\r\n").await.body, "2");
 }
 
@@ -73,7 +73,7 @@ async fn a_soft_purge_does_not_revive_a_response_that_needs_validation() {
     let gateway = cached(&origin, json!({}));
     let mut client = gateway.client().await;
     get(&mut client, "/", "").await;
-    gateway.inner.cache().purges.add(Mark::route("r"), PurgeKind::Soft);
+    gateway.cache().purges.add(Mark::route("r"), PurgeKind::Soft);
     assert_eq!(cache_status(&get(&mut client, "/", "").await), "phalanx; fwd=stale; fwd-status=304; stored");
 }
 
@@ -106,7 +106,7 @@ async fn a_failed_refresh_does_not_replace_the_stale_response() {
     let gateway = cached(&origin, json!({"stale": {"while_revalidate": "1h", "if_error": "1h"}}));
     let mut client = gateway.client().await;
     get(&mut client, "/", "").await;
-    wait_until(|| !gateway.inner.cache().explain(&page("a.example/")).is_empty()).await;
+    wait_until(|| !gateway.cache().explain(&page("a.example/")).is_empty()).await;
     // The second refresh begins only after the first one has ended.
     while origin.count() < 3 {
         assert_eq!(get(&mut client, "/", "X-Fail: 503\r\n").await.body, "good");

@@ -78,6 +78,14 @@ pub fn start_with_upstream(settings: Settings, upstream: Value) -> TestGateway {
 }
 
 impl TestGateway {
+    pub fn cache(&self) -> Arc<gateway::NodeCache> {
+        self.inner.policy_state().unwrap()
+    }
+
+    pub fn attacks(&self) -> Arc<gateway::AttackLog> {
+        self.inner.policy_state().unwrap()
+    }
+
     /// Changes these objects, and waits until the gateway uses them.
     pub async fn put(&self, objects: &[(Kind, &str, Value)]) {
         let config = with(&self.config.borrow().clone(), objects);

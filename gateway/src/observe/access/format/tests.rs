@@ -9,7 +9,7 @@ use crate::{
     message::reason::Reason,
     observe::{
         Outcome,
-        access::{Attack, Entry, Note, entry::RequestHead, syslog},
+        access::{Entry, LogField, Note, entry::RequestHead, syslog},
     },
 };
 
@@ -34,7 +34,7 @@ fn as_text(entry: &Entry) -> String {
     String::from_utf8(text).unwrap()
 }
 
-fn as_json(entry: &Entry, fields: Fields) -> String {
+fn as_json(entry: &Entry, fields: Fields<'_>) -> String {
     let mut text = Vec::new();
     Line::at_epoch(entry, &OUTCOME).write_json(fields, &[header::USER_AGENT], usize::MAX, &mut text);
     String::from_utf8(text).unwrap()
@@ -65,9 +65,21 @@ fn a_line_has_the_chosen_fields_that_have_values() {
 }
 
 #[test]
+fn fields_of_policies_are_escaped_and_can_be_omitted() {
+    let mut entry = Entry::example();
+    entry.policy_fields.set_number(LogField::Number("cost"), 3);
+    entry.policy_fields.set_text(LogField::Text("tenant"), "old");
+    entry.policy_fields.set_text(LogField::Text("tenant"), "a\nb".to_owned());
+    assert!(as_text(&entry).ends_with(" tenant=a%0Ab retries=0 cost=3 id=id"));
+    assert!(as_json(&entry, Fields::ALL).contains(r#""retries":0,"tenant":"a\nb","cost":3,"request_id""#));
+    assert!(as_json(&entry, Fields::ALL.omitting(&["tenant"])).contains(r#""retries":0,"cost":3,"#));
+}
+
+#[test]
 fn hedges_and_attacks_are_logged_and_hedges_are_not_retries() {
-    let attack = Some(Attack { rule: 942_100, score: 5 });
-    let entry = Entry { attempts: 3, hedges: 1, hedge_won: true, attack, ..Entry::example() };
+    let mut entry = Entry { attempts: 3, hedges: 1, hedge_won: true, ..Entry::example() };
+    entry.policy_fields.set_number(LogField::Number("waf"), 942_100);
+    entry.policy_fields.set_number(LogField::Number("score"), 5);
     assert!(as_text(&entry).ends_with(" retries=1 hedges=1 hedge_won=true waf=942100 score=5 id=id"));
     let fields = r#""retries":1,"hedges":1,"hedge_won":true,"waf":942100,"score":5"#;
     assert!(as_json(&entry, Fields::ALL).contains(fields));

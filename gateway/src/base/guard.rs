@@ -1,0 +1,13 @@
+//! Resources that an exchange holds until it ends.
+
+use super::memory::Reservation;
+
+/// Something that an exchange holds until it ends, such as a permit of a concurrency limit.
+pub(crate) trait Guard: std::fmt::Debug {
+    /// Called when the target has responded or has timed out, at this time since the Unix epoch.
+    fn responded(&self, _now_us: u64) {}
+}
+
+impl Guard for limits::Permit {}
+
+impl Guard for Reservation {}

@@ -1,0 +1,109 @@
+//! Metrics of the cache, and of the policies that use it.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use prometheus::proto::{Metric, MetricType};
+
+use super::{CacheOutcome, NodeCache};
+use crate::{
+    base::stripes::{self, STRIPES},
+    observe::metrics::{Registry, counter, gauge},
+};
+
+const REQUESTS: (&str, &str) = (
+    "phalanx_cache_requests_total",
+    "Requests with a `cache` policy: `hit`, `stale`, `revalidated`, `joined`, `miss` \
+     or `bypass`.",
+);
+const SAVED: (&str, &str) = (
+    "phalanx_cache_saved_bytes_total",
+    "Bytes of response bodies that the cache has sent, and not a target.",
+);
+const BYTES: (&str, &str) = ("phalanx_cache_bytes", "Memory of stored responses, in bytes.");
+const ENTRIES: (&str, &str) = ("phalanx_cache_entries", "Pages with stored responses.");
+const EVICTIONS: (&str, &str) = (
+    "phalanx_cache_evictions_total",
+    "Pages that were removed because there was no room. If it grows fast, raise \
+     `cache_memory`.",
+);
+const PURGES: (&str, &str) =
+    ("phalanx_cache_purges_total", "Purges, and changes by clients that have removed a page.");
+const WAITING: (&str, &str) =
+    ("phalanx_cache_waiting", "Requests that wait for the response to the request of another client.");
+
+/// The counts of one policy.
+#[derive(Debug, Default)]
+pub(super) struct CacheCounts([Stripe; STRIPES]);
+
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct Stripe {
+    requests: [AtomicU64; CacheOutcome::ALL.len()],
+    sent_bytes: AtomicU64,
+}
+
+impl CacheCounts {
+    /// Counts what the cache has done for a request, and how many bytes it has sent from its memory.
+    pub(super) fn count(&self, outcome: CacheOutcome, sent_bytes: u64) {
+        let stripe = &self.0[stripes::thread_number() % STRIPES];
+        stripe.requests[outcome as usize].fetch_add(1, Relaxed);
+        if sent_bytes > 0 {
+            stripe.sent_bytes.fetch_add(sent_bytes, Relaxed);
+        }
+    }
+
+    /// Returns the name of each outcome with its number of requests.
+    fn requests(&self) -> [(&'static str, u64); CacheOutcome::ALL.len()] {
+        let sum = |at: usize| self.0.iter().map(|stripe| stripe.requests[at].load(Relaxed)).sum::<u64>();
+        CacheOutcome::ALL.map(|outcome| (outcome.as_str(), sum(outcome as usize)))
+    }
+}
+
+impl NodeCache {
+    /// Returns how this node uses its cache.
+    pub fn usage(&self) -> model::api::CacheUsage {
+        let mut requests = BTreeMap::<String, u64>::new();
+        for (outcome, count) in
+            self.policies.with::<CacheCounts>().iter().flat_map(|(_, counts)| counts.requests())
+        {
+            *requests.entry(outcome.to_owned()).or_default() += count;
+        }
+        let (bytes, pages, evictions) = (self.store.bytes(), self.store.len(), self.store.evictions());
+        model::api::CacheUsage { bytes, bytes_max: self.bytes_max, pages, evictions, requests }
+    }
+
+    /// Registers the metrics.
+    pub(super) fn register_metrics(self: &Arc<Self>, registry: &Registry) -> Result<(), prometheus::Error> {
+        let add = |kind, metric, labels: &[&str], read: fn(&Self) -> Vec<Metric>| {
+            let cache = self.clone();
+            registry.add(kind, metric, labels, move || read(&cache))
+        };
+        add(MetricType::COUNTER, REQUESTS, &["policy", "outcome"], |cache| {
+            let policies = cache.policies.with::<CacheCounts>();
+            let by_outcome = policies.iter().flat_map(|(name, counts)| {
+                let with_labels =
+                    |(outcome, count)| counter(&[("policy", name.as_str()), ("outcome", outcome)], count);
+                counts.requests().map(with_labels)
+            });
+            by_outcome.collect()
+        })?;
+        add(MetricType::COUNTER, SAVED, &["policy"], |cache| {
+            let saved = cache.policies.with::<CacheCounts>().into_iter().map(|(name, counts)| {
+                let bytes = counts.0.iter().map(|stripe| stripe.sent_bytes.load(Relaxed)).sum();
+                counter(&[("policy", name.as_str())], bytes)
+            });
+            saved.collect()
+        })?;
+        add(MetricType::GAUGE, BYTES, &[], |cache| vec![gauge(&[], cache.store.bytes() as f64)])?;
+        add(MetricType::GAUGE, ENTRIES, &[], |cache| vec![gauge(&[], cache.store.len() as f64)])?;
+        add(MetricType::COUNTER, EVICTIONS, &[], |cache| vec![counter(&[], cache.store.evictions())])?;
+        add(MetricType::COUNTER, PURGES, &[], |cache| vec![counter(&[], cache.purges.newest())])?;
+        add(MetricType::GAUGE, WAITING, &[], |cache| vec![gauge(&[], cache.fetches.waiting() as f64)])
+    }
+}
