@@ -25,8 +25,8 @@ storage:
 
 # The secret that invites nodes: at least 32 characters. The chart makes one if it is empty.
 joinSecret: ""
-# The name of a Secret of yours with the key join-secret, in place of joinSecret. Argo CD needs one of
-# the two, because it would make a new secret at each sync.
+# The name of an existing Secret with the key join-secret, instead of joinSecret. Argo CD needs
+# either value, because it would generate a new secret at each sync.
 existingSecret: ""
 
 # Settings of all nodes, by their names in docs/reference/settings.md. Don't change `admin`,
