@@ -56,7 +56,7 @@ impl Budget {
         self.shortage.get()
     }
 
-    /// True once nobody waits for the result any more.
+    /// True once the result is no longer needed.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.waiter.is_gone()
     }

@@ -16,11 +16,11 @@ use crate::base::addresses;
 
 /// A connection may cancel one more request after each interval of this many milliseconds.
 const EARN_MS: u64 = 100;
-/// A new connection begins with the largest allowance divided by this number.
+/// A new connection begins with the maximum allowance divided by this number.
 const NEW: u64 = 4;
-/// A new connection from a busy address begins with the largest allowance divided by this number.
+/// A new connection from a busy address begins with the maximum allowance divided by this number.
 const NEW_FROM_BUSY: u64 = 20;
-/// An address is busy above this multiple of the largest allowance.
+/// An address is busy above this multiple of the maximum allowance.
 const BUSY: u64 = 5;
 /// The count of an address decreases by one after each interval of this many milliseconds.
 const FORGET_MS: u64 = 10;
@@ -40,7 +40,7 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// Returns the allowance of a new connection. `max` is the largest allowance.
+    /// Returns the allowance of a new connection. `max` is the maximum allowance.
     pub(crate) fn initial(max: u64, is_busy: bool) -> u64 {
         max.div_ceil(if is_busy { NEW_FROM_BUSY } else { NEW })
     }
@@ -91,7 +91,7 @@ pub(crate) struct CancellationsByAddress {
 }
 
 impl CancellationsByAddress {
-    /// Creates the counters. `max` is the largest allowance of a connection.
+    /// Creates the counters. `max` is the maximum allowance of a connection.
     pub(crate) fn new(max: u64) -> Self {
         let cells = (0..ROWS * CELLS).map(|_| AtomicU64::new(0)).collect();
         Self { cells, hasher: RandomState::new(), busy: max.saturating_mul(BUSY).min(u32::MAX.into()) }

@@ -5,9 +5,10 @@ use std::sync::{Arc, Weak};
 use expression::{COST_ON_WORKER, Failure, Reason};
 use tokio::sync::Semaphore;
 
-/// The most helper threads of a worker. [`run`] uses one at a time, and [`run_turn`] both.
+/// The maximum number of helper threads of a worker. [`run`] uses one at a time, and [`run_turn`]
+/// both.
 pub(crate) const THREADS_MAX: usize = 2;
-/// The longest document that a worker thread reads or changes itself, in bytes.
+/// The maximum length of a document that a worker thread reads or changes itself, in bytes.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
@@ -20,7 +21,8 @@ thread_local! {
 pub(crate) struct Waiter(Weak<()>);
 
 impl Waiter {
-    /// True once nobody waits any more, because the client has left or the time is up.
+    /// True once the caller has stopped waiting, because the client has left or the deadline has
+    /// passed.
     pub(crate) fn is_gone(&self) -> bool {
         self.0.strong_count() == 0
     }
@@ -33,7 +35,7 @@ pub(crate) async fn run<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 
     run_for(|_| compute()).await
 }
 
-/// As [`run`], for a long computation that ends itself once nobody waits for it any more.
+/// Like [`run`], for a long computation that stops itself when it is cancelled.
 pub(crate) async fn run_for<T: Send + 'static>(
     compute: impl FnOnce(&Waiter) -> T + Send + 'static,
 ) -> Option<T> {

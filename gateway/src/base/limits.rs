@@ -5,33 +5,33 @@ use std::{os::fd::RawFd, time::Duration};
 /// Limits for clients, and for connections to targets.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// The largest request head and the largest trailers, in bytes, at least 8 KiB. Larger requests
-    /// get status 431.
+    /// The maximum size of a request head and of trailers, in bytes, at least 8 KiB. Larger
+    /// requests get status 431.
     pub head_bytes_max: usize,
-    /// The longest request target, in bytes. Longer targets get status 414.
+    /// The maximum length of a request target, in bytes. Longer targets get status 414.
     pub target_bytes_max: usize,
-    /// The most header lines in a request. Requests with more lines get status 431.
+    /// The maximum number of header lines in a request. Requests with more lines get status 431.
     pub headers_max: usize,
-    /// The largest request body on any route, in bytes. Larger requests get status 413. `None`
-    /// means unlimited.
+    /// The maximum size of a request body on any route, in bytes. Larger requests get status 413.
+    /// `None` means unlimited.
     pub body_bytes_max: Option<u64>,
-    /// The most client connections at the same time, on all workers together. Further connections
-    /// are closed at once.
+    /// The maximum number of client connections at the same time, on all workers together. Further
+    /// connections are closed at once.
     pub connections_max: usize,
     /// New connections, from clients or to targets, whose file descriptor has this number or a
     /// higher one are closed at once. This leaves descriptors for the rest of the process. A new
     /// descriptor always has the lowest free number, so the number shows how many are open.
     pub descriptors_end: RawFd,
-    /// The most client connections from one IPv4 address or one /64 network of IPv6, except from
-    /// trusted proxies. Further connections are closed at once. 0 means unlimited.
+    /// The maximum number of client connections from one IPv4 address or one /64 network of IPv6,
+    /// except from trusted proxies. Further connections are closed at once. 0 means unlimited.
     pub connections_by_address_max: usize,
-    /// The longest time for a TLS handshake, from accepting the connection.
+    /// The maximum time for a TLS handshake, from accepting the connection.
     pub handshake_timeout: Duration,
-    /// The longest time between the first and the last byte of a request head.
+    /// The maximum time between the first and the last byte of a request head.
     pub header_timeout: Duration,
-    /// The longest time between two requests on a connection.
+    /// The maximum time between two requests on a connection.
     pub idle_timeout: Duration,
-    /// The longest time during which a client neither sends more of a request body nor reads more
+    /// The maximum time during which a client neither sends more of a request body nor reads more
     /// of a response.
     pub stall_timeout: Duration,
     /// The lowest rate at which a client may send a request body or read a response, in bytes per
@@ -39,15 +39,15 @@ pub struct Limits {
     /// behind this rate by at most `stall_timeout`. 0 means any rate, as long as the client does
     /// not stall.
     pub client_rate_min: u64,
-    /// The most idle connections to one target in the pool of a worker.
+    /// The maximum number of idle connections to one target in the pool of a worker.
     pub upstream_idle_max: usize,
     /// Limits for HTTP/2 connections.
     pub http2: Http2Limits,
-    /// The most bytes for compressing responses, on all workers together. When they are used up,
-    /// further responses are sent uncompressed.
+    /// The maximum number of bytes for compressing responses, on all workers together. When they
+    /// are used up, further responses are sent uncompressed.
     pub compression_bytes_max: usize,
-    /// The most bytes of request and response bodies that are in memory at the same time because
-    /// policies read complete bodies.
+    /// The maximum total size of request and response bodies that are in memory at the same time
+    /// because policies read complete bodies.
     pub body_memory: usize,
     /// The memory for stored responses, in bytes. 0 stores none.
     pub cache_memory: usize,
@@ -56,7 +56,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The highest allowed value of `headers_max`, and the most header lines in an HTTP/2 response.
+    /// The highest allowed value of `headers_max`, and the maximum number of header lines in an
+    /// HTTP/2 response.
     pub const HEADERS_MAX: usize = 2_000;
 }
 
@@ -88,9 +89,9 @@ impl Default for Limits {
 /// Limits for clients that use HTTP/2. Limits for request heads are the same as in HTTP/1.1.
 #[derive(Debug, Clone)]
 pub struct Http2Limits {
-    /// The most concurrent requests on a connection.
+    /// The maximum number of concurrent requests on a connection.
     pub streams_max: u32,
-    /// The largest number of requests that a client may cancel at once on a connection. A new
+    /// The maximum number of requests that a client may cancel at once on a connection. A new
     /// connection begins with a part of this allowance.
     pub resets_max: u32,
     /// The flow control window of a stream, in bytes: how much of a request body a client may send
@@ -99,15 +100,15 @@ pub struct Http2Limits {
     /// The flow control window of a connection, in bytes. It is at least as large as the window of
     /// a stream.
     pub connection_window_bytes: u32,
-    /// The largest frame that a client may send, in bytes: 16,384 to 16,777,215 (RFC 9113, section
-    /// 4.2).
+    /// The maximum size of a frame that a client may send, in bytes: 16,384 to 16,777,215 (RFC
+    /// 9113, section 4.2).
     pub frame_bytes_max: u32,
     /// A client that has sent nothing for this time gets a PING. `None` means never.
     pub ping_interval: Option<Duration>,
     /// The connection is closed if the client does not answer a PING within this time.
     pub ping_timeout: Duration,
-    /// The most bytes of a response that are buffered until the client reads them. A chunk from a
-    /// target is always buffered completely.
+    /// The maximum number of bytes of a response that are buffered until the client reads them. A
+    /// chunk from a target is always buffered completely.
     pub send_bytes_max: usize,
 }
 

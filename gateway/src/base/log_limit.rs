@@ -1,4 +1,4 @@
-//! Limits how often a line is written to the log, so that strangers can't fill the disk.
+//! Limits how often a line is written to the log, so that an attacker can't fill the disk.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

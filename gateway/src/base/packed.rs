@@ -11,7 +11,7 @@ const LEVEL: i32 = 15;
 /// Packs files by their names.
 ///
 /// # Errors
-/// A sentence that says what is wrong.
+/// A message that describes the error.
 pub fn pack(files: &BTreeMap<String, String>) -> Result<FileSet, String> {
     let json = serde_json::to_vec(files).map_err(|error| error.to_string())?;
     if json.len() > UNPACKED_BYTES_MAX {

@@ -8,10 +8,11 @@ use limits::{Acquired, ConcurrencyLimit, Decision, GaugePusher, Gauges, Limiter,
 use model::Name;
 use tokio::sync::Notify;
 
-/// The most key names that wait to be fetched. Further names are dropped, and sent again with a
-/// later request for the same key.
+/// The maximum number of key names that wait to be fetched. Further names are dropped, and sent
+/// again with a later request for the same key.
 const NAMES_MAX: usize = 4_096;
-/// The most keys with requests in flight. This is more than one key for each possible connection.
+/// The maximum number of keys with requests in flight. This is more than one key for each possible
+/// connection.
 const GAUGES_MAX: usize = 131_072;
 
 /// The counters of rate limits. Workers count requests. One task has the [`Pushers`] and exchanges
@@ -56,7 +57,7 @@ pub struct QuotaPeriod {
     pub number: u32,
     /// The end of the period, in seconds since the Unix epoch.
     pub ends_at_s: u64,
-    /// The most requests in the period.
+    /// The maximum number of requests in the period.
     pub limit: u32,
 }
 

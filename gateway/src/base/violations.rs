@@ -19,7 +19,7 @@ impl Violations {
         }
     }
 
-    /// Adds the mistakes in the expression or template at `path`.
+    /// Adds the errors in the expression or template at `path`.
     pub(crate) fn add_problems(&mut self, path: &str, problems: &[Problem]) {
         problems.iter().for_each(|problem| self.add(path.to_owned(), problem.to_string()));
     }

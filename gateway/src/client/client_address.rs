@@ -105,7 +105,7 @@ fn read(node: &[u8]) -> Option<IpAddr> {
     address.parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
-/// True for a number, or a made-up identifier in its place (RFC 7239, section 6.3).
+/// True for a number, or an obfuscated identifier (RFC 7239, section 6.3).
 fn is_port(text: &str) -> bool {
     match text.strip_prefix('_') {
         Some(name) => {

@@ -38,9 +38,9 @@ const LINGER_MS: u64 = 1_000;
 /// may be on the way.
 const FRESH_MS: u64 = 500;
 
-/// What the gateway watches on a connection to detect timeouts. Only the connection's worker thread
-/// uses it. The fields are atomic because the socket type below TLS must be `Send`. Times are those
-/// of [`timer::now_ms`]; 0 means that the gateway does not wait.
+/// The state from which the timeouts of a connection are detected. Only the connection's worker
+/// thread uses it. The fields are atomic because the socket type below TLS must be `Send`. Times
+/// come from [`timer::now_ms`]; 0 means that the gateway does not wait.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
     tunnel: AtomicBool,
@@ -201,7 +201,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Creates the state of a new connection. `trusted` tells whether the peer is a trusted proxy,
+    /// Creates the state of a new connection. `trusted` is true if the peer is a trusted proxy,
     /// `rate_min` is the lowest allowed rate in bytes per second, and `secure` is true for TLS.
     pub(crate) fn new(peer: SocketAddr, trusted: bool, rate_min: u64, secure: bool) -> Self {
         let address = peer.ip().to_canonical().to_string();

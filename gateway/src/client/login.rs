@@ -16,7 +16,8 @@ use smallvec::SmallVec;
 
 /// The authentication schemes that log in a connection, in lower case.
 const SCHEMES: [&[u8]; 4] = [b"negotiate", b"ntlm", b"kerberos", b"nego2"];
-/// The most targets that keep a login of one client connection. The oldest is removed first.
+/// The maximum number of targets that keep a login of one client connection. The oldest is removed
+/// first.
 const TARGETS_MAX: usize = 8;
 
 /// True if the request carries a message of such a login.
@@ -63,7 +64,7 @@ impl LoginOwner {
     }
 }
 
-/// An owner that is gone equals nobody: its connections serve no further request.
+/// A dropped owner equals no other owner, so its connections serve no further request.
 impl PartialEq for LoginOwner {
     fn eq(&self, other: &Self) -> bool {
         self.connection.ptr_eq(&other.connection) && self.address == other.address && !self.is_gone()

@@ -24,12 +24,12 @@ pub enum ProxyProtocol {
 const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// The first bytes of a header of version 1 (section 2.1).
 const V1_PREFIX: &[u8] = b"PROXY ";
-/// The longest header of version 1, including CR and LF (section 2.1).
+/// The maximum length of a header of version 1, including CR and LF (section 2.1).
 const V1_BYTES_MAX: usize = 107;
 /// The length of the fixed part of a header of version 2.
 const V2_HEAD_BYTES: usize = 16;
-/// The longest accepted header of version 2, including its additional fields (TLVs). Real headers
-/// are far shorter.
+/// The maximum length of an accepted header of version 2, including its additional fields (TLVs).
+/// Real headers are far shorter.
 const V2_BYTES_MAX: usize = 4_096;
 
 /// The result of parsing the beginning of a connection.

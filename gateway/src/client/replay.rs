@@ -13,7 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use crate::{client::upload::RequestBody, message::body::BodyError};
 
-/// The most memory for the kept bodies of a worker, in bytes, including the overhead for each
+/// The maximum memory for the kept bodies of a worker, in bytes, including the overhead for each
 /// chunk.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 

@@ -29,9 +29,10 @@ use crate::{
     },
 };
 
-/// The most bytes of an unneeded body that are read and discarded to keep the connection open.
+/// The maximum number of bytes of an unneeded body that are read and discarded to keep the
+/// connection open.
 pub(crate) const UNWANTED_BYTES_MAX: u64 = 64 * 1024;
-/// The most bytes of the beginning of a body that are kept to recognise its format.
+/// The maximum number of bytes of the beginning of a body that are kept to recognise its format.
 pub(crate) const BEGINNING_MAX: usize = 128;
 /// How long an upload may stall after the response to its request has ended.
 pub(crate) const UPLOAD_WAIT: Duration = Duration::from_secs(2);
@@ -53,7 +54,7 @@ pub(crate) struct Progress {
     stream: OnceCell<Rc<Stream>>,
     /// The part of an HTTP/1.1 body that has not arrived.
     unread: OnceCell<UnreadBody>,
-    /// The largest allowed size.
+    /// The maximum size.
     bytes_max: Cell<Option<u64>>,
     /// The copy for taps.
     copy: OnceCell<Rc<BodyCopy>>,
@@ -116,7 +117,7 @@ impl Progress {
         headers::remove_spellings(trailers, &self.withheld.borrow());
     }
 
-    /// Returns the largest allowed size if the body has exceeded it.
+    /// Returns the maximum size if the body has exceeded it.
     pub(crate) fn exceeded(&self) -> Option<u64> {
         self.bytes_max.get().filter(|max| self.bytes.get() > *max)
     }
@@ -289,7 +290,7 @@ impl Upload {
             Err(Missing::Larger) => Content::TooLarge(bytes_max),
             Err(missing) => return Err(missing),
         };
-        // From now on, progress counts what the target has got.
+        // From now on, progress counts the bytes that the target has received.
         self.progress.begin_again();
         self.body = Some(RequestBody::Changed(Box::new(InMemory(body))));
         Ok(())

@@ -1,5 +1,4 @@
-//! The socket below a client's TLS connection. It detects that a client does not read what the
-//! gateway sends.
+//! The socket below a client's TLS connection. It detects a client that has stopped reading.
 
 use std::{
     io,
@@ -12,7 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::client::connection::Watch;
 
-/// The most bytes that are read and discarded from a client after the gateway has closed its side.
+/// The maximum number of bytes that are read and discarded from a client after the gateway has
+/// closed its side.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The socket of a client connection.

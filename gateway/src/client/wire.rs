@@ -35,8 +35,8 @@ const LONG_BODY_BYTES: u64 = 16 * 1024;
 /// How many bytes of further requests a client may send while it waits for a response.
 const AHEAD_BYTES_MAX: usize = buffers::BYTES;
 
-/// The most bytes of interim responses that wait for a client that does not read. The first one is
-/// always kept, further ones are dropped.
+/// The maximum number of bytes of interim responses that wait for a client that does not read. The
+/// first one is always kept, further ones are dropped.
 const INTERIM_BYTES_MAX: usize = 64 * 1024;
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -256,9 +256,9 @@ impl Wire {
         self.poll_end(cx).map(drop)
     }
 
-    /// Waits for the end of what the client sends. Returns `false` if the connection has failed. For
-    /// that, this reads a limited amount of further requests, but only after the request body was read:
-    /// until then, the reader of the body detects a closed connection.
+    /// Waits until the client closes its side of the connection. Returns `false` if the connection
+    /// has failed. For that, this reads a limited amount of further requests, but only after the
+    /// request body was read: until then, the reader of the body detects a closed connection.
     fn poll_end(&self, cx: &mut Context<'_>) -> Poll<bool> {
         let incoming = &mut *self.incoming.borrow_mut();
         if !incoming.decoder.is_done() {

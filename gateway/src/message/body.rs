@@ -247,7 +247,7 @@ impl Body for ResponseBody {
     }
 }
 
-/// A body that took the place of one in memory.
+/// A body that replaces a buffered body.
 struct Replaced {
     bytes: Option<Bytes>,
     _memory: Reservation,

@@ -116,7 +116,7 @@ impl<B> Buffered<B> {
         self.trailers.as_ref()
     }
 
-    /// Takes the reservation for the bytes, if something else takes their place.
+    /// Takes over the memory reservation, for data that replaces the bytes.
     pub(crate) fn take_memory(&mut self) -> Option<Reservation> {
         self.memory.take()
     }
@@ -161,7 +161,7 @@ where
         let rest = if self.rest.is_end_stream() { SizeHint::with_exact(0) } else { self.rest.size_hint() };
         let mut hint = SizeHint::new();
         hint.set_lower(self.bytes.len() as u64 + rest.lower());
-        // The length of a body that breaks off is unknown, so that nobody takes its beginning for all of it.
+        // An aborted body has no known length, so that the receiver can't take it for complete.
         if let Some(upper) = rest.upper().filter(|_| self.error.is_none()) {
             hint.set_upper(self.bytes.len() as u64 + upper);
         }

@@ -17,7 +17,7 @@ pub(crate) const DIGEST_HEADERS: [HeaderName; 6] = [
 
 const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
 
-/// What a body contains, by its `Content-Type`.
+/// The kind of content in a body, by its `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ContentKind {
     Json,
@@ -76,7 +76,7 @@ pub(crate) fn make_personal<B>(response: &mut Response<B>) {
     make_private(response.headers_mut());
 }
 
-/// Forbids shared caches to store a response that depends on who has asked for it (RFC 9111, section
+/// Forbids shared caches to store a response that depends on the caller (RFC 9111, section
 /// 5.2.2.7).
 fn make_private(headers: &mut HeaderMap) {
     let lines = headers.get_all(header::CACHE_CONTROL).iter().filter_map(|line| line.to_str().ok());
@@ -96,7 +96,7 @@ fn make_private(headers: &mut HeaderMap) {
     }
 }
 
-/// Corrects the headers of a request whose body was replaced by one of this length.
+/// Updates the headers of a request for a new body of this length.
 pub(crate) fn correct_request(headers: &mut HeaderMap, length: usize) {
     remove_charset(headers);
     headers.remove(header::CONTENT_ENCODING);
@@ -151,8 +151,8 @@ impl ChangeVersion {
         self.change_tag(headers);
     }
 
-    /// Corrects the headers of a response whose body was replaced by one of this length. A response
-    /// to HEAD has no length.
+    /// Updates the headers of a response for a new body of this length. A response to HEAD has no
+    /// length.
     pub(crate) fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
         remove_charset(headers);
         for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED] {

@@ -111,7 +111,7 @@ impl CompiledHeaders {
         self.0.as_ref().is_some_and(|lists| lists.has_expressions)
     }
 
-    /// Returns what the expressions read.
+    /// Returns the names that the expressions read.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
         self.0.iter().flat_map(|lists| names(&lists.set).chain(names(&lists.add)))
     }
@@ -174,10 +174,10 @@ fn names(texts: &[(HeaderName, HeaderText)]) -> impl Iterator<Item = &Name> {
     })
 }
 
-/// The most values of a header or parameter whose expression returns a list.
+/// The maximum number of values of a header or parameter whose expression returns a list.
 const VALUES_MAX: usize = 100;
-/// The most bytes of all values of a header or parameter with expressions. Clients can choose their
-/// content, and a head that is too long would break the connection to a target.
+/// The maximum number of bytes of all values of a header or parameter with expressions. Clients can
+/// choose their content, and a head that is too long would break the connection to a target.
 const VALUE_BYTES_MAX: usize = 8 * 1024;
 
 /// Returns the values of a header or query parameter.

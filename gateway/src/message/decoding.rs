@@ -26,7 +26,7 @@ enum Charset {
     Unknown,
 }
 
-/// A character encoding with 4 bytes for each character, or one of `encoding_rs`.
+/// A character encoding: UTF-32, or any that `encoding_rs` supports.
 #[derive(Debug, Clone, Copy)]
 enum TextEncoding {
     Utf32(fn([u8; 4]) -> u32),

@@ -22,7 +22,7 @@ const VIA_11: HeaderValue = HeaderValue::from_static("1.1 phalanx");
 const VIA_10: HeaderValue = HeaderValue::from_static("1.0 phalanx");
 const VIA_20: HeaderValue = HeaderValue::from_static("2.0 phalanx");
 const PSEUDONYM: &str = "phalanx";
-/// The most gateways of this kind that a request may pass. More mean a loop.
+/// The maximum number of gateways of this kind that a request may pass. More mean a loop.
 const HOPS_MAX: usize = 8;
 const REQUEST_ID_BYTES_MAX: usize = 128;
 

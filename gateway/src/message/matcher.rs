@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{base::violations::Violations, message::forwarded};
 
-/// The most memory for one compiled regular expression, in bytes.
+/// The maximum memory for one compiled regular expression, in bytes.
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
 /// The parts of a request on which its route depends.
@@ -304,8 +304,8 @@ impl ValueMatcher {
         }
     }
 
-    /// Describes the condition for this header or query parameter. Viewers see no values, and
-    /// nobody sees those with names of credentials.
+    /// Describes the condition for this header or query parameter. Values are hidden from viewers,
+    /// and from everybody if the name suggests a credential.
     fn describe(&self, name: &str, role: Role) -> String {
         match self {
             Self::Exact(_) | Self::Regex(_)
@@ -339,7 +339,8 @@ pub(crate) fn original_regex(regex: &Regex) -> &str {
 }
 
 /// Returns the first value of a query parameter, decoded like a form (`+` is a space). This is for
-/// values that only the gateway uses. Decisions about what a target reads need a [`Reading`].
+/// values that only the gateway uses. Decisions about parameters that a target also reads need a
+/// [`Reading`].
 pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a, [u8]>> {
     parameters(query, name).next()
 }

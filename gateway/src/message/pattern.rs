@@ -16,7 +16,7 @@ use crate::{
     message::path::{self, RawPath},
 };
 
-/// The most segments of a prefix or template.
+/// The maximum number of segments of a prefix or template.
 pub(crate) const SEGMENTS_MAX: usize = 63;
 
 /// A condition for the normalised path. Short texts are stored inline and not behind a pointer,

@@ -61,7 +61,7 @@ impl Ambiguous {
 }
 
 /// One combination of the values that targets can read in the parts of a request. The first reading
-/// has the first value of a parameter, all lines of a header, and the method and path as they are.
+/// has the first value of a parameter, all lines of a header, and the original method and path.
 #[derive(Debug, Default)]
 pub(crate) struct Reading {
     /// Selects a value of each choice, as a number with one digit for each choice. The first choice
@@ -89,7 +89,7 @@ impl Reading {
         Self { headers: has_body.then(RefCell::default), ..Self::default() }
     }
 
-    /// Ignores method overrides, for a caller that goes through [`methods`] itself.
+    /// Ignores method overrides, for a caller that iterates over [`methods`] itself.
     pub(crate) fn with_one_method(self) -> Self {
         self.has_one_method.set(true);
         self

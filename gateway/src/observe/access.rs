@@ -40,7 +40,7 @@ const LINE_BYTES: usize = 4 * 1024;
 pub struct AccessLog {
     /// The destination.
     pub to: Destination,
-    /// True for lines in JSON, false for text.
+    /// True for the JSON format, and false for the text format.
     pub json: bool,
 }
 

@@ -19,7 +19,7 @@ use crate::base::{
 /// The memory that a chunk needs besides its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>();
 
-/// What a chunk contains. Spools store the numbers.
+/// The kind of data in a chunk. Spools store the numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Content {
     Spans = 1,

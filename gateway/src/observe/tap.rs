@@ -26,24 +26,25 @@ use crate::base::{
     timer,
 };
 
-/// The most taps on a node.
+/// The maximum number of taps on a node.
 const TAPS_MAX: usize = 4;
-/// The memory of a tap for requests that nobody has read yet. All taps together have as much again for
-/// the bodies of running requests.
+/// The memory of a tap for unread requests. All taps together have as much again for the bodies of
+/// running requests.
 const MEMORY_BYTES: usize = 16 << 20;
-/// A tap ends if nobody reads it for this time.
+/// A tap is closed if it is not read for this time.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// One read returns no further requests after this many bytes.
 const READ_BYTES_MAX: usize = 2 << 20;
 /// The cost of a condition for one request: about 40 µs. Viewers can tap, and must not slow down a node.
 const COST_MAX: u64 = 200;
-/// The most regular expressions in a condition. Each of them can need 1 MiB on every worker.
+/// The maximum number of regular expressions in a condition. Each of them can need 1 MiB on every
+/// worker.
 const PATTERNS_MAX: usize = 4;
 
 /// Why a tap can't begin.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum TapError {
-    /// The condition has mistakes.
+    /// The condition has errors.
     #[error("the condition is invalid: {0}")]
     Invalid(String),
     /// The node has as many taps as it may have.
@@ -54,7 +55,7 @@ pub enum TapError {
     Stopping,
 }
 
-/// What a tap has seen since it was last read.
+/// The requests that a tap has captured since it was last read.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TapBatch {
     /// The requests, the oldest first.
@@ -173,7 +174,7 @@ impl Taps {
         self.change(|all| all.retain(|tap| tap.id != id));
     }
 
-    /// Ends the taps that nobody reads any more. `now_ms` is [`timer::now_ms`].
+    /// Closes abandoned taps. `now_ms` is [`timer::now_ms`].
     pub(crate) fn close_unread(&self, now_ms: u64) {
         let is_unread = |tap: &Arc<Tap>| tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX) < now_ms;
         if self.is_active() && self.all.load().iter().any(is_unread) {

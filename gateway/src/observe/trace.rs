@@ -1,4 +1,4 @@
-//! The place of a request in a distributed trace (W3C Trace Context).
+//! The trace context of a request (W3C Trace Context).
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use traffic::otlp::{SpanId, TraceId};
@@ -21,7 +21,7 @@ pub(crate) struct RemoteSpan {
     pub(crate) is_sampled: bool,
 }
 
-/// The place of a request in a trace.
+/// The trace context of a request.
 #[derive(Debug)]
 pub(crate) struct Trace {
     pub(crate) id: TraceId,
@@ -40,8 +40,8 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Continues the trace of a trusted proxy, or begins a new one, and tells the target. `percent` of
-    /// all new traces are recorded.
+    /// Continues the trace of a trusted proxy, or begins a new one, and propagates it to the
+    /// target. `percent` of all new traces are recorded.
     pub(crate) fn begin(headers: &mut HeaderMap, is_trusted: bool, percent: f64) -> Self {
         let remote = read(headers);
         let parent = remote.filter(|_| is_trusted);

@@ -15,7 +15,7 @@ use traffic::{Batch, Epoch, Record, Recorder};
 use super::Outcome;
 use crate::{base::timer, message::reason::Reason};
 
-/// The longest time that a worker keeps a batch, in milliseconds.
+/// The maximum time that a worker keeps a batch, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
 const _: () = assert!(Reason::ALL.len() < u8::MAX as usize, "the number of a reason must fit into a record");
 

@@ -34,7 +34,7 @@ use crate::{
 /// the connection is closed.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
-/// What happens to a connection after a request.
+/// The next step for a connection after a request.
 enum NextStep {
     /// It waits for another request.
     Request,

@@ -40,8 +40,7 @@ const TICKS_PER_SWEEP: u32 = 10;
 /// The number of tasks that tokio runs before it checks for I/O events. This is tokio's default,
 /// with which the benchmarks were made.
 const EVENT_INTERVAL: u32 = 61;
-/// How long to pause after a connection could not be accepted, for example for lack of file
-/// descriptors.
+/// The backoff after a connection could not be accepted, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// State that all workers share.
@@ -228,13 +227,13 @@ impl Worker {
         }
     }
 
-    /// Runs periodic work: deadlines at every tick, idle connections and pools less often. Pauses
+    /// Runs periodic work: deadlines at every tick, idle connections and pools less often. Sleeps
     /// while there are no connections.
     async fn run_periodic_work(&self) {
         let (mut ticks, mut shortages) = (0_u32, 0);
         loop {
             if self.is_empty() && self.services.deadlines.is_empty() {
-                // The next connection ends the pause. The pools still need a check from time to
+                // The next connection wakes this task. The pools still need a check from time to
                 // time.
                 let rest = TICKS_PER_SWEEP * 2 * timer::TICK;
                 let _ = tokio::time::timeout(rest, self.changed.notified()).await;

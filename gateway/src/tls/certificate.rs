@@ -24,7 +24,7 @@ use super::{
     tickets::{ClientAuthContext, Ticketer, Tickets},
 };
 
-/// The most certificates in a chain.
+/// The maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 10;
 /// The protocols for ALPN, preferred first (RFC 7301).
 const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];

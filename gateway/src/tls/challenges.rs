@@ -22,7 +22,7 @@ const PATH: &str = "/.well-known/acme-challenge/";
 const PROTOCOL: &[u8] = b"acme-tls/1";
 /// How long an answer is known. An authority asks within seconds.
 const KEPT: Duration = Duration::from_secs(3_600);
-/// The most answers at a time.
+/// The maximum number of answers at a time.
 const ANSWERS_MAX: usize = 10_000;
 
 /// An answer for an authority.

@@ -23,9 +23,10 @@ use super::{
     verify::{ClientVerifier, Trusted},
 };
 
-/// The most certificate authorities for client certificates.
+/// The maximum number of certificate authorities for client certificates.
 const ROOTS_MAX: usize = 100;
-/// The longest header value with data of a certificate, in bytes. Longer values are not sent.
+/// The maximum length of a header value with data of a certificate, in bytes. Longer values are not
+/// sent.
 const VALUE_BYTES_MAX: usize = 8_192;
 
 const SUBJECT: HeaderName = HeaderName::from_static("x-client-cert-subject");

@@ -31,7 +31,7 @@ pub(crate) fn trusted_by_system() -> Trusted {
 }
 
 /// The certificates that the system trusts. They are read once, from `SSL_CERT_FILE` and
-/// `SSL_CERT_DIR` or the usual places of the distribution.
+/// `SSL_CERT_DIR` or the usual locations of the distribution.
 pub(crate) fn system_roots() -> &'static Arc<RootCertStore> {
     static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
     ROOTS.get_or_init(|| {

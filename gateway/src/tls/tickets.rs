@@ -27,8 +27,8 @@ const DOMAIN: &[u8] = b"phalanx tls tickets 1";
 const PERIOD_BYTES: usize = 4;
 const SALT_BYTES: usize = 16;
 const TAG_BYTES: usize = 16;
-/// The largest accepted ticket. Larger ones can't be from this cluster, and decrypting them would
-/// only cost time.
+/// The maximum size of an accepted ticket. Larger ones can't be from this cluster, and decrypting
+/// them would only cost time.
 const TICKET_BYTES_MAX: usize = 32 * 1024;
 
 /// Encrypts and decrypts the session tickets of a cluster.

@@ -41,7 +41,7 @@ use crate::{
 /// processing it.
 const SAVED_BYTES_MAX: usize = 64 * 1024;
 
-/// Where an attempt sends its request.
+/// The destination of an attempt.
 #[derive(Clone, Copy)]
 pub(super) struct Destination<'a> {
     pub(super) client: &'a Rc<Client>,

@@ -70,14 +70,14 @@ impl<'u> Choice<'u> {
         Self { upstream, affinity, login: None, tried: SmallVec::new() }
     }
 
-    /// Prefers the endpoint at this index, while it is available, even to that of the sticky
-    /// cookie.
+    /// Prefers the endpoint at this index while it is available, even over the sticky cookie's
+    /// endpoint.
     pub(crate) fn prefer(&mut self, login: Option<usize>) {
         self.login = login;
     }
 
-    /// Returns the next endpoint: preferably one that is available and was not tried, else one that
-    /// was not tried, else any. Returns `None` if the upstream has no endpoints.
+    /// Returns the next endpoint. Available, untried endpoints come first, then other untried ones,
+    /// then any. Returns `None` if the upstream has no endpoints.
     pub(crate) fn next(&mut self) -> Option<PickedEndpoint<'u>> {
         let endpoints = &self.upstream.endpoints;
         let at = match (endpoints.all(), endpoints.levels()) {

@@ -1,4 +1,4 @@
-//! The time limits of a response body: the longest pause, and the end of the whole exchange.
+//! The timeouts of a response body: the idle timeout, and the deadline of the whole exchange.
 
 use std::{rc::Rc, task::Context, time::Duration};
 
@@ -10,13 +10,13 @@ pub(crate) struct BodyTimeout {
     idle_ms: u64,
     /// The deadline of the whole exchange, on the clock of [`timer::now_ms`].
     end_ms: u64,
-    /// When the current pause must end. 0 while there is none.
+    /// The deadline of the idle timeout, or 0 while the body is not idle.
     until_ms: u64,
     slot: Option<usize>,
 }
 
 impl BodyTimeout {
-    /// `idle` is the longest pause; zero means no limit. `end_ms` is the deadline of the whole
+    /// `idle` is the idle timeout; zero means no limit. `end_ms` is the deadline of the whole
     /// exchange, on the clock of [`timer::now_ms`].
     pub(crate) fn new(deadlines: Rc<Deadlines>, idle: Duration, end_ms: Option<u64>) -> Self {
         let idle_ms = if idle.is_zero() { u64::MAX } else { timer::millis(idle) };

@@ -27,14 +27,14 @@ use crate::{
 pub(crate) struct Connections {
     limit: u32,
     free: Arc<Semaphore>,
-    /// How many more idle connections with logins may be protected from requests that wait: half of
-    /// all, so that clients that log in leave places to others.
+    /// Permits for protecting idle, authenticated connections from waiting requests. At most half
+    /// of all connections are protected, so that other clients still get one.
     unprotected: Arc<Semaphore>,
     /// The number of requests on all workers that wait for a connection.
     waiting: AtomicU32,
 }
 
-/// The permit for one connection to an upstream. Dropping it frees the place.
+/// The permit for one connection to an upstream. Dropping it releases it.
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
     connections: Arc<Connections>,
@@ -74,7 +74,7 @@ impl ConnectionPermit {
     }
 
     /// Protects the login on an idle connection until the permit is dropped. `None` if half of the
-    /// places are protected already.
+    /// connections are protected already.
     pub(crate) fn protect_login(&self) -> Option<OwnedSemaphorePermit> {
         self.connections.unprotected.clone().try_acquire_owned().ok()
     }

@@ -1,5 +1,5 @@
-//! The sender of a request to a target, and what it gets besides the response: interim responses
-//! and logins.
+//! The sender of a request to a target. It also receives interim responses, and owns authenticated
+//! connections.
 
 use std::net::IpAddr;
 
@@ -48,7 +48,7 @@ impl<'a> Caller<'a> {
         (self.is_client && logins.has(target)).then(|| logins.owner(self.address))
     }
 
-    /// The place of the upstream's endpoint at which the client is logged in for its whole
+    /// The index of the upstream's endpoint at which the client is logged in for its whole
     /// connection.
     pub(super) fn login_endpoint(&self, upstream: &CompiledUpstream) -> Option<usize> {
         let logins = &self.connection.logins;

@@ -16,8 +16,8 @@ use arc_swap::ArcSwap;
 use crossbeam_queue::ArrayQueue;
 use tokio::sync::Notify;
 
-/// The most results waiting in each direction. Further results are dropped; the next check replaces
-/// them.
+/// The maximum number of results waiting in each direction. Further results are dropped; the next
+/// check replaces them.
 const WAITING_MAX: usize = 16_384;
 
 /// The result of health checks of one target.

@@ -95,8 +95,8 @@ impl Client {
         Ok(response.map(ResponseBody::stream))
     }
 
-    /// Sends a request to an upstream, which counts as one of its requests in flight until the end
-    /// of the response. `note` gets the target and its time.
+    /// Sends a request to an upstream. The request counts as in flight until its response ends.
+    /// `note` gets the target and its time.
     pub(crate) async fn request(
         self: &Rc<Self>,
         upstream: &CompiledUpstream,

@@ -133,7 +133,7 @@ impl CompiledUpstream {
         })
     }
 
-    /// True if the upstream uses one of these client certificates.
+    /// True if the upstream uses any of these client certificates.
     pub(crate) fn uses_certificate(&self, certificates: &BTreeSet<Name>) -> bool {
         let certificate = self.spec.tls.as_ref().and_then(|tls| tls.certificate.as_ref());
         certificate.is_some_and(|certificate| certificates.contains(certificate))
@@ -148,7 +148,7 @@ impl CompiledUpstream {
 #[cfg(test)]
 mod tests;
 
-/// What upstreams are compiled with besides their config.
+/// The inputs for compiling an upstream, besides its config.
 #[derive(Clone)]
 pub(crate) struct CompileContext {
     /// The resolved DNS names.

@@ -76,7 +76,7 @@ pub(crate) enum ConnectError {
     ExpectsTls,
 }
 
-/// What the operator can do about a certificate that is not accepted.
+/// Returns advice for the operator about a rejected certificate.
 fn hint(error: &CertificateError) -> &'static str {
     match error {
         CertificateError::UnknownIssuer | CertificateError::Other(_) => {

@@ -79,7 +79,7 @@ impl<T: Default> ByWorker<T> {
         &all[worker % all.len()]
     }
 
-    /// Reads the figures of each worker.
+    /// Reads the statistics of each worker.
     pub(crate) fn each(&self, read: impl FnMut(&T)) {
         self.0.get().into_iter().flatten().for_each(read);
     }

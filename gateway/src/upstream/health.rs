@@ -47,7 +47,7 @@ pub(crate) fn may_eject(upstream: &CompiledUpstream) -> bool {
 
 /// Records a successful request.
 pub(crate) fn record_success(target: &TargetState, rule: &Passive) {
-    // Reads before it writes: cores can share a cache line only while nobody writes to it.
+    // Reads before it writes: cores can share a cache line only while no core writes to it.
     if target.failures.load(Relaxed) != 0 {
         target.failures.store(0, Relaxed);
     }

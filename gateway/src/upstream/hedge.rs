@@ -2,9 +2,9 @@
 //! response wins. The other attempts are dropped, which closes their HTTP/1.1 connections or resets
 //! their HTTP/2 streams.
 //!
-//! A hedge is an early retry. It uses one of the request's retries and a part of the retry budget,
-//! and only requests that may be sent twice are hedged. Dropped attempts count neither as successes
-//! nor as failures of their targets.
+//! A hedge is an early retry. It counts towards the request's retries and the retry budget, and
+//! only requests that may be sent twice are hedged. Dropped attempts count neither as successes nor
+//! as failures of their targets.
 
 use std::{
     future::poll_fn,
@@ -191,8 +191,8 @@ impl<'r, 'a> Race<'r, 'a> {
         HedgeOutcome::Sent
     }
 
-    /// Decides what an ended attempt means: returns the result of the whole request, or `None` if
-    /// other attempts may still succeed.
+    /// Evaluates a finished attempt. Returns the result of the whole request, or `None` if other
+    /// attempts may still succeed.
     fn judge(
         &mut self,
         mut running: RunningAttempt<'r, 'a>,

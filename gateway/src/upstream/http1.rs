@@ -33,7 +33,7 @@ use crate::{
     },
 };
 
-/// The most interim responses to one request (RFC 9110, section 15.2).
+/// The maximum number of interim responses to one request (RFC 9110, section 15.2).
 const INTERIM_MAX: u8 = 16;
 /// How much earlier than its target the gateway closes an idle connection.
 const KEEP_ALIVE_MARGIN_MS: u64 = 1_000;
@@ -149,7 +149,7 @@ pub(crate) struct Exchange {
     interim_bytes: usize,
     /// True if any byte of the request was sent.
     sent: bool,
-    /// False if the request was cut off, so that the connection can't be used again.
+    /// False if the request was aborted, so that the connection can't be reused.
     is_reusable: bool,
     /// Since when the target accepts no data ([`timer::now_ms`]); 0 while it does.
     blocked_since_ms: u64,

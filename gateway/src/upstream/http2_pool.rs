@@ -26,7 +26,8 @@ use crate::{
 
 /// The assumed number of concurrent streams that a target permits, until it has announced one.
 const STREAMS_ASSUMED: usize = 128;
-/// The most connections to one target that a worker opens. Above that, requests wait for a stream.
+/// The maximum number of connections to one target that a worker opens. Above that, requests wait
+/// for a stream.
 const CONNECTIONS_MAX: usize = 64;
 
 /// An HTTP/2 connection to a target.

@@ -19,9 +19,9 @@ use crate::{
     upstream::{Client, compiled::CompiledUpstream},
 };
 
-/// The largest body that is mirrored, in bytes.
+/// The maximum size of a body that is mirrored, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// The most mirrored requests that a worker has in flight.
+/// The maximum number of mirrored requests that a worker has in flight.
 const IN_FLIGHT_MAX: usize = 256;
 
 /// The number of mirrored requests that a worker has in flight.

@@ -1,8 +1,8 @@
 //! Resolves the DNS names of targets, and reports changes.
 //!
 //! A separate thread sends the DNS queries ([`lookup`]); workers never wait for them. Compiling an
-//! upstream starts to watch its names, and the upstream is compiled again when one of them resolves
-//! to other addresses.
+//! upstream starts to watch its names, and the upstream is compiled again when a name resolves to
+//! other addresses.
 
 mod lookup;
 pub(crate) mod resolver;

@@ -31,7 +31,8 @@ const YIELD_INTERVAL: u32 = 16;
 /// wait and can't use it. A client that is logging in sends its next message within this time.
 const LOGIN_IDLE_MS: u64 = 1_000;
 
-/// The most idle connections to one target that are reserved for the same client connection.
+/// The maximum number of idle connections to one target that are reserved for the same client
+/// connection.
 const IDLE_BY_CLIENT_MAX: usize = 8;
 
 /// A connection to a target that one request can use.
@@ -207,7 +208,7 @@ impl Pool {
         is_open
     }
 
-    /// True if an idle connection is too old or useless, or if its place is needed.
+    /// True if an idle connection is too old or useless, or if its permit is needed.
     fn should_close(&self, idle: &Idle, now_ms: u64) -> bool {
         self.is_old(idle, now_ms)
             || match &idle.connection.reservation {

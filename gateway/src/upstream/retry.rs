@@ -103,7 +103,7 @@ pub(crate) enum FailureKind {
     InvalidResponse,
     /// The client disconnected or sent an invalid body.
     Client,
-    /// The upstream has reached one of its `limits`.
+    /// The upstream has reached a limit in `limits`.
     Overflow,
 }
 

@@ -141,7 +141,7 @@ async fn the_policy_to_which_a_credential_belongs_decides_alone() {
         ),
         // Kong/kong#2222: a later policy replaced the caller of an earlier one.
         (vec![("authorization", &*staff), ("x-api-key", &*key)], (200, acme.clone())),
-        // The target would trust a token that nobody has checked.
+        // The target would trust an unverified token.
         (vec![("authorization", &*forged), ("x-api-key", &*key)], (200, acme)),
         (vec![("authorization", &*staff), ("x-api-key", "wrong")], refused.clone()),
         (vec![("authorization", &*stranger)], refused.clone()),

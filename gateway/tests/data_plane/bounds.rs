@@ -71,7 +71,7 @@ async fn the_total_timeout_includes_the_response_body() {
     let mut target = request(&listener).await;
     assert_eq!(client.response().await.status, 504);
     assert_eq!(target.rest().await, "", "it is told that nobody waits any more");
-    // A body that never ends is cut off, although data keeps coming.
+    // A body that never ends is aborted, although data keeps coming.
     client.write(GET).await;
     let mut target = request(&listener).await;
     target.write("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").await;
@@ -222,7 +222,7 @@ async fn waiting_in_vain_for_a_connection_does_not_count_against_the_target() {
     assert_eq!(gateway.metric("phalanx_upstream_overflows_total{upstream=\"u\"}"), Some(2.0));
 }
 
-/// What the targets see: open connections, and requests that they have not answered yet.
+/// The open connections and pending requests of the targets.
 #[derive(Debug, Default)]
 struct TargetStatistics {
     open: AtomicUsize,

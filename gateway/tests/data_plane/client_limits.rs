@@ -14,7 +14,7 @@ use tokio::{
 };
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
-/// The pause between two bytes of a slow client.
+/// The delay between two bytes of a slow client.
 const DRIP: Duration = Duration::from_millis(5);
 
 async fn start_gateway(change: impl FnOnce(&mut Settings)) -> TestGateway {

@@ -1,5 +1,5 @@
-//! Unusual ends of requests: bodies that nobody reads, early responses, half-closed connections,
-//! and messages that contradict themselves.
+//! Unusual ends of requests: unread bodies, early responses, half-closed connections, and messages
+//! that contradict themselves.
 
 use crate::support::{
     Client, Origin, TestGateway,
@@ -288,7 +288,7 @@ async fn a_final_response_instead_of_100_closes_the_connection() {
     client.write(head).await;
     let response = client.response().await;
     assert_eq!((response.body.as_str(), header(&response.head, "connection")), ("mine", Some("close")));
-    // What the client sends now could be the body or the next request. It must not be treated as
+    // The client's next bytes could be the body or the next request. They must not be treated as
     // either.
     let _ = client.0.get_mut().write_all(GET.as_bytes()).await;
     assert_eq!(client.rest().await, "");

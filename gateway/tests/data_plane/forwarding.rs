@@ -1,5 +1,5 @@
-//! Requests and responses that common programs send, and that must arrive: upgrades with a body, old
-//! versions of HTTP, harmless mistakes of targets, and clients that end early.
+//! Requests and responses that common programs send, and that must arrive: upgrades with a body,
+//! old versions of HTTP, harmless errors of targets, and clients that end early.
 
 use model::Kind;
 use serde_json::json;

@@ -24,9 +24,9 @@ use tokio::io::{AsyncRead, AsyncWriteExt};
 enum Must {
     /// The response on this stream has status 200.
     ReceivedResponse(u32),
-    /// A stream or the connection ends with one of these errors.
+    /// A stream or the connection ends with any of these errors.
     EndStream(&'static [u32]),
-    /// The connection ends with one of these errors.
+    /// The connection ends with any of these errors.
     EndConnection(&'static [u32]),
 }
 

@@ -118,7 +118,7 @@ const HEADERS: [Case; 16] = [
     ("9110 9.3.8 TRACE", b"TRACE / HTTP/1.1\r\nHost: a\r\n\r\n", Pass("TRACE / HTTP/1.1", "")),
 ];
 
-/// What follows a request line and a `Host` header.
+/// The bytes after a request line and a `Host` header.
 const LENGTHS: [Case; 31] = [
     ("6.2 a length", b"Content-Length: 3\r\n\r\nabc", Pass("POST / HTTP/1.1", "abc")),
     ("6.2 a length of 0", b"Content-Length: 0\r\n\r\n", Pass("POST / HTTP/1.1", "")),
@@ -165,7 +165,7 @@ const LENGTHS: [Case; 31] = [
     ("7 in any case", b"tRANSFER-eNCODING: ChunkeD\r\n\r\n1\r\na\r\n0\r\n\r\n", Pass("POST / HTTP/1.1", "a")),
 ];
 
-/// What follows a head with `Transfer-Encoding: chunked`.
+/// The bytes after a head with `Transfer-Encoding: chunked`.
 const CHUNKS: [Case; 33] = [
     ("7.1 one", b"3\r\nabc\r\n0\r\n\r\n", Pass("POST / HTTP/1.1", "abc")),
     ("7.1 several", b"1\r\na\r\n2\r\nbc\r\n0\r\n\r\n", Pass("POST / HTTP/1.1", "abc")),

@@ -56,14 +56,14 @@ fn parameter(text: &str, name: &str) -> Option<String> {
     Some(String::from_utf8(decoded).unwrap())
 }
 
-/// What the provider says about people, and how it behaves.
+/// The provider's claims about users, and its behaviour.
 #[derive(Default)]
 pub(crate) struct Behaviour {
     pub(crate) claims: Value,
     /// The status and the error for requests of tokens.
     error: Option<(u16, &'static str)>,
     expires_in: Option<u64>,
-    /// True if only the endpoint for user information tells the email address.
+    /// True if only the userinfo endpoint returns the email address.
     has_short_tokens: bool,
     /// True if clients must send their secret in the form.
     needs_secret_in_form: bool,

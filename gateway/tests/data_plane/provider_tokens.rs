@@ -17,7 +17,7 @@ use crate::{
     support::{Origin, header, ok, settings, start, tcp::put},
 };
 
-/// What is special about a provider.
+/// The token format of a provider.
 struct Form {
     name: &'static str,
     /// The path in the issuer.
@@ -30,7 +30,7 @@ struct Form {
     policy: Value,
     /// An `authorize` rule that the token must match.
     rule: Value,
-    /// What a revocation says to refuse the token.
+    /// The revocation that matches the token.
     revoked: Value,
 }
 

@@ -171,7 +171,7 @@ async fn unexpected_bodies_are_discarded() {
 
 #[tokio::test]
 async fn late_data_of_a_target_is_discarded() {
-    // A 204 response that announces a body. If that arrived late, it could be mistaken for the
+    // A 204 response that announces a body. If that arrived late, it could be errorn for the
     // response to the next request.
     for framing in ["Content-Length: 6", "Transfer-Encoding: chunked"] {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

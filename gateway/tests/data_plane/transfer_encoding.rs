@@ -15,15 +15,15 @@ use tokio::{
 const NAME: &str = "Transfer-Encoding";
 
 /// Returns the header line in every form that a parser might accept: each byte inserted at each of
-/// several places, once, twice, and at pairs of places. Then other names, values, cases and line
-/// ends.
+/// several positions, once, twice, and at pairs of positions. Then other names, values, cases and
+/// line ends.
 fn disguises() -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for byte in 0..=255_u8 {
         let one: &[u8] = &[byte];
         for places in 1..32_u8 {
-            // Only pairs of places and all places at once. More combinations make no difference for
-            // parsers.
+            // Only pairs of positions and all positions at once. More combinations make no
+            // difference for parsers.
             if places.count_ones() > 2 && places != 31 {
                 continue;
             }

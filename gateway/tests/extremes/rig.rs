@@ -41,7 +41,7 @@ use crate::fields::{Field, NAME};
 
 const PEPPER: [u8; 32] = [7; 32];
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
-/// Some configs delay requests for hours. The test goes on without their responses.
+/// Some configs delay requests for hours. The test continues without their responses.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The panics of all threads.
@@ -179,7 +179,8 @@ fn sign(key: &[u8], text: &str) -> hmac::Tag {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes())
 }
 
-/// Returns a config with the shared objects of the file, and with those that documents can't have.
+/// Returns a config with the shared objects of the file, and with the objects that documents can't
+/// have.
 fn shared_objects(file: &Value, key: &str) -> Config {
     let mut config = Config::default();
     let mut change = Document::read(&file["shared"].to_string()).unwrap().change(&config, false);

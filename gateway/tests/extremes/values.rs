@@ -51,7 +51,8 @@ fn texts(ordinary: &str) -> Vec<Vec<Value>> {
     vec![vec![json!(""), json!(longer[0]), json!(longer[1])], nested.to_vec(), repeated]
 }
 
-/// Returns an empty list or map, one with the maximum length of the schema, and one that fills its object.
+/// Returns three lists or maps: empty, with the schema's maximum length, and as large as an object
+/// allows.
 fn collections(schema: &Value, ordinary: &Value) -> Vec<Value> {
     let entry = ordinary.as_object().and_then(|entries| entries.iter().next());
     let entry_bytes = match entry {

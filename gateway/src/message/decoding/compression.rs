@@ -16,16 +16,16 @@ use crate::base::timer::cpu_time;
 
 /// Results up to this size are kept at once. Larger ones are measured first, and decompressed again.
 const UNMEASURED_BYTES_MAX: usize = 128 << 10;
-/// The largest window of zstd, as a power of two (RFC 9659).
+/// The maximum window size of zstd, as a power of two (RFC 9659).
 const ZSTD_WINDOW_BITS: u32 = 23;
-/// The most bytes that [`Decompression::step`] reads. A few bytes can make a decoder build large
-/// tables.
+/// The maximum number of bytes that [`Decompression::step`] reads. A few bytes can make a decoder
+/// build large tables.
 const STEP_INPUT_BYTES: usize = 256;
-/// The most bytes that a step takes from the decoder. The decoder itself can do more in a step:
-/// Brotli fills its whole window, and zstd decodes a block of 128 KiB.
+/// The maximum number of bytes that a step takes from the decoder. The decoder itself can do more
+/// in a step: Brotli fills its whole window, and zstd decodes a block of 128 KiB.
 const STEP_OUTPUT_BYTES: usize = 8 << 10;
-/// The most CPU time of [`decompress`], for each MiB that it may return. Usual bodies need 5 to 20 ms.
-/// The work of a decoder can't be estimated from its input or output.
+/// The maximum CPU time of [`decompress`], for each MiB that it may return. Usual bodies need 5 to
+/// 20 ms. The work of a decoder can't be estimated from its input or output.
 const TIME_PER_MIB: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 pub(crate) const BYTES: usize = 8 * 1024;
 /// Larger buffers are not returned to the pool.
 const KEPT_BYTES_MAX: usize = 4 * BYTES;
-/// The most buffers in each pool of a thread.
+/// The maximum number of buffers in each pool of a thread.
 const KEPT_MAX: usize = 64;
 
 thread_local! {

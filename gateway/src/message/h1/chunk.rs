@@ -1,9 +1,10 @@
 //! Parses the framing of a chunked body byte by byte, up to the end of the last chunk's line (RFC
 //! 9112, section 7.1).
 
-/// The most bytes of chunk extensions in one message.
+/// The maximum number of bytes of chunk extensions in one message.
 pub(crate) const EXTENSION_BYTES_MAX: usize = 1024;
-/// The most digits of a chunk size. Real sizes have far fewer, and this many can't overflow.
+/// The maximum number of digits of a chunk size. Real sizes have far fewer, and this many can't
+/// overflow.
 const SIZE_DIGITS_MAX: u8 = 15;
 
 /// The state of the parser within a chunk's line or the end of its data.

@@ -4,7 +4,7 @@ use std::{cell::RefCell, time::SystemTime};
 
 use crate::base::timer;
 
-/// How long a formatted date is used (RFC 9110, section 6.6.1, allows an approximation).
+/// How long a formatted date is cached (RFC 9110, section 6.6.1, allows an approximation).
 const FRESH_MS: u64 = 500;
 
 struct FormattedDate {

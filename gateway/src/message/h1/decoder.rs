@@ -10,7 +10,7 @@ use super::{
     lines::Lines,
 };
 
-/// The most trailer lines.
+/// The maximum number of trailer lines.
 const TRAILERS_MAX: usize = 100;
 
 /// A decoder for the body of a message.

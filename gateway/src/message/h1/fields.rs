@@ -7,7 +7,8 @@ use memchr::memchr;
 use super::{Fault, lines::Lines};
 use crate::message::header_map::{self, AppendLine};
 
-/// The most digits of `Content-Length`. Real lengths have far fewer, and this many can't overflow.
+/// The maximum number of digits of `Content-Length`. Real lengths have far fewer, and this many
+/// can't overflow.
 const LENGTH_DIGITS_MAX: usize = 18;
 
 /// The headers that control the message itself: its framing and its connection.

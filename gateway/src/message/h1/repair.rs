@@ -1,8 +1,8 @@
-//! Repairs the heads of responses with mistakes that are common and harmless.
+//! Repairs the heads of responses with errors that are common and harmless.
 //!
 //! Old servers, devices and scripts send such responses. The gateway writes each head again, so its
-//! clients can't read the response differently. Requests are never repaired, because a mistake can hide
-//! a second request.
+//! clients can't read the response differently. Requests are never repaired, because an error can
+//! hide a second request.
 
 use memchr::{memchr, memchr2, memmem};
 

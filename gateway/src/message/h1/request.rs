@@ -7,10 +7,10 @@ use memchr::{memchr, memrchr};
 use super::{Fault, decoder::Decoder, fields, lines::Lines};
 use crate::base::limits::Limits;
 
-/// The most empty lines before a request line. Some clients send them by mistake (RFC 9112, section
-/// 2.2).
+/// The maximum number of empty lines before a request line. Some buggy clients send them (RFC 9112,
+/// section 2.2).
 const EMPTY_LINES_MAX: u8 = 4;
-/// The longest method. Registered methods have up to 17 bytes.
+/// The maximum length of a method. Registered methods have up to 17 bytes.
 const METHOD_BYTES_MAX: usize = 64;
 /// The number of header lines that the gateway may add before it forwards a request.
 const ADDED_LINES: usize = 6;

@@ -5,7 +5,7 @@ use http::{Method, Response, StatusCode, Version, response::Parts};
 
 use super::{Fault, decoder::Decoder, fields, lines::Lines, repair};
 
-/// The most header lines of a response.
+/// The maximum number of header lines of a response.
 pub(crate) const HEADERS_MAX: usize = 200;
 /// The number of header lines that the gateway may add before it forwards a response.
 const ADDED_LINES: usize = 4;

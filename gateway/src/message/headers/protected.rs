@@ -1,5 +1,5 @@
-//! Protected headers: they tell who the client is or where it comes from. Only trusted peers may
-//! send them, because other clients could use them to pretend to be someone else.
+//! Protected headers: they state the client's identity or address. Only trusted peers may send
+//! them, because other clients could use them to pretend to be someone else.
 
 use super::spelling::{begins_like, has_punctuation, resembles_hyphen};
 
@@ -27,12 +27,11 @@ const PROTECTED_PREFIXES: [&str; 20] = [
     "x-ssl-client",
     "x-tls-client",
 ];
-/// Protected headers that tell who the client is, or which path it may access, and that no prefix
-/// covers.
+/// Protected headers for the client's identity or permitted path that no prefix covers.
 const OF_IDENTITY: [&str; 4] = ["client-cert", "client-cert-chain", "x-original-url", "x-rewrite-url"];
 /// Protected headers in which a proxy reports the client's address and connection. All other
-/// protected headers tell who the client is, or which path it may access, for example
-/// `X-Forwarded-User` and `X-Original-Url`.
+/// protected headers state the client's identity or permitted path, for example `X-Forwarded-User`
+/// and `X-Original-Url`.
 const OF_CLIENT_CONNECTION: [&str; 26] = [
     "forwarded",
     "true-client-ip",
@@ -95,7 +94,7 @@ pub(super) fn is_protected(name: &str) -> bool {
         || PROTECTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// True for a protected header that tells who the client is.
+/// True for a protected header that states the client's identity.
 pub(super) fn is_of_identity(name: &str) -> bool {
     is_protected(name) && !OF_CLIENT_CONNECTION.contains(&name)
 }
@@ -103,7 +102,8 @@ pub(super) fn is_of_identity(name: &str) -> bool {
 /// True if the peer must not send this header. Names are in lower case, as `http` keeps them.
 pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
     if !has_punctuation(name) {
-        // All protected names begin with one of these letters. Most headers need no further check.
+        // All protected names begin with a letter from this list. Most headers need no further
+        // check.
         return matches!(name.as_bytes().first(), Some(b'x' | b'f' | b't' | b'c' | b'r' | b's'))
             && is_protected(name)
             && !if OF_CLIENT_CONNECTION.contains(&name) { trust.addresses } else { trust.identity };

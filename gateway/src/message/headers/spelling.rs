@@ -26,7 +26,8 @@ pub(crate) fn begins_like(name: &str, prefix: &str) -> bool {
     name.get(..prefix.len()).is_some_and(|beginning| is_same_for_some(beginning, prefix))
 }
 
-/// Returns the headers that are not among `names`, but that some servers take for one of them.
+/// Returns the headers that are not among `names`, but that some servers confuse with a listed
+/// name.
 pub(crate) fn other_spellings<'h>(
     headers: &'h HeaderMap,
     names: &'h [HeaderName],

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use super::{BadPath, decode_hex, is_forbidden, is_overlong, is_unreserved, merge_slashes, push_escape};
 
-/// The most readings of a path. Each one costs a look-up of its route.
+/// The maximum number of readings of a path. Each one costs a look-up of its route.
 const READINGS_MAX: usize = 32;
 
 /// Characters that a path may contain with or without an escape, and that are not unreserved (RFC

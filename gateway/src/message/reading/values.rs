@@ -146,7 +146,8 @@ fn respelled(path: &str, named: &[&str]) -> Option<String> {
     (other != path).then_some(other)
 }
 
-/// Returns the decoded values of a path variable: as it is, without `;` parameters, and decoded twice.
+/// Returns the decoded values of a path variable: unchanged, without `;` parameters, and decoded
+/// twice.
 pub(super) fn variable(encoded: &str) -> Values<'_> {
     let mut values = Values::new(Some(path::decode_segment(encoded)));
     let plain = path::without_parameters(encoded);

@@ -10,7 +10,7 @@ use traffic::otlp::TraceId;
 use super::{Entry, StepLine};
 use crate::{base::timer, message::reason::Reason, observe::Outcome};
 
-/// The longest method in a line, in bytes; the rest is cut off.
+/// The maximum length of a method in a log record, in bytes. Longer ones are truncated.
 const METHOD_BYTES_MAX: usize = 32;
 
 macro_rules! fields {

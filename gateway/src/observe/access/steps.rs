@@ -1,4 +1,4 @@
-//! What the access log and traces say about the steps of a composition.
+//! The steps of a composition in the access log and in traces.
 
 use std::{borrow::Cow, time::Instant};
 
@@ -10,10 +10,10 @@ use traffic::otlp::SpanId;
 
 use super::{Entry, Note};
 
-/// The most requests of a step that have spans of their own.
+/// The maximum number of requests of a step that have spans of their own.
 const SPANS_MAX: usize = 20;
 
-/// What a step of a composition did.
+/// The log record of one step of a composition.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct StepLine {
     pub(crate) step: Box<str>,
@@ -37,7 +37,7 @@ pub(crate) struct StepLine {
     pub(crate) trace: Option<StepTrace>,
 }
 
-/// What only the span of a step says.
+/// The fields of a step that only its span has.
 #[derive(Debug, Clone)]
 pub(crate) struct StepTrace {
     pub(crate) began: Instant,
@@ -70,7 +70,7 @@ pub(super) struct RequestEnd {
 }
 
 impl Note {
-    /// Records what the steps of a composition did.
+    /// Records the steps of a composition.
     pub(crate) fn steps(&mut self, steps: Vec<StepLine>) {
         if let Some(entry) = &mut self.0 {
             entry.steps = steps;

@@ -8,16 +8,15 @@ use super::{
     line::{Field, Fields, Item, Line},
 };
 
-/// The most bytes of a message that every common receiver takes.
+/// The maximum number of bytes of a message that every common receiver takes.
 const BYTES_MAX: usize = 8_192;
 /// The texts in a message that would be too long are cut at these sizes, until it fits.
 const SHORT_TEXT_BYTES: [usize; 2] = [512, 32];
-/// The longest name of a host (RFC 5424, section 6).
+/// The maximum length of a host name (RFC 5424, section 6).
 const HOST_BYTES_MAX: usize = 255;
 /// The room for the length of a message and its space. Most lengths have three digits.
 const LENGTH_BYTES: usize = 4;
-/// The beginnings of messages with the facility `local0`, which is for programs without one of their
-/// own, and with these severities.
+/// Message prefixes for these severities, with the facility `local0` (for local use).
 const ERROR: &str = "<131>1 ";
 const NOTICE: &str = "<133>1 ";
 const INFO: &str = "<134>1 ";

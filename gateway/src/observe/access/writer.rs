@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use super::{AccessLog, Destination, Lines};
 use crate::{message::error::Error, observe::metrics::Metrics};
 
-/// The most buffers that wait for the writer, of all workers together: about 4 MiB.
+/// The maximum number of buffers that wait for the writer, of all workers together: about 4 MiB.
 const WAITING_MAX: usize = 64;
 
 /// The file of the access log.

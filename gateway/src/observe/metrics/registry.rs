@@ -29,7 +29,7 @@ impl Registry {
     /// Adds the metrics of a collector.
     ///
     /// # Errors
-    /// Fails if the registry already has a metric with one of their names.
+    /// Fails if the registry already has a metric with the same name.
     pub fn register(&self, collector: Box<dyn Collector>) -> Result<(), prometheus::Error> {
         let descs: Vec<Desc> = collector.desc().into_iter().cloned().collect();
         self.collectors.register(collector)?;

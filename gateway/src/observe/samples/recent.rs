@@ -1,4 +1,4 @@
-//! Copies of recent requests, by which `gwctl plan` shows what a change of routes would do.
+//! Copies of recent requests, with which `gwctl plan` shows the effect of a route change.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -15,15 +15,15 @@ use crate::message::{
     matcher::{Arrival, Head, form_decoded},
 };
 
-/// The most requests that a node keeps.
+/// The maximum number of requests that a node keeps.
 const REQUESTS_MAX: usize = 1_000;
-/// The most requests with the same route, method, host and shape of the path.
+/// The maximum number of requests with the same route, method, host and shape of the path.
 const SIMILAR_MAX: usize = 8;
 /// Larger requests are not kept.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// The memory that a header needs besides its name and value.
 const HEADER_BYTES: usize = 64;
-/// How long a request is recent.
+/// How long a request counts as recent, in seconds.
 const RECENT_S: u64 = 24 * 3_600;
 
 /// The parts of a request on which its route depends. Credentials have empty values.

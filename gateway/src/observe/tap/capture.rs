@@ -43,7 +43,7 @@ impl Capture {
         Self { request_headers: headers.clone(), response_headers: HeaderMap::new(), bodies }
     }
 
-    /// Returns the place for the body of the request.
+    /// Returns the buffer for the body of the request.
     pub(crate) fn request_body(&self) -> Option<&Rc<BodyCopy>> {
         self.bodies.as_ref().map(|[request, _]| request)
     }

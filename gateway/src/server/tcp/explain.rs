@@ -10,11 +10,11 @@ use crate::plan::{
     tcp::{self, CompiledTcpRoute},
 };
 
-/// The most candidates in a response.
+/// The maximum number of candidates in a response.
 const CANDIDATES_MAX: usize = 100;
 
 impl Plan {
-    /// Explains what happens to a connection. It checks every TCP route, so it is too slow for
+    /// Explains how a connection is routed. It checks every TCP route, so it is too slow for
     /// traffic.
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
         let listener = request.listener.as_deref().unwrap_or(PROXY_TLS);

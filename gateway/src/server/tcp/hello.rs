@@ -6,13 +6,13 @@ use std::io;
 use rustls::server::{Accepted, Acceptor};
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
-/// The largest ClientHello with its record headers. No known client sends that much.
+/// The maximum size of a ClientHello with its record headers. No known client sends that much.
 const BYTES_MAX: usize = 64 * 1024;
 /// The size of a record header (RFC 8446, section 5.1).
 const HEADER_BYTES: usize = 5;
 /// The type of a record with a handshake message.
 const HANDSHAKE: u8 = 22;
-/// The most bytes of one read.
+/// The maximum number of bytes of one read.
 const READ_BYTES: usize = 2048;
 
 /// Reads exactly one ClientHello, which may be split into any number of records and packets.
@@ -91,7 +91,7 @@ impl Reader {
     }
 
     /// Reads the ClientHello from this stream. After an error or a timeout, [`Self::into_bytes`]
-    /// still returns what was read.
+    /// still returns the bytes that were read.
     pub(crate) async fn read(&mut self, stream: &mut TcpStream) -> Result<Accepted, HelloError> {
         let mut buffer = [0; READ_BYTES];
         loop {

@@ -20,7 +20,7 @@ use crate::{base::timer, proxy::services::Services};
 /// The size of the read buffer. The worker has one for all connections, so a connection needs
 /// memory only for data that the receiver has not accepted yet.
 const BUFFER_BYTES: usize = 32 * 1024;
-/// The most reads from one side before other tasks may run.
+/// The maximum number of reads from one side before other tasks may run.
 const ROUNDS_MAX: usize = 16;
 /// After one side has closed its direction, the other side may be silent for this long, unless the
 /// idle timeout is shorter. Many programs close a connection by closing only their own direction.

@@ -1,5 +1,4 @@
-//! Session affinity: what a request says about the target that should get it, by a hash key or a
-//! sticky cookie.
+//! Session affinity: selects the target for a request by a hash key or a sticky cookie.
 
 use std::{fmt, net::IpAddr};
 

@@ -67,7 +67,7 @@ impl WeightedChoice {
     }
 
     /// Returns two random items. If all weights are equal, they differ. Otherwise they may be the
-    /// same, because an item with a small weight would be one of the two too often.
+    /// same, because an item with a small weight would otherwise be drawn too often.
     pub(crate) fn two_at_random(&self) -> (usize, usize) {
         let first = self.at_random();
         if !self.is_even() || self.count < 2 {

@@ -1,5 +1,5 @@
-//! Builds the endpoints of an upstream from its targets: one for each address, including those that
-//! DNS names resolve to.
+//! Builds the endpoints of an upstream from its targets: one for each address, with DNS names
+//! resolved.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::upstream::{
     state::TargetState,
 };
 
-/// The most endpoints of an upstream. Further addresses are ignored.
+/// The maximum number of endpoints of an upstream. Further addresses are ignored.
 const ENDPOINTS_MAX: usize = 10_000;
 
 /// The endpoints of an upstream, and the DNS names that they depend on.

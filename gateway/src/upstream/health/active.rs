@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_millis(50);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the list of targets is updated, in milliseconds.
 const LIST_INTERVAL_MS: u64 = 500;
-/// The most checks that run at the same time.
+/// The maximum number of checks that run at the same time.
 const RUNNING_MAX: usize = 256;
 
 /// The targets with health checks.

@@ -2,9 +2,8 @@
 //! other nodes.
 //!
 //! A good result of another node is trusted. A change of the health always takes a check by this
-//! node, but the result of another node counts as all but one of the checks in a row that a change
-//! needs. So a node that alone has lost the connection to a target can't make it unavailable for
-//! others.
+//! node, but the result of another node replaces the other consecutive checks that a change needs.
+//! So a node that alone has lost the connection to a target can't make it unavailable for others.
 
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use smallvec::SmallVec;
 
 use crate::base::timer;
 
-/// The most other nodes whose results are kept for a target.
+/// The maximum number of other nodes whose results are kept for a target.
 const RESULTS_MAX: usize = 16;
 
 /// A health check result of one node.

@@ -1,5 +1,5 @@
-//! The health checks of one target: when they are due, which node runs them, and what follows from
-//! their results.
+//! The health checks of one target: when they are due, which node runs them, and how their results
+//! change its health.
 
 use std::{
     cell::{Cell, RefCell},

@@ -24,7 +24,7 @@ const USER_AGENT: HeaderValue = HeaderValue::from_static("phalanx-health-check")
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 const GRPC_PATH: &str = "/grpc.health.v1.Health/Check";
-/// The largest body of a gRPC response that is read.
+/// The maximum size of a body of a gRPC response that is read.
 const GRPC_BYTES_MAX: usize = 4_096;
 
 /// Why a health check has failed.

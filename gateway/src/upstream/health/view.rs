@@ -13,7 +13,7 @@ use crate::{
     upstream::{compiled::CompiledUpstream, endpoint::Endpoint},
 };
 
-/// The most targets in one response. Unavailable targets come first.
+/// The maximum number of targets in one response. Unavailable targets come first.
 const TARGETS_MAX: usize = 1_000;
 
 /// Describes the health of these endpoints. `only` limits the result to one upstream.

@@ -19,7 +19,7 @@ const LONGEST_LOG2: u32 = 26;
 const BUCKETS: usize = ((LONGEST_LOG2 - PARTS_LOG2 + 1) as usize) * PARTS;
 /// The interval at which all counts are halved, in milliseconds.
 const HALF_LIFE_MS: u64 = 10_000;
-/// How long a computed percentile is used again, in milliseconds.
+/// How long a computed percentile is cached, in milliseconds.
 const CACHE_MS: u64 = 100;
 const LOW: u64 = u32::MAX as u64;
 

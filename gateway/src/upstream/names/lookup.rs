@@ -17,9 +17,10 @@ use crate::{base::random, message::error::Error, observe::metrics::Registry};
 
 /// The limits for the time until a name is resolved again, whatever its TTL is.
 const TTL_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
-/// The pause after the first failure. It doubles with each further failure, up to the second value.
+/// The backoff after the first failure. It doubles with each further failure, up to the second
+/// value.
 const FAILURE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// The most concurrent queries.
+/// The maximum number of concurrent queries.
 const QUERIES_MAX: usize = 64;
 
 /// The metrics of DNS queries.
@@ -113,7 +114,7 @@ async fn keep_resolved(resolving: Rc<Resolving>, watched: Weak<WatchedName>) {
     while let Some(name) = watched.upgrade() {
         let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
         let pause = resolved.unwrap_or(FAILURE_PAUSE.1);
-        // Holding the name during the pause would keep it in use.
+        // Holding the name during the backoff would keep it in use.
         drop(name);
         tokio::time::sleep(pause).await;
     }

@@ -19,9 +19,9 @@ use super::{DnsQuery, Resolution, ResolvedAddress, SrvRecord};
 
 /// Files that configure DNS on this system. Changes take effect without a restart.
 const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
-/// The most addresses that are used of one name.
+/// The maximum number of addresses that are used of one name.
 const ADDRESSES_MAX: usize = 1_000;
-/// The most SRV records of a service whose hosts are resolved.
+/// The maximum number of SRV records of a service whose hosts are resolved.
 const HOSTS_MAX: usize = 256;
 
 /// A DNS client that follows changes of the system's configuration.

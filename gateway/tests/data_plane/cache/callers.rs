@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{cached, cached_with, counting, get};
 use crate::support::{Origin, ReceivedRequest, header};
 
-/// What the target sees of a caller.
+/// Returns the caller's identity as the target receives it.
 fn caller(request: &ReceivedRequest) -> String {
     let names = ["authorization", "cookie", "x-consumer", "x-user", "x-api-key", "x-session-id"];
     names.map(|name| header(&request.head, name).unwrap_or("-")).join(" ")

@@ -28,7 +28,7 @@ use crate::{
 
 const HOST: &str = "shop.example";
 
-/// What the target knows of the person who sends a request.
+/// Returns the user's identity as the target receives it.
 fn person(request: &ReceivedRequest) -> String {
     let names = ["x-consumer", "x-auth-user", "x-user", "cookie"];
     let found = names.iter().find_map(|name| header(&request.head, name));

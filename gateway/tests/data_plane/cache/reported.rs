@@ -1,4 +1,4 @@
-//! Mistakes that users have reported about the caches of other gateways and proxies.
+//! Errors that users have reported about the caches of other gateways and proxies.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 

@@ -1,4 +1,4 @@
-//! What a 304, an error or a soft purge does to a stored response.
+//! The effect of a 304, an error or a soft purge on a stored response.
 
 use gateway::{Mark, PurgeKind};
 use serde_json::json;
