@@ -2,11 +2,11 @@
 
 pub(crate) mod client_address;
 pub(crate) mod connection;
+pub(crate) mod connection_auth;
 pub(crate) mod filter;
 pub(crate) mod forged;
 mod half_closed;
 pub(crate) mod incoming;
-pub(crate) mod login;
 pub(crate) mod proxy_protocol;
 pub(crate) mod replay;
 pub(crate) mod streams;

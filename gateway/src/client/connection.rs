@@ -21,7 +21,7 @@ use crate::{
         limits::{Limit, Limits},
         timer,
     },
-    client::{login::Logins, streams::Streams},
+    client::{connection_auth::Logins, streams::Streams},
     message::{
         authority::LastHost,
         h1::{self, interims::Interims},

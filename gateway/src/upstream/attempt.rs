@@ -19,7 +19,7 @@ use super::{
     retry::{self, FailureKind, SavedBody},
     switch::open_websocket,
 };
-use crate::client::login;
+use crate::client::connection_auth;
 use crate::client::replay::Replay;
 use crate::{
     base::{
@@ -218,7 +218,7 @@ async fn send_on_http1(
         }
         Ok(Head { parts, decoder, keep_alive }) => {
             exchange.read_keep_alive(&parts.headers);
-            if login::is_requested(&parts.headers) {
+            if connection_auth::is_requested(&parts.headers) {
                 exchange.reserve_for(caller.begin_login(target.state.id));
             }
             let request = upstream.retry.allows_status(parts.status).then(|| exchange.take_head());

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use http::{HeaderMap, StatusCode, Version, response::Parts};
 
-use crate::client::login::{self, LoginOwner};
+use crate::client::connection_auth::{self, LoginOwner};
 use crate::{
     client::connection::Connection,
     message::{h1::encode, headers},
@@ -41,7 +41,7 @@ impl<'a> Caller<'a> {
     /// The client connection for which a connection to this target must be kept, if the request
     /// logs in or belongs to a client connection that is logged in there.
     pub(super) fn login(&self, target: u64, request: &HeaderMap) -> Option<LoginOwner> {
-        if login::is_sent(request) {
+        if connection_auth::is_sent(request) {
             return Some(self.begin_login(target));
         }
         let logins = &self.connection.logins;

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     base::timer,
-    client::{login, upload::RequestBody},
+    client::{connection_auth, upload::RequestBody},
     observe::access::Note,
     upstream::{NextTarget, compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight},
 };
@@ -44,7 +44,7 @@ pub(super) fn rule_for<'a>(
 ) -> Option<&'a Hedge> {
     let hedge = forwarding.upstream.spec.hedge.as_deref()?;
     let headers = request.headers();
-    let is_bound = choice.is_bound() || headers.contains_key(header::UPGRADE) || login::is_sent(headers);
+    let is_bound = choice.is_bound() || headers.contains_key(header::UPGRADE) || connection_auth::is_sent(headers);
     (forwarding.saved_body.is_some() && !is_bound).then_some(hedge)
 }
 

@@ -25,7 +25,7 @@ use crate::message::h1::{
 };
 use crate::{
     base::timer,
-    client::{login::LoginOwner, upload::RequestBody},
+    client::{connection_auth::LoginOwner, upload::RequestBody},
     message::body::BodyError,
     upstream::{
         breaker::ConnectionPermit,

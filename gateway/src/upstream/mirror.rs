@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::{Timeouts, admit, caller::Caller, figures, forward, retry};
 use crate::{
     base::{random, task},
-    client::{connection::Connection, login, replay::Replay, upload::RequestBody},
+    client::{connection::Connection, connection_auth, replay::Replay, upload::RequestBody},
     observe::access::Note,
     upstream::{Client, compiled::CompiledUpstream},
 };
@@ -73,7 +73,7 @@ impl Copies {
         // A login belongs to one connection to one target, so it is useless in a copy.
         if to.is_empty()
             || request.headers().contains_key(header::UPGRADE)
-            || login::is_sent(request.headers())
+            || connection_auth::is_sent(request.headers())
         {
             return None;
         }

@@ -14,7 +14,7 @@ use super::{
     http2_pool::{Http2Connections, StreamSlot},
     idle_limit::IdleLimit,
 };
-use crate::client::login::LoginOwner;
+use crate::client::connection_auth::LoginOwner;
 use crate::{
     base::{limits::Limits, timer},
     upstream::http1::Http1Connection,
@@ -287,7 +287,7 @@ mod tests {
     use std::{net::IpAddr, time::Duration};
 
     use super::*;
-    use crate::{client::login::Logins, message::h1::io::Io};
+    use crate::{client::connection_auth::Logins, message::h1::io::Io};
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 

@@ -23,7 +23,7 @@ use rustls::{
 use rustls_pki_types::ServerName;
 
 use crate::{
-    client::{connection::Connection, login::LoginOwner},
+    client::{connection::Connection, connection_auth::LoginOwner},
     tls::{
         roots::{provider, read_trusted, system_roots, trusted_by_system},
         verify::{ExpectedName, NoVerification, ServerVerifier},
