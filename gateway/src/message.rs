@@ -17,6 +17,7 @@ pub(crate) mod h1;
 pub(crate) mod header_map;
 pub(crate) mod headers;
 pub(crate) mod host;
+pub(crate) mod html;
 pub(crate) mod http2;
 pub(crate) mod matcher;
 pub mod path;

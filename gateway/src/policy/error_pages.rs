@@ -82,13 +82,6 @@ struct Pages {
     by_class: [Option<Page>; 2],
 }
 
-/// Escapes a text for HTML, also for the value of an attribute.
-pub(super) fn escape_html(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    page::escape(text, page::Format::Html, &mut escaped);
-    escaped
-}
-
 impl PolicyType for ErrorPages {
     const NAME: &'static str = "error-pages";
     const STAGE: Stage = Stage::Edge;

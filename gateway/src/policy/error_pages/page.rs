@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::base::violations::Violations;
+use crate::{base::violations::Violations, message::html};
 
 /// The largest page, in bytes per format.
 const TEXT_BYTES_MAX: usize = 16_384;
@@ -158,27 +158,19 @@ impl Facts<'_> {
 }
 
 /// Escapes a fact. A request id can come from any client if a trusted proxy has accepted it.
-pub(super) fn escape(fact: &str, format: Format, to: &mut String) {
+fn escape(fact: &str, format: Format, to: &mut String) {
+    if matches!(format, Format::Html) {
+        return to.push_str(&html::escape(fact));
+    }
     for character in fact.chars() {
-        let escaped = match (format, character) {
-            (Format::Html, '&') => "&amp;",
-            (Format::Html, '<') => "&lt;",
-            (Format::Html, '>') => "&gt;",
-            (Format::Html, '"') => "&quot;",
-            (Format::Html, '\'') => "&#39;",
-            (Format::Json, '"') => "\\\"",
-            (Format::Json, '\\') => "\\\\",
+        match (format, character) {
+            (Format::Json, '"' | '\\') => to.extend(['\\', character]),
             (Format::Json, control) if control.is_control() => {
                 // Writing to a `String` can't fail.
                 let _ = write!(to, "\\u{:04x}", u32::from(control));
-                continue;
             }
-            (_, other) => {
-                to.push(other);
-                continue;
-            }
-        };
-        to.push_str(escaped);
+            (_, other) => to.push(other),
+        }
     }
 }
 

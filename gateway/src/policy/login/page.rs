@@ -8,10 +8,11 @@ use super::{SessionProblem, session::Session};
 use crate::{
     message::{
         body::ResponseBody,
+        html,
         reason::Reason,
         refusal::{Form, Refusal},
     },
-    policy::{error_pages::escape_html, identity},
+    policy::identity,
 };
 
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
@@ -21,12 +22,12 @@ const PARTS_MAX: usize = 3;
 
 /// Returns a page with a link by which people can log in again.
 fn html(title: &str, text: &str, again: &str) -> Bytes {
-    html_with(title, text, &format!("<p><a href=\"{}\">Log in again</a></p>", escape_html(again)))
+    html_with(title, text, &format!("<p><a href=\"{}\">Log in again</a></p>", html::escape(again)))
 }
 
 /// Returns a page that ends with this markup.
 fn html_with(title: &str, text: &str, markup: &str) -> Bytes {
-    let (title, text) = (escape_html(title), escape_html(text));
+    let (title, text) = (html::escape(title), html::escape(text));
     Bytes::from(format!(
         "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>{title}</title>\n\
@@ -109,7 +110,7 @@ pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
     let text = "This browser has forgotten your session, but the gateway could not store the logout. A copy of your \
                 cookies may still work. Tell the people who run this site.";
     let link = provider
-        .map(|url| format!("<p><a href=\"{}\">Log out at the identity provider</a></p>", escape_html(url)));
+        .map(|url| format!("<p><a href=\"{}\">Log out at the identity provider</a></p>", html::escape(url)));
     let page = html_with("The logout is not complete", text, &link.unwrap_or_default());
     refusal(identity::unavailable(Reason::KeysUnavailable, text), page)
 }
