@@ -32,12 +32,12 @@ use crate::{
             CertificateExpiry, ComposeMetrics, PolicyMetrics, RouteCounts, RouteMetrics, SinkMetrics,
             TcpRouteMetrics, UpstreamMetrics,
         },
-        providers::{self, ProviderMetrics},
     },
     policy::{
         Catalog, InstalledPolicies, StartContext, StateMap,
         provider::{
             Providers,
+            fetcher::{self, ProviderMetrics},
             refresh::{TokenAnswer, TokenRefresh},
         },
     },
@@ -105,7 +105,7 @@ impl Gateway {
         let mut initial = Plan::beginning(catalog, Tickets::new(settings.tls_tickets), context);
         initial.listeners = Some(Arc::new(listeners.collect()));
         let (providers, new_providers) = Providers::new(settings.logouts.clone(), settings.refreshes.clone());
-        initial.around.providers = providers.clone();
+        initial.around.tokens = Some(providers.clone());
         initial.providers = providers;
         initial.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
         initial.limits = Arc::new(settings.limits.clone());
@@ -119,7 +119,7 @@ impl Gateway {
         names::start(names, unresolved, settings.dns_servers.clone(), figures, ended.clone())?;
         let folder = settings.data.as_ref().map(|data| data.join("keys"));
         let figures = ProviderMetrics::new(registry)?;
-        providers::start(new_providers, settings.dns_servers.clone(), folder, figures, ended.clone())?;
+        fetcher::start(new_providers, settings.dns_servers.clone(), folder, figures, ended.clone())?;
         start_policy_types(&plan, &settings, registry)?;
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || install(&plan, &first, &publish, &failures));
         let settings = Arc::new(settings);

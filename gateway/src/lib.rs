@@ -4,7 +4,7 @@
 //! [`Gateway::start`] takes settings and a stream of configs, and starts a worker thread for each
 //! core. The modules are layers, and each uses only the layers below it, from top to bottom:
 //! `server` accepts connections, `proxy` handles a request, `plan` compiles configs and finds
-//! routes, `upstream` sends requests to targets, `policy` contains the policies, `client`, `tls`
+//! routes, `policy` contains the policies, `upstream` sends requests to targets, `client`, `tls`
 //! and `observe` contain what belongs to client connections, certificates and logs, `message`
 //! contains HTTP messages, and `base` contains general building blocks.
 

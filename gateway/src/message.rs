@@ -20,6 +20,7 @@ pub(crate) mod host;
 pub(crate) mod html;
 pub(crate) mod http2;
 pub(crate) mod matcher;
+pub(crate) mod oauth;
 pub mod path;
 pub(crate) mod pattern;
 pub(crate) mod query_edit;

@@ -9,7 +9,6 @@ pub(crate) mod metrics;
 pub(crate) mod new_path;
 pub(crate) mod own_routes;
 pub(crate) mod paths;
-pub(crate) mod providers;
 mod reroutes;
 pub(crate) mod route;
 pub(crate) mod router;

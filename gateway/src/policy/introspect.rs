@@ -22,15 +22,13 @@ use super::{
     identity::{Identity, WithShared},
     jwt::{self, token::Token},
     place::{self, Place},
-    provider::{
-        Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers, client::form_encoded,
-    },
+    provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers},
     sentence::{list, quoted, span},
     stats::PolicyStats,
 };
 use crate::{
     base::{log_limit::LogLimit, violations::Violations},
-    message::{reason::Reason, refusal::Refusal},
+    message::{oauth::form_encoded, reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
 

@@ -1,15 +1,16 @@
 //! Identity providers, as policies see them: their keys, their endpoints, and requests to them.
 //!
-//! One thread of the node talks to the providers ([`plan::providers`](crate::plan::providers)). It
+//! One thread of the node talks to the providers ([`fetcher`]). It
 //! fetches their documents regularly, and stores them here. A request whose token has an unknown key
 //! asks for one more fetch, and waits for its end.
 
-mod address;
 pub(crate) mod client;
-pub(crate) mod own_token;
+pub(crate) mod fetcher;
+mod own_token;
 pub(crate) mod refresh;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod waiting;
 
 use std::{
@@ -30,8 +31,7 @@ use model::Revocation;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-pub(super) use self::address::TlsSpec;
-pub(crate) use self::address::{is_loopback, parse_url};
+pub(super) use self::tls::TlsSpec;
 use self::{
     client::Credentials,
     own_token::OwnToken,
@@ -108,10 +108,10 @@ pub(crate) type ProviderResponse = Result<Response<Bytes>, ProviderFailure>;
 /// What the thread that talks to the providers gets.
 pub(crate) struct ProviderTasks {
     /// Providers whose documents must be fetched regularly.
-    pub(crate) added: mpsc::UnboundedReceiver<Weak<Provider>>,
-    pub(crate) requests: mpsc::Receiver<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
+    added: mpsc::UnboundedReceiver<Weak<Provider>>,
+    requests: mpsc::Receiver<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
     /// Tokens of the gateway itself, which must be kept current.
-    pub(crate) own_tokens: mpsc::UnboundedReceiver<Weak<OwnToken>>,
+    own_tokens: mpsc::UnboundedReceiver<Arc<OwnToken>>,
 }
 
 /// An identity provider that a policy uses.
@@ -298,7 +298,7 @@ pub(crate) struct Providers {
     known: Mutex<HashMap<KeySource, Weak<Provider>>>,
     added: mpsc::UnboundedSender<Weak<Provider>>,
     requests: mpsc::Sender<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
-    own_tokens: mpsc::UnboundedSender<Weak<OwnToken>>,
+    own_tokens: mpsc::UnboundedSender<Arc<OwnToken>>,
     logouts: mpsc::Sender<Logout>,
     refreshes: mpsc::Sender<RefreshJob>,
     /// The answers to refreshes that this node has sent.
@@ -381,15 +381,6 @@ impl Providers {
             let answered = tokio::time::timeout(wait_max, receiver).await;
             answered.ok().and_then(Result::ok).unwrap_or(Err(ProviderFailure::Unreachable))
         }
-    }
-
-    /// Returns an access token of the gateway itself, which is kept current as long as somebody holds it.
-    /// `form` is the request for a token.
-    pub(crate) fn own_token(&self, source: KeySource, client: Credentials, form: String) -> Arc<OwnToken> {
-        let token = Arc::new(OwnToken::new(self.watch(source), client, form));
-        // Fails only if the thread has ended. There are no tokens then.
-        let _ = self.own_tokens.send(Arc::downgrade(&token));
-        token
     }
 
     /// Returns the provider for this source, if a policy uses it.

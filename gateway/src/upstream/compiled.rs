@@ -8,10 +8,9 @@ use rustls::sign::CertifiedKey;
 
 use super::{
     endpoint::{self, Endpoints, Gathered},
-    token,
+    token::{self, Token, TokenSource},
     transport::Transport,
 };
-use crate::policy::provider::{Providers, own_token::OwnToken};
 use crate::upstream::{
     balance::AffinityRules,
     breaker::Connections,
@@ -49,7 +48,7 @@ pub struct CompiledUpstream {
     /// The connections, if the upstream limits them.
     pub(crate) connections: Option<Arc<Connections>>,
     /// The access token for requests to the targets.
-    pub(crate) token: Option<Arc<OwnToken>>,
+    pub(crate) token: Option<Arc<Token>>,
     /// The DNS names of the targets, each with the version of the result that was used.
     names: Box<[(Arc<WatchedName>, u64)]>,
 }
@@ -160,13 +159,13 @@ pub(crate) struct CompileContext {
     pub(crate) secret: (u64, u64),
     /// The secrets of the config.
     pub(crate) secrets: Objects<NamedSecret>,
-    /// The identity providers.
-    pub(crate) providers: Arc<Providers>,
+    /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse requests.
+    pub(crate) tokens: Option<Arc<dyn TokenSource>>,
 }
 
 impl CompileContext {
     /// Without secrets, which are set later.
     pub(crate) fn new(names: Arc<Names>, zone: Option<String>) -> Self {
-        Self { names, zone, secret: (0, 0), secrets: Objects::default(), providers: Providers::detached() }
+        Self { names, zone, secret: (0, 0), secrets: Objects::default(), tokens: None }
     }
 }

@@ -44,7 +44,8 @@ pub(super) fn rule_for<'a>(
 ) -> Option<&'a Hedge> {
     let hedge = forwarding.upstream.spec.hedge.as_deref()?;
     let headers = request.headers();
-    let is_bound = choice.is_bound() || headers.contains_key(header::UPGRADE) || connection_auth::is_sent(headers);
+    let is_bound =
+        choice.is_bound() || headers.contains_key(header::UPGRADE) || connection_auth::is_sent(headers);
     (forwarding.saved_body.is_some() && !is_bound).then_some(hedge)
 }
 

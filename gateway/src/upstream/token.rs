@@ -1,22 +1,52 @@
 //! Access tokens of the gateway itself, which upstreams can ask for.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use http::{Request, header};
-use model::{Name, Violation};
+use http::{HeaderValue, Request, header};
+use model::{Name, Violation, cluster::Secret, upstream::ClientMethod};
+use tokio::sync::watch;
 
 use super::compiled::{CompileContext, CompiledUpstream};
 use crate::{
     base::violations::Violations,
-    message::{error::Fault, reason::Reason},
-    policy::provider::{
-        KeySource,
-        client::{Credentials, encode_parameters, form_encoded},
-        own_token::OwnToken,
-        parse_url,
+    message::{
+        error::Fault,
+        oauth::{encode_parameters, form_encoded, parse_url},
+        reason::Reason,
     },
     tls::roots,
 };
+
+/// How long a request waits for the first token.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// Gets access tokens from identity providers (RFC 6749, section 4.4).
+pub(crate) trait TokenSource: Send + Sync {
+    /// Sends an `Authorization` header with a valid token to `header`, or `None` while there is no
+    /// token. Renews the token until all receivers are dropped.
+    fn supply(&self, request: &TokenRequest, header: watch::Sender<Option<HeaderValue>>);
+}
+
+/// Which token an upstream needs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TokenRequest {
+    /// The address of the provider.
+    pub(crate) issuer: String,
+    /// The authorities that may sign the provider's certificate, as PEM. `None`: those of the system.
+    pub(crate) ca: Option<String>,
+    pub(crate) client_id: String,
+    pub(crate) client_secret: Secret<String>,
+    pub(crate) method: Option<ClientMethod>,
+    /// The encoded form, without the client's credentials.
+    pub(crate) form: String,
+}
+
+/// The access token of an upstream.
+#[derive(Debug)]
+pub(crate) struct Token {
+    request: TokenRequest,
+    header: watch::Receiver<Option<HeaderValue>>,
+}
 
 /// Compiles the token of an upstream. It is kept as long as its config and its secret stay the same.
 pub(super) fn compile(
@@ -24,7 +54,7 @@ pub(super) fn compile(
     spec: &model::Upstream,
     old: Option<&CompiledUpstream>,
     context: &CompileContext,
-) -> Result<Option<Arc<OwnToken>>, Vec<Violation>> {
+) -> Result<Option<Arc<Token>>, Vec<Violation>> {
     let Some(token) = &spec.token else { return Ok(None) };
     let mut violations = Violations::default();
     let form = check(name, token, &mut violations);
@@ -32,15 +62,23 @@ pub(super) fn compile(
         return Err(violations.into_vec());
     }
     // Checks of a config have no secrets. References to missing ones are reported elsewhere.
-    let secret = context.secrets.get(&token.client.secret).map(|entry| entry.spec.value.0.as_str());
-    let client = Credentials::new(&token.client.id, secret.unwrap_or_default(), token.client.method);
-    let source = KeySource {
-        issuer: token.issuer.as_str().into(),
-        url: None,
-        ca: token.tls.ca.as_deref().map(Box::from),
+    let secret = context.secrets.get(&token.client.secret).map(|entry| entry.spec.value.0.clone());
+    let request = TokenRequest {
+        issuer: token.issuer.clone(),
+        ca: token.tls.ca.clone(),
+        client_id: token.client.id.clone(),
+        client_secret: Secret(secret.unwrap_or_default()),
+        method: token.client.method,
+        form,
     };
-    let known = old.and_then(|old| old.token.as_ref()).filter(|old| old.is_same(&source, &client, &form));
-    Ok(Some(known.cloned().unwrap_or_else(|| context.providers.own_token(source, client, form))))
+    if let Some(known) = old.and_then(|old| old.token.as_ref()).filter(|old| old.request == request) {
+        return Ok(Some(known.clone()));
+    }
+    let (sender, header) = watch::channel(None);
+    if let Some(source) = &context.tokens {
+        source.supply(&request, sender);
+    }
+    Ok(Some(Arc::new(Token { request, header })))
 }
 
 /// Checks the token of an upstream. Returns the form with which the gateway asks for it.
@@ -71,11 +109,19 @@ pub(crate) fn check(
 ///
 /// # Errors
 /// If the provider has not issued one yet.
-pub(super) async fn add<B>(token: &OwnToken, request: &mut Request<B>) -> Result<(), Fault> {
-    let value = match token.current() {
+pub(super) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<(), Fault> {
+    let current = token.header.borrow().clone();
+    let value = match current {
         Some(value) => value,
-        None => Box::pin(token.header()).await.ok_or(Fault::unavailable(Reason::KeysUnavailable))?,
+        None => Box::pin(wait(token)).await.ok_or(Fault::unavailable(Reason::KeysUnavailable))?,
     };
     request.headers_mut().insert(header::AUTHORIZATION, value);
     Ok(())
+}
+
+/// Waits for a token. Returns `None` if the provider does not issue one in time.
+async fn wait(token: &Token) -> Option<HeaderValue> {
+    let mut receiver = token.header.clone();
+    let issued = receiver.wait_for(Option::is_some);
+    tokio::time::timeout(WAIT_MAX, issued).await.ok()?.ok()?.clone()
 }

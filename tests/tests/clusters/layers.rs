@@ -170,7 +170,7 @@ fn the_firewall_uses_no_runtime_and_no_sockets() {
 
 /// The rooms of `gateway/src`, from top to bottom. A room uses only the rooms below it.
 const ROOMS: [&str; 12] = [
-    "gateway", "server", "proxy", "settings", "plan", "upstream", "policy", "observe", "client", "tls",
+    "gateway", "server", "proxy", "settings", "plan", "policy", "upstream", "observe", "client", "tls",
     "message", "base",
 ];
 

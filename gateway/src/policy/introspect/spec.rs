@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     base::{log_limit::LogLimit, violations::Violations},
+    message::oauth::parse_url,
     policy::{
         BuildContext,
         identity::{Identity, OwnFields},
@@ -19,7 +20,6 @@ use crate::{
         provider::{
             KeySource, Providers, TlsSpec,
             client::{ClientSpec, Credentials},
-            parse_url,
         },
     },
 };

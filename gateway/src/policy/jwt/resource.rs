@@ -3,7 +3,7 @@
 
 use http::{HeaderValue, Uri};
 
-use super::super::provider::parse_url;
+use crate::message::oauth::parse_url;
 
 /// Where the metadata of an API is.
 #[derive(Debug, PartialEq, Eq)]

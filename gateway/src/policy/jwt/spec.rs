@@ -15,10 +15,11 @@ use super::{
 };
 use crate::{
     base::violations::Violations,
+    message::oauth::parse_url,
     policy::{
         identity::OwnFields,
         place::{Place, PlacesSpec},
-        provider::{KeySource, Providers, TlsSpec, parse_url},
+        provider::{KeySource, Providers, TlsSpec},
         token_issuer::keys::published,
     },
 };

@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     base::timer,
-    message::{matcher::parameter, reason::Reason, refusal::Refusal},
+    message::{matcher::parameter, oauth::form_encoded, reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
-        provider::{ProviderRequest, ProviderResponse, client::form_encoded},
+        provider::{ProviderRequest, ProviderResponse},
     },
 };
 

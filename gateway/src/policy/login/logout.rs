@@ -13,14 +13,14 @@ use super::{Login, is_get, page, redirect, site::Site};
 use crate::{
     client::upload::Content,
     message::{
-        body::ResponseBody, header_map::AppendLine, matcher::parameter, reason::Reason, refusal::Refusal,
+        body::ResponseBody, header_map::AppendLine, matcher::parameter, oauth::form_encoded, reason::Reason,
+        refusal::Refusal,
     },
     policy::{
         csrf,
         exchange::{Exchange, Verdict},
         identity,
         jwt::token::{Claims, LEEWAY_S, is_expired},
-        provider::client::form_encoded,
     },
 };
 

@@ -4,8 +4,8 @@ use http::{HeaderName, Method, header};
 use model::route::Scheme;
 
 use crate::{
-    message::{forwarded, host},
-    policy::{exchange::Exchange, provider::is_loopback},
+    message::{forwarded, host, oauth::is_loopback},
+    policy::exchange::Exchange,
 };
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");

@@ -9,15 +9,12 @@ use serde::Deserialize;
 use super::{Login, Warnings, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
 use crate::{
     base::violations::Violations,
+    message::oauth::{encode_parameters, parse_url},
     policy::{
         BuildContext,
         identity::{Identity, OwnFields},
         jwt::token::Expected,
-        provider::{
-            KeySource, Providers, TlsSpec,
-            client::{ClientSpec, encode_parameters},
-            parse_url,
-        },
+        provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
     },
 };
 

@@ -8,11 +8,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Login, SessionProblem, page, random_id, redirect, seal::Purpose, site, site::Site};
 use crate::{
-    message::refusal::Refusal,
-    policy::{
-        exchange::{Exchange, Verdict},
-        provider::client::form_encoded,
-    },
+    message::{oauth::form_encoded, refusal::Refusal},
+    policy::exchange::{Exchange, Verdict},
 };
 
 /// The most attempts, and the most successful logins of a browser, within [`ATTEMPTS_S`].

@@ -1,6 +1,6 @@
 //! The gateway as a client of identity providers.
 
-use std::{collections::BTreeMap, fmt};
+use std::fmt;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::HeaderValue;
@@ -9,10 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Endpoints;
-use crate::base::violations::Violations;
-
-/// The most bytes of all further parameters of a request. Providers limit the length of URLs.
-const PARAMETERS_BYTES_MAX: usize = 2 * 1024;
+use crate::{base::violations::Violations, message::oauth::form_encoded};
 
 /// How the gateway identifies itself to a provider.
 #[derive(Deserialize, JsonSchema)]
@@ -101,44 +98,6 @@ impl Credentials {
         value.set_sensitive(true);
         Some(value)
     }
-}
-
-/// Encodes further parameters for the end of a form or query. `reserved` are the names that the config
-/// must not set. Errors are reported below this path.
-pub(crate) fn encode_parameters(
-    parameters: &BTreeMap<String, String>,
-    reserved: &[&str],
-    path: &str,
-    violations: &mut Violations,
-) -> String {
-    let mut encoded = String::new();
-    for (name, value) in parameters {
-        if name.is_empty() {
-            violations.add(path.to_owned(), "has a parameter without a name".to_owned());
-        } else if ["client_id", "client_secret"].contains(&name.as_str()) || reserved.contains(&name.as_str())
-        {
-            let message = "is chosen by the gateway, or by another field: remove it here";
-            violations.add(format!("{path}.{name}"), message.to_owned());
-        }
-        encoded.extend(["&", &form_encoded(name), "=", &form_encoded(value)]);
-    }
-    if encoded.len() > PARAMETERS_BYTES_MAX {
-        let message = format!("may have {PARAMETERS_BYTES_MAX} bytes in all, but has {}", encoded.len());
-        violations.add(path.to_owned(), message);
-    }
-    encoded
-}
-
-/// Encodes a value of a form.
-pub(crate) fn form_encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => encoded.push(byte.into()),
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
 }
 
 #[cfg(test)]

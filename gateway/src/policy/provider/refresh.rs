@@ -17,11 +17,8 @@ use moka::sync::Cache;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::{
-    KeySource, ProviderRequest, Providers, WAIT_MAX,
-    client::{Credentials, form_encoded},
-};
-use crate::base::timer;
+use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::Credentials};
+use crate::{base::timer, message::oauth::form_encoded};
 
 /// How long the answers of providers are kept, for requests with the old cookies.
 pub(in crate::policy) const ANSWER_KEPT: Duration = Duration::from_secs(60);

@@ -2,7 +2,7 @@
 
 use std::{
     rc::Rc,
-    sync::Weak,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -29,14 +29,14 @@ struct Grant {
 }
 
 /// Replaces a token after 80 % of its lifetime, until no upstream uses it.
-pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Weak<OwnToken>) {
+pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
     let mut failures: u32 = 0;
     let mut last_error = String::new();
     let mut expires = Instant::now();
-    while let Some(current) = token.upgrade() {
-        let pause = match fetch(&fetcher, &current).await {
+    while !token.header.is_closed() {
+        let pause = match fetch(&fetcher, &token).await {
             Ok((value, lifetime)) => {
-                current.store(Some(value));
+                token.header.send_replace(Some(value));
                 expires = Instant::now() + lifetime;
                 failures = 0;
                 last_error.clear();
@@ -45,21 +45,19 @@ pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Weak<OwnToken>) {
             Err(error) => {
                 // At first, the provider's discovery document may not be there yet.
                 if failures > 0 && error != last_error {
-                    let issuer = current.issuer();
+                    let issuer = &*token.provider.source.issuer;
                     tracing::warn!(issuer, error, "can't get an access token for requests to targets");
                     last_error = error;
                 }
                 if Instant::now() >= expires {
-                    current.store(None);
+                    token.header.send_replace(None);
                 }
                 let pause = FAILURE_PAUSE.0.saturating_mul(1 << failures.min(10)).min(FAILURE_PAUSE.1);
                 failures = failures.saturating_add(1);
                 spread(pause)
             }
         };
-        // Holding the token during the pause would keep it in use.
-        drop(current);
-        tokio::time::sleep(pause.max(FAILURE_PAUSE.0)).await;
+        let _ = tokio::time::timeout(pause.max(FAILURE_PAUSE.0), token.header.closed()).await;
     }
 }
 

@@ -23,9 +23,10 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use crate::{
+    message::oauth::{is_loopback, parse_url},
     policy::{
         jwt::key_set::KeySetError,
-        provider::{ProviderRequest, WAIT_MAX, is_loopback, parse_url},
+        provider::{ProviderRequest, WAIT_MAX},
     },
     tls::{roots, verify::ServerVerifier},
     upstream::{

@@ -1,0 +1,72 @@
+//! URLs and forms for requests to OAuth 2.0 providers. Upstreams and policies both configure such
+//! requests.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use http::Uri;
+
+use crate::base::violations::Violations;
+
+/// The maximum size of all extra parameters of a request. Providers limit the length of URLs.
+const PARAMETERS_BYTES_MAX: usize = 2 * 1024;
+
+/// Parses the URL of a provider.
+///
+/// # Errors
+/// The error in the URL, as the end of a sentence.
+pub(crate) fn parse_url(text: &str) -> Result<Uri, &'static str> {
+    let uri: Uri = text.parse().map_err(|_| "is not a URL")?;
+    let host = uri.host().filter(|host| !host.is_empty()).ok_or("is not a URL: write https://HOST/PATH")?;
+    match uri.scheme_str() {
+        Some("https") => Ok(uri),
+        Some("http") if is_loopback(host) => Ok(uri),
+        Some("http") => {
+            Err("must begin with https://, because keys that are fetched without encryption prove nothing")
+        }
+        _ => Err("must begin with https://"),
+    }
+}
+
+/// True for `localhost` and loopback addresses.
+pub(crate) fn is_loopback(host: &str) -> bool {
+    let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    host.eq_ignore_ascii_case("localhost") || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
+}
+
+/// Encodes further parameters for the end of a form or query. `reserved` are the names that the config
+/// must not set. Errors are reported below this path.
+pub(crate) fn encode_parameters(
+    parameters: &BTreeMap<String, String>,
+    reserved: &[&str],
+    path: &str,
+    violations: &mut Violations,
+) -> String {
+    let mut encoded = String::new();
+    for (name, value) in parameters {
+        if name.is_empty() {
+            violations.add(path.to_owned(), "has a parameter without a name".to_owned());
+        } else if ["client_id", "client_secret"].contains(&name.as_str()) || reserved.contains(&name.as_str())
+        {
+            let message = "is chosen by the gateway, or by another field: remove it here";
+            violations.add(format!("{path}.{name}"), message.to_owned());
+        }
+        encoded.extend(["&", &form_encoded(name), "=", &form_encoded(value)]);
+    }
+    if encoded.len() > PARAMETERS_BYTES_MAX {
+        let message = format!("may have {PARAMETERS_BYTES_MAX} bytes in all, but has {}", encoded.len());
+        violations.add(path.to_owned(), message);
+    }
+    encoded
+}
+
+/// Encodes a value of a form.
+pub(crate) fn form_encoded(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => encoded.push(byte.into()),
+            _ => encoded.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    encoded
+}
