@@ -99,10 +99,10 @@ impl Gateway {
         let others = Arc::<Metrics>::default();
         let (names, unresolved) = Names::new();
         let changes = names.changes();
-        let context = CompileContext::new(names.clone(), settings.zone.clone());
+        let context = CompileContext::new(names.clone(), settings.options.zone.clone());
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
         let listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string()).chain(tls);
-        let mut initial = Plan::beginning(catalog, Tickets::new(settings.tls_tickets), context);
+        let mut initial = Plan::beginning(catalog, Tickets::new(settings.options.tls_tickets), context);
         initial.listeners = Some(Arc::new(listeners.collect()));
         let (providers, new_providers) = Providers::new(settings.logouts.clone(), settings.refreshes.clone());
         initial.around.tokens = Some(providers.clone());
@@ -116,10 +116,10 @@ impl Gateway {
         let failures = Failures::new(registry)?;
         let (installer, ended) = watch::channel(());
         let figures = names::DnsMetrics::new(registry)?;
-        names::start(names, unresolved, settings.dns_servers.clone(), figures, ended.clone())?;
+        names::start(names, unresolved, settings.options.dns_servers.clone(), figures, ended.clone())?;
         let folder = settings.data.as_ref().map(|data| data.join("keys"));
         let figures = ProviderMetrics::new(registry)?;
-        fetcher::start(new_providers, settings.dns_servers.clone(), folder, figures, ended.clone())?;
+        fetcher::start(new_providers, settings.options.dns_servers.clone(), folder, figures, ended.clone())?;
         start_policy_types(&plan, &settings, registry)?;
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || install(&plan, &first, &publish, &failures));
         let settings = Arc::new(settings);

@@ -60,6 +60,6 @@ pub use policy::{
     standard_policies,
     waf::AttackLog,
 };
-pub use settings::{AuditLog, Settings};
+pub use settings::{AuditLog, Options, Settings};
 pub use tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate};
 pub use upstream::checks::{CheckResult, Checks};

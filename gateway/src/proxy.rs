@@ -599,7 +599,7 @@ fn may_go_further(method: &Method, headers: &mut HeaderMap) -> bool {
 fn client_address(services: &Services, connection: &Connection, headers: &HeaderMap) -> ClientAddress {
     let peer = connection.peer.ip();
     if connection.trusted {
-        ClientAddress::behind(peer, headers, &services.settings.trusted_proxies)
+        ClientAddress::behind(peer, headers, &services.settings.options.trusted_proxies)
     } else {
         peer.into()
     }

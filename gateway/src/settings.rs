@@ -1,6 +1,8 @@
 //! The settings of the data plane: addresses and limits of this process, which are not part of the
 //! cluster's config.
 
+mod options;
+
 use std::{
     net::SocketAddr,
     path::PathBuf,
@@ -10,9 +12,9 @@ use std::{
 use model::{Name, event::Event};
 use tokio::sync::{mpsc, watch};
 
+pub use self::options::Options;
 use crate::{
-    base::{cidr::Cidr, lease::Lease, limits::Limits, rate_limits::RateLimits},
-    client::proxy_protocol::ProxyProtocol,
+    base::{lease::Lease, limits::Limits, rate_limits::RateLimits},
     observe::{
         access::{AccessLog, Destination},
         samples::Samples,
@@ -36,31 +38,8 @@ pub struct Settings {
     pub listen_tls: Option<SocketAddr>,
     /// The listeners that only have TCP routes, by name.
     pub listen_tcp: Vec<(Name, SocketAddr)>,
-    /// Permits clients to use HTTP/2 without TLS if they start with its preface (RFC 9113, section
-    /// 3.3).
-    pub http2_plain: bool,
-    /// Sends the names of HTTP/1.1 headers as `Content-Length`, not as `content-length`, to clients and
-    /// targets.
-    pub title_case_headers: bool,
-    /// Forwards request headers whose names have `_` or other punctuation than `-`.
-    pub underscores_in_headers: bool,
-    /// Permits clients to resume TLS sessions with tickets, which all nodes accept.
-    pub tls_tickets: bool,
-    /// The number of worker threads. 0 starts one for each core.
-    pub workers: usize,
-    /// Proxies that report the client's address and connection, in `X-Forwarded-For` and similar
-    /// headers, and may choose `X-Request-Id`. Empty by default.
-    pub trusted_proxies: Vec<Cidr>,
-    /// Proxies whose headers about the client's identity are passed on, as `X-Consumer`, `X-Auth-*`
-    /// and `X-Client-Cert-*`. Empty by default.
-    pub trusted_identity_proxies: Vec<Cidr>,
-    /// The zone of this node. Targets in the same zone are preferred.
-    pub zone: Option<String>,
-    /// The DNS servers for names of targets. If empty, those in `/etc/resolv.conf` are used.
-    pub dns_servers: Vec<SocketAddr>,
-    /// The version of the PROXY protocol that trusted proxies use on all listeners. `None` if they
-    /// don't use it. Other clients never use it.
-    pub proxy_protocol: Option<ProxyProtocol>,
+    /// How clients, proxies and targets are treated.
+    pub options: Options,
     /// The destination of the access log. `None` disables it. Routes can override this.
     pub access_log: Option<AccessLog>,
     /// The access log of routes that enable it while `access_log` is `None`.
@@ -107,16 +86,7 @@ impl Settings {
             listen,
             listen_tls: None,
             listen_tcp: Vec::new(),
-            http2_plain: false,
-            title_case_headers: false,
-            underscores_in_headers: false,
-            tls_tickets: true,
-            workers: 0,
-            trusted_proxies: Vec::new(),
-            trusted_identity_proxies: Vec::new(),
-            zone: None,
-            dns_servers: Vec::new(),
-            proxy_protocol: None,
+            options: Options::default(),
             access_log: None,
             route_log: AccessLog { to: Destination::Stderr, json: false },
             audit_log: watch::channel(AuditLog::default()).1,
@@ -138,7 +108,7 @@ impl Settings {
 
     /// Returns the number of worker threads.
     pub(crate) fn worker_count(&self) -> usize {
-        match self.workers {
+        match self.options.workers {
             0 => std::thread::available_parallelism().map_or(1, usize::from),
             workers => workers,
         }

@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 pub use self::{
     parts::read_parts,
-    reader::{read_as, unknown_word},
+    reader::{read_as, unknown_field, unknown_word},
     text::parse,
 };
 pub use crate::kind::OBJECT_BYTES_MAX;

@@ -37,6 +37,7 @@ pub mod rotating_key;
 pub mod route;
 pub mod schema;
 pub mod secrets;
+pub mod settings;
 pub mod sink;
 pub mod size;
 pub mod status;

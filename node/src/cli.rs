@@ -30,7 +30,7 @@ enum Command {
         #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
         config: Option<PathBuf>,
         #[command(flatten)]
-        given: Box<settings::RawSettings>,
+        given: settings::RawSettings,
     },
     /// Run three nodes and two origins on this machine, to try Phalanx
     Demo {
@@ -53,7 +53,7 @@ enum Command {
         #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
         config: Option<PathBuf>,
         #[command(flatten)]
-        given: Box<settings::RawSettings>,
+        given: settings::RawSettings,
     },
     /// Say whether the node on this machine is ready: exit code 0 or 1
     Health {
@@ -101,7 +101,7 @@ pub fn main() -> ExitCode {
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match arguments.command {
         Command::Run { config, given } => {
-            match given.over_file(config).and_then(settings::RawSettings::check) {
+            match given.over_file(config.as_deref()).and_then(settings::RawSettings::check) {
                 Ok(settings) => {
                     start_log(&settings);
                     finish(run::run(settings, gateway::Registry::new()))
@@ -114,7 +114,7 @@ pub fn main() -> ExitCode {
         }
         Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None)),
         Command::Restore { source, key, config, given, .. } => {
-            match given.over_file(config).and_then(settings::RawSettings::check) {
+            match given.over_file(config.as_deref()).and_then(settings::RawSettings::check) {
                 Ok(settings) => finish(restore::run(source, key, Some(settings))),
                 Err(error) => {
                     terminal::print_error(format_args!("{error:#}"));

@@ -35,12 +35,13 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
     let config = Arc::new(config::create(*BACKEND, backend::start_syslog()));
     [false, true].map(|trusts_clients| {
         let mut settings = Settings::new(([127, 0, 0, 1], 0).into());
-        (settings.workers, settings.http2_plain, settings.limits.cache_memory) = (1, true, 16 << 20);
+        (settings.options.workers, settings.options.http2_plain, settings.limits.cache_memory) =
+            (1, true, 16 << 20);
         // One gateway writes its log as text, and the other one as JSON.
         settings.access_log =
             Some(AccessLog { to: Destination::File("/dev/null".into()), json: trusts_clients });
         if trusts_clients {
-            settings.trusted_proxies = vec!["127.0.0.0/8".parse().expect("a valid network")];
+            settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().expect("a valid network")];
         }
         let (_, configs) = watch::channel(config.clone());
         let gateway =

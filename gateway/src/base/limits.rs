@@ -2,129 +2,133 @@
 
 use std::{os::fd::RawFd, time::Duration};
 
-/// Limits for clients, and for connections to targets.
-#[derive(Debug, Clone)]
-pub struct Limits {
-    /// The maximum size of a request head and of trailers, in bytes, at least 8 KiB. Larger
-    /// requests get status 431.
-    pub head_bytes_max: usize,
-    /// The maximum length of a request target, in bytes. Longer targets get status 414.
-    pub target_bytes_max: usize,
-    /// The maximum number of header lines in a request. Requests with more lines get status 431.
-    pub headers_max: usize,
-    /// The maximum size of a request body on any route, in bytes. Larger requests get status 413.
-    /// `None` means unlimited.
-    pub body_bytes_max: Option<u64>,
-    /// The maximum number of client connections at the same time, on all workers together. Further
-    /// connections are closed at once.
-    pub connections_max: usize,
-    /// New connections, from clients or to targets, whose file descriptor has this number or a
-    /// higher one are closed at once. This leaves descriptors for the rest of the process. A new
-    /// descriptor always has the lowest free number, so the number shows how many are open.
-    pub descriptors_end: RawFd,
-    /// The maximum number of client connections from one IPv4 address or one /64 network of IPv6,
-    /// except from trusted proxies. Further connections are closed at once. 0 means unlimited.
-    pub connections_by_address_max: usize,
-    /// The maximum time for a TLS handshake, from accepting the connection.
-    pub handshake_timeout: Duration,
-    /// The maximum time between the first and the last byte of a request head.
-    pub header_timeout: Duration,
-    /// The maximum time between two requests on a connection.
-    pub idle_timeout: Duration,
-    /// The maximum time during which a client neither sends more of a request body nor reads more
-    /// of a response.
-    pub stall_timeout: Duration,
-    /// The lowest rate at which a client may send a request body or read a response, in bytes per
-    /// second. Only the time in which the gateway waits for the client counts. A client may fall
-    /// behind this rate by at most `stall_timeout`. 0 means any rate, as long as the client does
-    /// not stall.
-    pub client_rate_min: u64,
-    /// The maximum number of idle connections to one target in the pool of a worker.
-    pub upstream_idle_max: usize,
-    /// Limits for HTTP/2 connections.
-    pub http2: Http2Limits,
-    /// The maximum number of bytes for compressing responses, on all workers together. When they
-    /// are used up, further responses are sent uncompressed.
-    pub compression_bytes_max: usize,
-    /// The maximum total size of request and response bodies that are in memory at the same time
-    /// because policies read complete bodies.
-    pub body_memory: usize,
-    /// The memory for stored responses, in bytes. 0 stores none.
-    pub cache_memory: usize,
-    /// How long a request waits for the response to the same request of another client.
-    pub cache_wait: Duration,
+use model::settings::{
+    Heading::{self, Memory, Tls},
+    Reader, fixed, group, optional,
+    parse::{Parser, duration, number_in, size, size_in, switch},
+    setting,
+};
+
+const CLIENTS: Heading = Heading::Limits;
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+
+model::declare_settings! {
+    /// Limits for clients, and for connections to targets. Sizes are in bytes.
+    pub struct Limits {
+        /// Client connections at a time. Further ones are closed at once. The node lowers this if
+        /// it has too few [file descriptors](#file-descriptors)
+        pub connections_max: usize = setting(CLIENTS, number_in(1..=16_777_216), "65536"),
+        /// Client connections at a time from one IPv4 address or IPv6 /64 network, except trusted
+        /// proxies [default: `0`: no limit]
+        pub connections_by_address_max: usize = setting(CLIENTS, number_in(0..=16_777_216), "0"),
+        /// Size of the head of a request, and of its trailers, 8KiB to 1MiB. Above it, clients get
+        /// 431
+        pub head_bytes_max: usize = setting(CLIENTS, size_in(8 * KIB..=MIB), "64KiB"),
+        /// Size of the URL, 256B to 64KiB. Above it, clients get 414
+        pub target_bytes_max: usize = setting(CLIENTS, size_in(256..=64 * KIB), "16KiB"),
+        /// Header lines in a request, 10 to 2,000. Above it, clients get 431
+        pub headers_max: usize = setting(CLIENTS, number_in(10..=Self::HEADERS_MAX), "100"),
+        /// Forward request headers
+        /// [with `_` or `.` in their names](http.md#underscores-in-header-names): `on` or `off`
+        pub underscores_in_headers: bool = setting(CLIENTS, switch(), "off"),
+        /// Size of a request body on any route, such as `100MiB`. Above it, clients get 413. For
+        /// single routes, use the policy [`body-limit`](policies.md#body-limit) [default: no limit]
+        pub body_bytes_max: Option<u64> = optional(CLIENTS, size()),
+        /// Time for the TLS handshake, and for a ClientHello that TCP routes read, 1s to 1h
+        pub handshake_timeout: Duration = setting(CLIENTS, timeout(), "10s"),
+        /// Time from the first to the last byte of a request's head, 1s to 1h
+        pub header_timeout: Duration = setting(CLIENTS, timeout(), "10s"),
+        /// Time without a request on a connection, 1s to 1h
+        pub idle_timeout: Duration = setting(CLIENTS, timeout(), "75s"),
+        /// Time in which a client sends nothing of a body or takes nothing of a response, 1s to 1h
+        pub stall_timeout: Duration = setting(CLIENTS, timeout(), "60s"),
+        // Only the time in which the gateway waits for the client counts. A client may fall behind
+        // this rate by at most `stall_timeout`.
+        /// The lowest average speed of a [slow client](http.md#slow-clients), in bytes per second.
+        /// 0: no limit
+        pub client_rate_min: u64 = setting(CLIENTS, size(), "64"),
+        /// Limits for HTTP/2 connections.
+        pub http2: Http2Limits = group(),
+        /// Memory for the policy `compress`, for all workers together. Above it, responses are not
+        /// compressed
+        pub compression_bytes_max: usize = setting(Memory, size(), "256MiB").named("compression_memory"),
+        /// Memory for bodies that must be read whole, by policies such as `body-digest` and
+        /// `transform` and by [compositions](compose.md), and for the values that are built from
+        /// them, for all workers together. Large heads of HTTP/2 requests count too. Responses that
+        /// policies read have a second budget of this size. The clients of one network (an IPv4
+        /// address, or an IPv6 /64) get at most a quarter. If none is left, requests get 503
+        pub body_memory: usize = setting(Memory, size(), "256MiB"),
+        /// Memory for responses that [`cache`](policies.md#cache) policies store, for all workers
+        /// together. `0` stores none
+        pub cache_memory: usize = setting(Memory, size(), "256MiB"),
+        /// How long a request waits for the response to the same request of another client.
+        pub cache_wait: Duration = fixed(Duration::from_secs(5)),
+        /// The maximum number of idle connections to one target in the pool of a worker.
+        pub upstream_idle_max: usize = fixed(1_024),
+        /// New connections, from clients or to targets, whose file descriptor has this number or a
+        /// higher one are closed at once. This leaves descriptors for the rest of the process. A new
+        /// descriptor always has the lowest free number, so the number shows how many are open.
+        pub descriptors_end: RawFd = fixed(RawFd::MAX),
+    }
 }
 
 impl Limits {
-    /// The highest allowed value of `headers_max`, and the maximum number of header lines in an
-    /// HTTP/2 response.
+    /// The highest allowed value of `headers_max`, and the limit for header lines in an HTTP/2
+    /// response.
     pub const HEADERS_MAX: usize = 2_000;
 }
 
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            head_bytes_max: 64 * 1024,
-            target_bytes_max: 16 * 1024,
-            headers_max: 100,
-            body_bytes_max: None,
-            connections_max: 65_536,
-            descriptors_end: RawFd::MAX,
-            connections_by_address_max: 0,
-            handshake_timeout: Duration::from_secs(10),
-            header_timeout: Duration::from_secs(10),
-            idle_timeout: Duration::from_secs(75),
-            stall_timeout: Duration::from_secs(60),
-            client_rate_min: 64,
-            upstream_idle_max: 1024,
-            http2: Http2Limits::default(),
-            compression_bytes_max: 256 * 1024 * 1024,
-            body_memory: 256 * 1024 * 1024,
-            cache_memory: 256 * 1024 * 1024,
-            cache_wait: Duration::from_secs(5),
-        }
+model::declare_settings! {
+    /// Limits for clients that use HTTP/2. Limits for request heads are the same as in HTTP/1.1.
+    pub struct Http2Limits {
+        /// Requests at a time on an HTTP/2 connection, 1 to 10,000. Clients may repeat requests
+        /// that exceed this
+        pub streams_max: u32 = setting(Tls, number_in(1..=10_000), "128").named("http2_streams_max"),
+        /// Requests that a client may cancel at once on a connection, 1 to 1,000,000. Then the
+        /// connection is closed. New connections may cancel [fewer](tls.md#cancelled-requests)
+        pub resets_max: u32 = setting(Tls, number_in(1..=1_000_000), "200").named("http2_resets_max"),
+        /// Flow control window of an HTTP/2 request: bytes of its body that a client may send
+        /// before the gateway has forwarded them, 16KiB to 16MiB. Higher values make uploads over
+        /// long distances faster
+        pub stream_window_bytes: u32 =
+            setting(Tls, size_in(16 * KIB..=16 * MIB), "256KiB").named("http2_stream_window"),
+        /// Flow control window for all requests of an HTTP/2 connection together, 64KiB to 64MiB,
+        /// and at least `http2_stream_window`. A connection can use this much memory
+        pub connection_window_bytes: u32 =
+            setting(Tls, size_in(64 * KIB..=64 * MIB), "1MiB").named("http2_connection_window"),
+        /// The largest HTTP/2 frame that a client may send, 16KiB to 1MiB
+        pub frame_bytes_max: u32 = setting(Tls, size_in(16 * KIB..=MIB), "16KiB").named("http2_frame_max"),
+        /// Send a PING to an HTTP/2 client after this time of silence, 1s to 1h
+        /// [default: `0s`: never]
+        pub ping_interval: Option<Duration> = setting(Tls, timeout_or_never(), "0s").named("http2_ping_interval"),
+        /// Time for the answer to a PING, 1s to 1h. Then the connection is closed
+        pub ping_timeout: Duration = setting(Tls, timeout(), "20s").named("http2_ping_timeout"),
+        /// The maximum size of the buffer for a response that the client has not read yet. A chunk
+        /// from a target is always buffered completely.
+        pub send_bytes_max: usize = fixed(64 << 10),
+    }
+    check = check_windows;
+}
+
+fn check_windows(limits: &Http2Limits, reader: &mut Reader) {
+    if limits.stream_window_bytes > limits.connection_window_bytes {
+        reader
+            .reject("http2_stream_window", "is larger than http2_connection_window, which all streams share");
     }
 }
 
-/// Limits for clients that use HTTP/2. Limits for request heads are the same as in HTTP/1.1.
-#[derive(Debug, Clone)]
-pub struct Http2Limits {
-    /// The maximum number of concurrent requests on a connection.
-    pub streams_max: u32,
-    /// The maximum number of requests that a client may cancel at once on a connection. A new
-    /// connection begins with a part of this allowance.
-    pub resets_max: u32,
-    /// The flow control window of a stream, in bytes: how much of a request body a client may send
-    /// before the gateway has read it.
-    pub stream_window_bytes: u32,
-    /// The flow control window of a connection, in bytes. It is at least as large as the window of
-    /// a stream.
-    pub connection_window_bytes: u32,
-    /// The maximum size of a frame that a client may send, in bytes: 16,384 to 16,777,215 (RFC
-    /// 9113, section 4.2).
-    pub frame_bytes_max: u32,
-    /// A client that has sent nothing for this time gets a PING. `None` means never.
-    pub ping_interval: Option<Duration>,
-    /// The connection is closed if the client does not answer a PING within this time.
-    pub ping_timeout: Duration,
-    /// The maximum number of bytes of a response that are buffered until the client reads them. A
-    /// chunk from a target is always buffered completely.
-    pub send_bytes_max: usize,
+fn timeout() -> Parser<Duration> {
+    duration().and_then(check_timeout)
 }
 
-impl Default for Http2Limits {
-    fn default() -> Self {
-        Self {
-            streams_max: 128,
-            resets_max: 200,
-            stream_window_bytes: 256 * 1024,
-            connection_window_bytes: 1024 * 1024,
-            frame_bytes_max: 16 * 1024,
-            ping_interval: None,
-            ping_timeout: Duration::from_secs(20),
-            send_bytes_max: 64 * 1024,
-        }
-    }
+fn timeout_or_never() -> Parser<Option<Duration>> {
+    duration().and_then(|time| (!time.is_zero()).then(|| check_timeout(time)).transpose())
+}
+
+fn check_timeout(time: Duration) -> Result<Duration, String> {
+    let is_valid = (Duration::from_secs(1)..=Duration::from_secs(3_600)).contains(&time);
+    if is_valid { Ok(time) } else { Err("is not 1s to 1h".to_owned()) }
 }
 
 /// A limit that a client has exceeded.

@@ -50,7 +50,7 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
         && !own_routes::is_own(&path)
     {
         let path = path.into_owned();
-        if !settings.underscores_in_headers {
+        if !settings.limits.underscores_in_headers {
             let dropped = plan.drop_punctuated(matched.route, &parsed.method, &mut parsed.headers);
             explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
         }
@@ -133,7 +133,7 @@ impl<'p> Checks<'p> {
     ) {
         let mut headers = request.headers.clone();
         headers::clean_request(&mut headers, Trust { addresses: true, identity: false });
-        let proxies = self.settings.trusted_proxies.iter().cloned();
+        let proxies = self.settings.options.trusted_proxies.iter().cloned();
         let proxies: Vec<Cidr> = proxies.chain("127.0.0.0/8".parse().ok()).collect();
         let (id, memory) =
             (HeaderValue::from_static("explain"), Memory::new(self.settings.limits.body_memory));

@@ -174,12 +174,12 @@ fn start(
     let mut settings = settings.clone();
     let listen: SocketAddr = ([127, 0, 0, 1], 0).into();
     let loopback = "127.0.0.0/8".parse().map_err(|_| failed("127.0.0.0/8 is a network"))?;
-    (settings.listen, settings.listen_tls, settings.workers) = (listen, None, 1);
+    (settings.listen, settings.listen_tls, settings.options.workers) = (listen, None, 1);
     settings.listen_tcp.clear();
-    settings.proxy_protocol = None;
+    settings.options.proxy_protocol = None;
     settings.access_log = None;
-    settings.trusted_identity_proxies = if is_relay { vec![loopback] } else { Vec::new() };
-    settings.trusted_proxies = vec![loopback];
+    settings.options.trusted_identity_proxies = if is_relay { vec![loopback] } else { Vec::new() };
+    settings.options.trusted_proxies = vec![loopback];
     settings.rate_limits = RateLimits::standalone();
     settings.checks = Arc::default();
     settings.samples = Arc::default();

@@ -119,7 +119,7 @@ impl Services {
             client_counts,
             &client,
         );
-        client.has_title_case = settings.title_case_headers;
+        client.has_title_case = settings.options.title_case_headers;
         client.traffic = Traffic::new(settings.traffic.clone());
         let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
         Self {

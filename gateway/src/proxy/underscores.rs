@@ -17,7 +17,7 @@ impl Flow<'_> {
     #[cold]
     pub(super) fn drop_punctuated(&self, route: &CompiledRoute, head: &mut Parts) {
         let settings = &self.services.settings;
-        if settings.underscores_in_headers {
+        if settings.limits.underscores_in_headers {
             return;
         }
         for name in self.plan.drop_punctuated(route, &head.method, &mut head.headers) {

@@ -19,7 +19,7 @@ use crate::{
 
 /// Serves a connection until it ends. Detects HTTP/2 without TLS if the settings permit it.
 pub(crate) async fn serve(services: Rc<Services>, stream: TcpStream, connection: Rc<Connection>) {
-    if services.settings.http2_plain {
+    if services.settings.options.http2_plain {
         let start = Box::pin(connection.unless_ended(http2::has_preface(&stream)));
         match services.deadlines.within(services.settings.limits.header_timeout, start).await {
             Some(Some(Ok(false))) => {}

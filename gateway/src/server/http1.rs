@@ -224,7 +224,7 @@ async fn respond(
         // The length that a GET response would have (RFC 9110, section 8.6).
         let length = if request.is_head && !status_has_no_body { body.full_length() } else { None };
         encode::response(out, head.status, &head.headers, framing, persistence, length);
-        if services.settings.title_case_headers {
+        if services.settings.options.title_case_headers {
             encode::to_title_case(&mut out[at..]);
         }
         wire.continue_response(out, at);
@@ -296,7 +296,7 @@ async fn send_error(services: &Services, wire: &Wire, connection: &Connection, f
         wire.begin_response(out);
         let at = out.len();
         out.extend_from_slice(message);
-        if services.settings.title_case_headers {
+        if services.settings.options.title_case_headers {
             encode::to_title_case(&mut out[at..]);
         }
         wire.continue_response(out, at);

@@ -142,7 +142,7 @@ impl Worker {
         let guard = ConnectionGuard { worker: self.clone(), number, place: None };
         self.services.metrics.connections.add(1);
         timer::refresh();
-        match self.services.settings.proxy_protocol.filter(|_| self.trusts(peer.ip())) {
+        match self.services.settings.options.proxy_protocol.filter(|_| self.trusts(peer.ip())) {
             None => self.serve(guard, stream, peer, listener),
             Some(version) => {
                 let (worker, listener) = (self.clone(), listener.clone());
@@ -154,7 +154,7 @@ impl Worker {
     }
 
     fn trusts(&self, peer: IpAddr) -> bool {
-        self.services.settings.trusted_proxies.iter().any(|range| range.contains(peer))
+        self.services.settings.options.trusted_proxies.iter().any(|range| range.contains(peer))
     }
 
     /// Serves a connection after reading the client's address from the header of the PROXY
@@ -201,7 +201,7 @@ impl Worker {
         let rate_min = self.services.settings.limits.client_rate_min;
         let secure = matches!(listener.kind, ListenerKind::Tls);
         let mut connection = Connection::new(peer, trusted, rate_min, secure);
-        let identity_proxies = &self.services.settings.trusted_identity_proxies;
+        let identity_proxies = &self.services.settings.options.trusted_identity_proxies;
         connection.is_identity_trusted = identity_proxies.iter().any(|range| range.contains(peer.ip()));
         let plan = self.services.plan();
         if plan.proxy_protocol_upstreams > 0 {

@@ -245,7 +245,7 @@ async fn connections_are_limited_across_workers_and_targets() {
         });
     }
     let mut settings = settings();
-    settings.workers = 2;
+    settings.options.workers = 2;
     let limits = json!({"connections": 4});
     let gateway = start_with_upstream(
         settings,

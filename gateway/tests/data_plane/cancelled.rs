@@ -57,7 +57,7 @@ async fn start_gateway() -> (TestGateway, Arc<AtomicUsize>) {
         }
     });
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     (
         start_with_upstream(settings, serde_json::json!({"targets": [{"address": address.to_string()}]})),
         connections,

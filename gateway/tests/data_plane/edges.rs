@@ -180,7 +180,7 @@ async fn the_response_timeout_starts_when_the_upload_is_complete() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let upstream = json!({"targets": [{"address": listener.local_addr().unwrap().to_string()}], "timeout": {"response": "100ms"}});
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     let gateway = start_with_upstream(settings, upstream);
     // The body is complete, but END_STREAM comes in a separate frame, or never.
     for (length, body, ends) in [("5", "hello", true), ("5", "hello", false), ("0", "", false)] {

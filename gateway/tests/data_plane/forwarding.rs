@@ -248,7 +248,7 @@ async fn a_request_that_was_sent_on_a_broken_connection_counts_as_an_attempt() {
 async fn clients_are_told_that_the_node_will_stop() {
     let origin = Origin::with_body("hello").await;
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = start_with_upstream(settings, upstream);
     let mut client = gateway.client().await;
@@ -366,7 +366,7 @@ async fn a_route_can_take_only_the_requests_at_one_port() {
 async fn header_names_can_be_sent_in_title_case() {
     let origin = Origin::with_body("hello").await;
     let mut settings = settings();
-    settings.title_case_headers = true;
+    settings.options.title_case_headers = true;
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = start_with_upstream(settings, upstream);
     let mut client = gateway.client().await;
@@ -382,7 +382,7 @@ async fn header_names_can_be_sent_in_title_case() {
 async fn names_of_targets_may_have_underscores() {
     let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut settings = settings();
-    settings.dns_servers = vec![server.local_addr().unwrap()];
+    settings.options.dns_servers = vec![server.local_addr().unwrap()];
     let upstream = json!({"targets": [{"address": "my_app_1:8080"}]});
     let _gateway = start_with_upstream(settings, upstream);
     let mut query = [0; 512];

@@ -89,7 +89,7 @@ async fn health_checks_of_one_worker_apply_to_all_workers() {
     let ((sick, status), (well, _)) = (origin("sick").await, origin("well").await);
     status.store(500, SeqCst);
     let mut two = settings();
-    two.workers = 2;
+    two.options.workers = 2;
     let check = fast_check(json!({"http": {"path": "/healthz"}}));
     let gateway = start_with_upstream(two, targets(&[sick.address, well.address], check));
     wait_until(|| out(&gateway).len() == 1).await;

@@ -56,7 +56,7 @@ fn upstream(address: impl ToString, http2: Value) -> Value {
 #[tokio::test]
 async fn clients_get_the_configured_settings() {
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     settings.limits.http2.streams_max = 7;
     settings.limits.http2.stream_window_bytes = 100_000;
     settings.limits.http2.connection_window_bytes = 300_000;
@@ -75,7 +75,7 @@ async fn the_frame_size_is_limited_as_configured() {
     let origin =
         crate::support::Origin::with_response(|got| crate::support::ok(&got.body.len().to_string())).await;
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     settings.limits.http2.frame_bytes_max = 20_000;
     let gateway =
         start_with_upstream(settings, json!({"targets": [{"address": origin.address.to_string()}]}));
@@ -114,7 +114,7 @@ async fn large_heads_count_towards_the_memory_for_bodies() {
     }
     let origin = Http2Origin::start(10).await;
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     // The quarter for a client has room for one head with 300 lines.
     settings.limits.body_memory = 4 * 30_000;
     let gateway = start_with_upstream(settings, upstream(origin.address, json!({})));
@@ -131,7 +131,7 @@ async fn large_heads_count_towards_the_memory_for_bodies() {
 #[tokio::test]
 async fn clients_that_do_not_answer_pings_are_disconnected() {
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     settings.limits.http2.ping_interval = Some(Duration::from_millis(50));
     settings.limits.http2.ping_timeout = Duration::from_secs(2);
     let gateway = crate::support::start(settings, &[]);

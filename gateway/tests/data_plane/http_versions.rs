@@ -110,7 +110,7 @@ fn received(target: &Recorder) -> Vec<Received> {
 async fn start_gateway() -> (Recorder, TestGateway) {
     let target = Recorder::start().await;
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     let gateway = start_with_upstream(
         settings,
         serde_json::json!({"targets": [{"address": target.address.to_string()}]}),

@@ -32,7 +32,7 @@ fn start_gateway(
     let mut settings = settings();
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     if is_trusted {
-        settings.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+        settings.options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
     }
     let mut objects: Vec<_> = routes.iter().map(|(name, spec)| (Kind::Route, *name, spec.clone())).collect();
     objects.push((Kind::Certificate, "c", certificate.spec()));

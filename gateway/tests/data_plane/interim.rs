@@ -82,7 +82,7 @@ async fn hop_by_hop_and_framing_headers_are_removed() {
 async fn only_http_1_1_clients_get_interim_responses() {
     let origin = Origin::with_response(|_| format!("{HINT}{}", ok("final"))).await;
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     let gateway =
         start_with_upstream(settings, json!({"targets": [{"address": origin.address.to_string()}]}));
     let old = gateway.send("GET / HTTP/1.0\r\nHost: a\r\n\r\n").await;

@@ -734,7 +734,7 @@ async fn problems_of_the_provider_are_explained() {
 async fn urls_of_the_gateway_are_those_that_the_browser_sees() {
     let Shop { gateway, provider, .. } = shop(json!({})).await;
     let mut proxied = settings();
-    proxied.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    proxied.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let behind = start(proxied, &{
         let config = gateway.config.borrow().clone();
         let spec = |kind, name: &str| {

@@ -217,7 +217,7 @@ async fn clients_that_keep_logging_in_leave_places_to_others() {
 async fn a_login_serves_one_client_of_a_proxy_that_shares_its_connections() {
     let target = LoginTarget::start().await;
     let mut settings = settings();
-    settings.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let gateway = start_with_upstream(settings, target.upstream());
     let mut proxy = gateway.client().await;
     let [alice, bob] = ["X-Forwarded-For: 192.0.2.1\r\n", "X-Forwarded-For: 192.0.2.2\r\n"];

@@ -20,7 +20,7 @@ const PHASES: [&str; 4] = ["request", "helper", "response", "body"];
 /// Starts a gateway that panics in the phase that the header `x-drill` names. Before that, policies
 /// take the only permit, read the body, and make other requests for the same page wait.
 fn drilled(origin: &Origin, mut settings: Settings) -> TestGateway {
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     settings.limits.cache_wait = Duration::from_secs(3_600);
     let mut objects = vec![
         (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),

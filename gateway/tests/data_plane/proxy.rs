@@ -78,7 +78,7 @@ async fn hop_by_hop_and_forged_headers_are_removed() {
 async fn headers_of_trusted_proxies_are_accepted() {
     let origin = Origin::with_body("").await;
     let mut settings = settings();
-    settings.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let gateway = crate::support::start_with_upstream(
         settings,
         json!({"targets": [{"address": origin.address.to_string()}]}),
@@ -466,7 +466,7 @@ async fn a_refused_upgrade_is_logged_once() {
 async fn old_configs_are_freed() {
     let origin = Origin::with_body("hello").await;
     let mut settings = settings();
-    settings.workers = 2;
+    settings.options.workers = 2;
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let gateway = crate::support::start_with_upstream(settings, upstream);
     let old = {

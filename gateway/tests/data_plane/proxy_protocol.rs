@@ -18,7 +18,7 @@ const V1: &str = "PROXY TCP4 192.0.2.7 192.0.2.8 56324 80\r\n";
 
 fn start_gateway(origin: &Origin, change: impl FnOnce(&mut Settings)) -> TestGateway {
     let mut settings = settings();
-    settings.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
+    settings.options.trusted_proxies = vec!["127.0.0.1/32".parse().unwrap()];
     settings.listen_tls = Some("127.0.0.1:0".parse().unwrap());
     change(&mut settings);
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
@@ -29,7 +29,8 @@ fn start_gateway(origin: &Origin, change: impl FnOnce(&mut Settings)) -> TestGat
 #[tokio::test]
 async fn the_proxy_header_sets_the_client_address() {
     let origin = Origin::with_body("hello").await;
-    let gateway = start_gateway(&origin, |settings| settings.proxy_protocol = Some(ProxyProtocol::Any));
+    let gateway =
+        start_gateway(&origin, |settings| settings.options.proxy_protocol = Some(ProxyProtocol::Any));
     let v2 =
         [&b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c"[..], &[192, 0, 2, 9, 192, 0, 2, 8, 1, 2, 0, 80]].concat();
     for (head, client) in [
@@ -61,7 +62,8 @@ async fn the_proxy_header_sets_the_client_address() {
 #[tokio::test]
 async fn the_proxy_header_can_precede_tls() {
     let origin = Origin::with_body("hello").await;
-    let gateway = start_gateway(&origin, |settings| settings.proxy_protocol = Some(ProxyProtocol::V1));
+    let gateway =
+        start_gateway(&origin, |settings| settings.options.proxy_protocol = Some(ProxyProtocol::V1));
     let certificate = self_signed(&["a.example"]);
     let config = crate::support::with(
         &gateway.config.borrow().clone(),
@@ -88,7 +90,7 @@ async fn the_proxy_header_can_precede_tls() {
 async fn connections_without_a_valid_proxy_header_are_closed() {
     let origin = Origin::with_body("hello").await;
     let gateway = start_gateway(&origin, |settings| {
-        settings.proxy_protocol = Some(ProxyProtocol::V2);
+        settings.options.proxy_protocol = Some(ProxyProtocol::V2);
         settings.limits.header_timeout = std::time::Duration::from_millis(200);
     });
     for bad in [GET, V1, "PROXY TCP4 1.2.3.4\r\n"] {
@@ -107,8 +109,8 @@ async fn connections_without_a_valid_proxy_header_are_closed() {
 async fn proxy_headers_of_untrusted_clients_are_rejected() {
     let origin = Origin::with_body("hello").await;
     let gateway = start_gateway(&origin, |settings| {
-        settings.proxy_protocol = Some(ProxyProtocol::Any);
-        settings.trusted_proxies = vec!["192.0.2.1/32".parse().unwrap()];
+        settings.options.proxy_protocol = Some(ProxyProtocol::Any);
+        settings.options.trusted_proxies = vec!["192.0.2.1/32".parse().unwrap()];
     });
     assert!(gateway.send(GET).await.ends_with("hello"));
     assert_eq!(header(&origin.last().head, "x-forwarded-for"), Some("127.0.0.1"));
@@ -121,7 +123,7 @@ async fn proxy_headers_of_untrusted_clients_are_rejected() {
 async fn connections_are_limited_for_each_address() {
     let origin = Origin::with_body("hello").await;
     let gateway = start_gateway(&origin, |settings| {
-        settings.proxy_protocol = Some(ProxyProtocol::V1);
+        settings.options.proxy_protocol = Some(ProxyProtocol::V1);
         settings.limits.connections_by_address_max = 2;
     });
     let get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";

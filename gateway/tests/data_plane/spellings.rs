@@ -22,7 +22,8 @@ impl Rig {
         let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
         let mut objects = vec![(Kind::Upstream, "u", upstream), (Kind::Route, "r", route)];
         objects.extend(more.iter().cloned());
-        let settings = gateway::Settings { underscores_in_headers: allows_underscores, ..settings() };
+        let mut settings = settings();
+        settings.limits.underscores_in_headers = allows_underscores;
         Self { gateway: start(settings, &objects), origin }
     }
 

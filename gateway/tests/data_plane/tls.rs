@@ -177,11 +177,9 @@ async fn sessions_can_be_resumed_at_another_gateway_with_the_same_secret() {
     let origin = Origin::with_body("hello").await;
     let certificate = self_signed(&["a.example"]);
     let of = |secret: Option<u8>, tickets| {
-        let gateway = start_with_upstream(
-            gateway::Settings { tls_tickets: tickets, ..over_tls() },
-            &origin,
-            &[("a", certificate.spec())],
-        );
+        let mut settings = over_tls();
+        settings.options.tls_tickets = tickets;
+        let gateway = start_with_upstream(settings, &origin, &[("a", certificate.spec())]);
         let mut config = (**gateway.config.borrow()).clone();
         config.cluster_secrets = secret.map(|secret| Arc::new(model::config::Secrets::single([secret; 32])));
         config.revision = config.revision.next();
@@ -266,7 +264,9 @@ async fn targets_get_the_same_request_from_http2_clients() {
 #[tokio::test]
 async fn http2_without_tls_can_be_enabled() {
     let origin = Origin::with_body("hello").await;
-    let gateway = start_with_upstream(gateway::Settings { http2_plain: true, ..settings() }, &origin, &[]);
+    let mut plain = settings();
+    plain.options.http2_plain = true;
+    let gateway = start_with_upstream(plain, &origin, &[]);
     let stream = tokio::net::TcpStream::connect(gateway.inner.address()).await.unwrap();
     let io = hyper_util::rt::TokioIo::new(stream);
     let executor = hyper_util::rt::TokioExecutor::new();

@@ -97,11 +97,12 @@ async fn gateway(policy: Value) -> TestGateway {
     gateway_with(settings(), policy).await
 }
 
-async fn gateway_with(settings: gateway::Settings, policy: Value) -> TestGateway {
+async fn gateway_with(mut settings: gateway::Settings, policy: Value) -> TestGateway {
+    settings.options.http2_plain = true;
     let files = gateway::pack(&[("shop.proto".to_owned(), PROTO.to_owned())].into()).unwrap();
     let address = server().await.to_string();
     start(
-        gateway::Settings { http2_plain: true, ..settings },
+        settings,
         &[
             (Kind::Schema, "shop", serde_json::to_value(files).unwrap()),
             (Kind::Upstream, "u", json!({"targets": [{"address": address}], "protocol": "http2"})),

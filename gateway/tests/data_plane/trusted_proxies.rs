@@ -12,8 +12,8 @@ const IDENTITY_PROXY: &str = "127.0.0.3";
 /// Starts a gateway with this `ip` policy behind proxies.
 fn behind_proxies(origin: &Origin, policy: Value) -> TestGateway {
     let mut settings = settings();
-    settings.trusted_proxies = vec![PROXY.parse().unwrap()];
-    settings.trusted_identity_proxies = vec![IDENTITY_PROXY.parse().unwrap()];
+    settings.options.trusted_proxies = vec![PROXY.parse().unwrap()];
+    settings.options.trusted_identity_proxies = vec![IDENTITY_PROXY.parse().unwrap()];
     let upstream = json!({"targets": [{"address": origin.address.to_string()}]});
     let objects = [
         (Kind::Upstream, "u", upstream),

@@ -136,7 +136,7 @@ async fn slow_uploads_of_one_network_leave_memory_for_others() {
     let origin = Origin::with_body("").await;
     let mut settings = settings();
     settings.limits.body_memory = 400_000;
-    settings.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let policy = json!({"type": "transform", "request": {"headers": {"set": {"x-size": "{body.size()}"}}}});
     let gateway = start(
         settings,

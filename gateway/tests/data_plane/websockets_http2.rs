@@ -191,7 +191,7 @@ async fn http1_clients_get_an_http1_response() {
 async fn http2_clients_get_an_http2_response() {
     let target = Target::start(true).await;
     let mut settings = settings();
-    settings.http2_plain = true;
+    settings.options.http2_plain = true;
     let gateway = start_with_upstream(settings, target.upstream());
     let stream = TcpStream::connect(gateway.inner.address()).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();

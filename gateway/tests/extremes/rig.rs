@@ -85,7 +85,7 @@ impl Rig {
         let key = model::key::generate(&[1; 40]).unwrap();
         let base = shared_objects(&file, &key);
         let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
-        settings.workers = 1;
+        settings.options.workers = 1;
         settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen)];
         let (configs, receiver) = watch::channel(Arc::new(base.clone()));
         let registry = Registry::new();

@@ -18,8 +18,7 @@ use serde::{
 use serde_json::Value;
 
 use self::mistake::Mistake;
-pub(super) use self::mistake::unknown_field;
-pub use self::mistake::unknown_word;
+pub use self::mistake::{unknown_field, unknown_word};
 use super::violation;
 use crate::Violation;
 

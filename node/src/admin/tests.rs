@@ -70,7 +70,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     for address in [&mut settings.proxy, &mut settings.peer, &mut settings.admin] {
         *address = "127.0.0.1:0".parse().unwrap();
     }
-    settings.workers = 1;
+    settings.options.workers = 1;
     settings.advertise = None;
     let running = tokio::spawn(crate::run::run(settings, gateway::Registry::new()));
     until(&data, "/healthz", StatusCode::OK).await;

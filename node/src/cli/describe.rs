@@ -53,7 +53,7 @@ async fn list_metrics(data: &Path) -> anyhow::Result<Vec<Value>> {
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
     (settings.proxy, settings.peer, settings.admin) = (any_port, any_port, any_port);
     settings.data = data.to_owned();
-    settings.workers = 1;
+    settings.options.workers = 1;
     let registry = Registry::new();
     tokio::select! {
         stopped = Box::pin(run::run(settings, registry.clone())) => {

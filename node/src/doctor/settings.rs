@@ -18,13 +18,13 @@ pub(super) fn shared(settings: &Settings) -> BTreeMap<String, String> {
     listeners.sort();
     let limits = &settings.limits;
     let values = [
-        ("trusted_proxies", format!("{:?}", settings.trusted_proxies)),
-        ("trusted_identity_proxies", format!("{:?}", settings.trusted_identity_proxies)),
+        ("trusted_proxies", format!("{:?}", settings.options.trusted_proxies)),
+        ("trusted_identity_proxies", format!("{:?}", settings.options.trusted_identity_proxies)),
         ("listeners", listeners.join(", ")),
         ("head_bytes_max", limits.head_bytes_max.to_string()),
         ("target_bytes_max", limits.target_bytes_max.to_string()),
         ("headers_max", limits.headers_max.to_string()),
-        ("underscores_in_headers", settings.underscores_in_headers.to_string()),
+        ("underscores_in_headers", settings.limits.underscores_in_headers.to_string()),
         ("body_bytes_max", format!("{:?}", limits.body_bytes_max)),
     ];
     values.map(|(name, value)| (name.to_owned(), value)).into()

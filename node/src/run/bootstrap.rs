@@ -45,7 +45,7 @@ impl Runner {
         let admin = self.admin_listener().await?;
         self.become_member(identity.clone(), forming, admin, None).await?;
         identity::remove_file(&self.forming_file())?;
-        if matches!(self.node.settings.bootstrap, Bootstrap::Auto(_)) {
+        if matches!(self.node.settings.bootstrap, Bootstrap::Auto) {
             self.spawn_until_stop(rejoin::end_if_removed(self.node.clone(), self.failed.clone()));
         }
         let runner = self.clone();
@@ -56,7 +56,7 @@ impl Runner {
     /// With an empty data folder: forms or joins a cluster if the settings say so.
     pub(super) fn bootstrap(self: &Arc<Self>) {
         let runner = self.clone();
-        match self.node.settings.bootstrap.clone() {
+        match self.node.settings.bootstrap {
             Bootstrap::None => tracing::info!(
                 socket = %self.node.socket_path().display(),
                 "in no cluster: gwctl cluster init, or gwctl cluster join"
@@ -66,12 +66,8 @@ impl Runner {
                     runner.failed.send_replace(Some(format!("bootstrap init: {error:#}")));
                 }
             }),
-            Bootstrap::Join(address) => {
-                self.spawn_until_stop(async move { runner.bootstrap_join(&address).await })
-            }
-            Bootstrap::Auto(nodes) => {
-                self.spawn_until_stop(async move { runner.bootstrap_auto(&nodes).await })
-            }
+            Bootstrap::Join => self.spawn_until_stop(async move { runner.bootstrap_join().await }),
+            Bootstrap::Auto => self.spawn_until_stop(async move { runner.bootstrap_auto().await }),
         }
     }
 
@@ -100,7 +96,8 @@ impl Runner {
         self.node.settings.join_token_file.as_ref().map_or(Ok(()), |file| write_secret(file, token))
     }
 
-    async fn bootstrap_join(&self, address: &str) {
+    async fn bootstrap_join(&self) {
+        let Some(address) = self.node.settings.join.first() else { return };
         let mut wait = Duration::from_millis(200);
         loop {
             let token = self
@@ -127,8 +124,9 @@ impl Runner {
         }
     }
 
-    /// Joins the cluster of one of these nodes. If there is none, the first node forms it.
-    async fn bootstrap_auto(self: &Arc<Self>, nodes: &[String]) {
+    /// Joins the cluster of one of the nodes in `join`. If there is none, the first node forms it.
+    async fn bootstrap_auto(self: &Arc<Self>) {
+        let nodes = &self.node.settings.join;
         let Some(secret) = &self.node.settings.join_secret else { return };
         let is_own = |node: &&String| Some(*node) == self.node.settings.advertise.as_ref();
         let is_first = nodes.first().as_ref().is_some_and(is_own);

@@ -117,7 +117,7 @@ impl<'d> Tables<'d> {
             all.map(|item| text(&item["name"])).filter(|name| !self.listed.contains(name)).collect();
         ensure!(
             missing.is_empty(),
-            "no table in {FOLDER} has {}. Give a setting a `help_heading`, or add a metric to a line \
+            "no table in {FOLDER} has {}. Give the heading of a setting a table, or add a metric to a line \
              `{BEGIN}metrics … -->` in monitoring.md",
             missing.join(", ")
         );

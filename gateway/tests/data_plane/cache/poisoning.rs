@@ -17,8 +17,8 @@ async fn echoing(mut policy: Value, vary: &'static str) -> (TestGateway, Origin)
     .await;
     policy["type"] = "cache".into();
     let mut settings = settings();
-    settings.underscores_in_headers = true;
-    settings.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
+    settings.limits.underscores_in_headers = true;
+    settings.options.trusted_proxies = vec!["127.0.0.1".parse().unwrap()];
     let objects = [
         (Kind::Upstream, "u", json!({"targets": [{"address": origin.address.to_string()}]})),
         (Kind::Policy, "pages", policy),

@@ -52,7 +52,7 @@ pub fn with(config: &Config, objects: &[(Kind, &str, Value)]) -> Config {
 
 pub fn settings() -> Settings {
     let mut settings = Settings::new("127.0.0.1:0".parse().unwrap());
-    settings.workers = 1;
+    settings.options.workers = 1;
     settings
 }
 

@@ -104,7 +104,7 @@ pub fn unknown_word(word: &str, known: &[&str]) -> String {
 }
 
 /// Returns the message for an unknown field.
-pub(crate) fn unknown_field(name: &str, known: &[&str]) -> String {
+pub fn unknown_field(name: &str, known: &[&str]) -> String {
     match most_similar(name, known) {
         Some(similar) => format!("there is no such field: did you mean {similar}?"),
         None if known.is_empty() => "there is no such field".to_owned(),

@@ -1,0 +1,70 @@
+//! The settings of the data plane that users set, besides the limits.
+
+use std::net::{IpAddr, SocketAddr};
+
+use model::settings::{
+    Heading::{Node, Proxies, Tls},
+    Reader, list, optional,
+    parse::{Parser, from_str, number_in, one_of, switch, text},
+    setting,
+};
+
+use crate::{base::cidr::Cidr, client::proxy_protocol::ProxyProtocol};
+
+/// The default port of name servers.
+const DNS_PORT: u16 = 53;
+
+model::declare_settings! {
+    /// How the data plane treats clients, proxies and targets.
+    pub struct Options {
+        /// Where the node is. It prefers
+        /// [targets in the same zone](load-balancing.md#priorities-and-zones)
+        pub zone: Option<String> = optional(Node, text("ZONE")),
+        /// Name servers for the [names of targets](load-balancing.md#targets-from-the-dns):
+        /// `10.0.0.2` or `10.0.0.2:5353`. A list: repeat the flag, or use commas [default: from
+        /// `/etc/resolv.conf`]
+        pub dns_servers: Vec<SocketAddr> = list(Node, name_server()),
+        /// Threads that serve clients, at most 1,024 [default: `0`: one for each core]
+        pub workers: usize = setting(Node, number_in(0..=1_024), "0"),
+        /// Networks of [proxies](#proxies-in-front-of-the-gateway) that report the client's
+        /// address, in `X-Forwarded-For`. A list: repeat the flag, or use commas
+        pub trusted_proxies: Vec<Cidr> = list(Proxies, network()),
+        /// Networks of proxies that report the client's identity, in `X-Consumer`, `X-Auth-*`,
+        /// `X-Client-Cert-*` and others. A list: repeat the flag, or use commas
+        pub trusted_identity_proxies: Vec<Cidr> = list(Proxies, network()),
+        /// The [PROXY header](tls.md#proxy-protocol) with which trusted proxies begin each
+        /// connection: `off`, `v1`, `v2` or `any`
+        pub proxy_protocol: Option<ProxyProtocol> = setting(Proxies, proxy_protocol(), "off"),
+        /// Let clients resume TLS sessions with tickets, on any node: `on` or `off`
+        pub tls_tickets: bool = setting(Tls, switch(), "on"),
+        /// Accept HTTP/2 without TLS on `proxy`, by prior knowledge: `on` or `off`
+        pub http2_plain: bool = setting(Tls, switch(), "off"),
+        /// Send the names of HTTP/1.1 headers as `Content-Length`, not as `content-length`, for old
+        /// programs: `on` or `off`
+        pub title_case_headers: bool = setting(Tls, switch(), "off"),
+    }
+    check = check;
+}
+
+fn check(options: &Options, reader: &mut Reader) {
+    if options.proxy_protocol.is_some() && options.trusted_proxies.is_empty() {
+        reader.reject("proxy_protocol", "needs trusted_proxies, but there are none");
+    }
+}
+
+fn name_server() -> Parser<SocketAddr> {
+    Parser::new("ADDR[:PORT]", |text| {
+        let text = text.trim();
+        let address = text.parse().map(|ip: IpAddr| SocketAddr::new(ip, DNS_PORT)).or_else(|_| text.parse());
+        address.map_err(|_| format!("{text:?} is not ADDRESS or ADDRESS:PORT, for example 10.0.0.2"))
+    })
+}
+
+fn network() -> Parser<Cidr> {
+    from_str("CIDR", "a network, for example 10.0.0.0/8")
+}
+
+fn proxy_protocol() -> Parser<Option<ProxyProtocol>> {
+    use ProxyProtocol::{Any, V1, V2};
+    one_of("VERSION", &[("off", None), ("v1", Some(V1)), ("v2", Some(V2)), ("any", Some(Any))])
+}

@@ -1,0 +1,90 @@
+//! Parsers for the values of settings.
+
+use std::{fmt::Display, ops::RangeInclusive, path::PathBuf, str::FromStr, time::Duration};
+
+use crate::{duration, size};
+
+type Parse<T> = Box<dyn Fn(&str) -> Result<T, String>>;
+
+/// Parses the text of a setting. An error is the reason, without the name of the setting.
+pub struct Parser<T> {
+    pub(super) value_name: &'static str,
+    parse: Parse<T>,
+}
+
+impl<T: 'static> Parser<T> {
+    /// Creates a parser. `value_name` is the placeholder for the value in `--help`.
+    pub fn new(value_name: &'static str, parse: impl Fn(&str) -> Result<T, String> + 'static) -> Self {
+        Self { value_name, parse: Box::new(parse) }
+    }
+
+    /// Checks or converts each parsed value.
+    pub fn and_then<U: 'static>(self, next: impl Fn(T) -> Result<U, String> + 'static) -> Parser<U> {
+        Parser::new(self.value_name, move |text| next(self.parse(text)?))
+    }
+
+    pub(super) fn parse(&self, text: &str) -> Result<T, String> {
+        (self.parse)(text)
+    }
+}
+
+/// Any text that `T` can parse. `expected` completes the error "… is not".
+pub fn from_str<T: FromStr + 'static>(value_name: &'static str, expected: &'static str) -> Parser<T> {
+    Parser::new(value_name, move |text| {
+        text.trim().parse().map_err(|_| format!("{text:?} is not {expected}"))
+    })
+}
+
+/// Any text.
+pub fn text(value_name: &'static str) -> Parser<String> {
+    Parser::new(value_name, |text| Ok(text.to_owned()))
+}
+
+/// The path of a file or directory.
+pub fn path(value_name: &'static str) -> Parser<PathBuf> {
+    Parser::new(value_name, |text| if text.is_empty() { Err("is empty".to_owned()) } else { Ok(text.into()) })
+}
+
+/// One of these words, each with its value.
+pub fn one_of<T: Clone + 'static>(value_name: &'static str, words: &'static [(&str, T)]) -> Parser<T> {
+    Parser::new(value_name, move |text| {
+        words.iter().find(|(word, _)| *word == text).map(|(_, value)| value.clone()).ok_or_else(|| {
+            let mut words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
+            let last = words.pop().unwrap_or_default();
+            format!("{text:?} must be {} or {last}", words.join(", "))
+        })
+    })
+}
+
+/// `on` or `off`.
+pub fn switch() -> Parser<bool> {
+    one_of("on|off", &[("on", true), ("off", false)])
+}
+
+/// A whole number in this range.
+pub fn number_in<T: FromStr + PartialOrd + Display + 'static>(range: RangeInclusive<T>) -> Parser<T> {
+    from_str("N", "a whole number").and_then(move |number: T| match range.contains(&number) {
+        true => Ok(number),
+        false => Err(format!("{number} is not {} to {}", range.start(), range.end())),
+    })
+}
+
+/// A size in bytes, such as `64KiB` or `1000`.
+pub fn size<T: TryFrom<u64> + 'static>() -> Parser<T> {
+    size_in(0..=size::MAX)
+}
+
+/// A size in this range of bytes.
+pub fn size_in<T: TryFrom<u64> + 'static>(range: RangeInclusive<u64>) -> Parser<T> {
+    Parser::new("SIZE", size::parse).and_then(move |bytes| {
+        T::try_from(bytes).ok().filter(|_| range.contains(&bytes)).ok_or_else(|| {
+            let [given, min, max] = [bytes, *range.start(), *range.end()].map(size::format);
+            format!("{given} is not {min} to {max}")
+        })
+    })
+}
+
+/// A duration, such as `30s`.
+pub fn duration() -> Parser<Duration> {
+    Parser::new("DURATION", duration::parse)
+}

@@ -1,0 +1,129 @@
+//! Collects the texts of the declared settings from flags, the environment and a file.
+
+use std::{path::Path, sync::LazyLock};
+
+use anyhow::Context;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use model::settings::{Declaration, Group, Input, Reader};
+use toml::Value;
+
+use super::Settings;
+
+/// A setting with its names on the command line and in the environment.
+struct Declared {
+    setting: Declaration,
+    flag: String,
+    variable: String,
+}
+
+/// All settings, in the order of `--help`.
+static DECLARED: LazyLock<Vec<Declared>> = LazyLock::new(|| {
+    let mut reader = Reader::default();
+    Settings::read(&mut reader);
+    reader.declarations.sort_by_key(|setting| setting.heading);
+    let add_names = |setting: Declaration| Declared {
+        flag: setting.name.replace('_', "-"),
+        variable: format!("PHALANX_{}", setting.name.to_uppercase()),
+        setting,
+    };
+    reader.declarations.into_iter().map(add_names).collect()
+});
+
+/// The settings that the user has set, before they are checked.
+#[derive(Debug, Default)]
+pub(crate) struct RawSettings {
+    input: Input,
+    /// The errors that were found while the file was read.
+    errors: Vec<String>,
+}
+
+impl RawSettings {
+    /// Adds the settings that are not set yet from a TOML file, or from the standard input for `-`.
+    ///
+    /// # Errors
+    /// Fails if the file can't be read, or is not TOML. [`Self::check`] reports all other errors.
+    pub(crate) fn over_file(mut self, path: Option<&Path>) -> anyhow::Result<Self> {
+        let Some(path) = path else { return Ok(self) };
+        let table = read_file(path).with_context(|| format!("read the settings {}", path.display()))?;
+        for (key, value) in table {
+            match read_entry(&key, value) {
+                Ok((name, texts)) => drop(self.input.entry(name).or_insert(texts)),
+                Err(reason) => self.errors.push(format!("{key}: {reason} in {}", path.display())),
+            }
+        }
+        Ok(self)
+    }
+
+    /// Checks the settings. The error lists all invalid settings at once.
+    pub(crate) fn check(self) -> anyhow::Result<Settings> {
+        let mut reader = Reader { input: self.input, errors: self.errors, ..Reader::default() };
+        let mut settings = Settings::read(&mut reader);
+        anyhow::ensure!(
+            reader.errors.is_empty(),
+            "the settings are wrong:\n  {}",
+            reader.errors.join("\n  ")
+        );
+        settings.derive_addresses();
+        Ok(settings)
+    }
+}
+
+fn read_file(path: &Path) -> anyhow::Result<toml::Table> {
+    let text = match path == Path::new("-") {
+        true => std::io::read_to_string(std::io::stdin())?,
+        false => std::fs::read_to_string(path)?,
+    };
+    Ok(toml::from_str(text.strip_prefix('\u{feff}').unwrap_or(&text))?)
+}
+
+/// Returns the name and the texts of a setting in the file.
+fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), String> {
+    let settings = || DECLARED.iter().map(|declared| &declared.setting);
+    let setting = settings().find(|setting| setting.name == key).ok_or_else(|| {
+        model::document::unknown_field(key, &settings().map(|setting| setting.name).collect::<Vec<_>>())
+    })?;
+    let values = match (setting.is_list, value) {
+        (true, Value::Array(values)) => values,
+        (true, _) => return Err("must be a list".to_owned()),
+        (false, value) => vec![value],
+    };
+    let texts = values.into_iter().map(|value| match value {
+        Value::String(text) => Ok(text),
+        Value::Integer(number) => Ok(number.to_string()),
+        other => Err(format!("has the type {}, but must be a text or a whole number", other.type_str())),
+    });
+    Ok((setting.name, texts.collect::<Result<_, _>>()?))
+}
+
+impl clap::Args for RawSettings {
+    fn augment_args(command: Command) -> Command {
+        command.args(DECLARED.iter().map(|Declared { setting, flag, variable }| {
+            Arg::new(setting.name)
+                .long(flag.as_str())
+                .env(variable.as_str())
+                .value_name(setting.value_name)
+                .help(&setting.help)
+                .help_heading(setting.heading.as_str())
+                .action(if setting.is_list { ArgAction::Append } else { ArgAction::Set })
+                .value_delimiter(setting.is_list.then_some(','))
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl clap::FromArgMatches for RawSettings {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let names = DECLARED.iter().map(|declared| declared.setting.name);
+        let input =
+            names.filter_map(|name| Some((name, matches.get_many::<String>(name)?.cloned().collect())));
+        Ok(Self { input: input.collect(), errors: Vec::new() })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.input.extend(Self::from_arg_matches(matches)?.input);
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! Parsers for the values of the node's settings.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use gateway::Destination;
+use model::{
+    Name,
+    settings::parse::{Parser, from_str, one_of, path, size, text},
+    tcp_route::PROXY_TLS,
+};
+
+use crate::{identity::check_address, os::data_dir::SOCKET_FILE, tokens::JoinSecret};
+
+/// The minimum of the setting `traffic_disk` if it is not 0, in bytes.
+const TRAFFIC_DISK_MIN: u64 = 16 << 20;
+/// The longest path of a Unix socket, in bytes: the size of the field in `sockaddr_un` without the
+/// final NUL (unix(7)).
+const SOCKET_PATH_BYTES_MAX: usize = 107;
+
+/// The action of a node whose data directory is empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Bootstrap {
+    /// Wait for a command of gwctl.
+    None,
+    /// Form a cluster.
+    Init,
+    /// Join the cluster of the member in the setting `join`.
+    Join,
+    /// Join the cluster of the nodes in the setting `join`. If there is none, the first node forms it.
+    Auto,
+}
+
+impl Bootstrap {
+    pub(super) fn parser() -> Parser<Self> {
+        one_of(
+            "BOOTSTRAP",
+            &[("none", Self::None), ("init", Self::Init), ("join", Self::Join), ("auto", Self::Auto)],
+        )
+    }
+}
+
+/// A directory whose path leaves room for the name of the admin socket.
+pub(super) fn data_dir() -> Parser<PathBuf> {
+    path("DIR").and_then(|data| {
+        let length = data.as_os_str().len();
+        match data.join(SOCKET_FILE).as_os_str().len().saturating_sub(SOCKET_PATH_BYTES_MAX) {
+            0 => Ok(data),
+            excess => Err(format!(
+                "the path has {length} bytes, and may have {}, because the node's admin socket is in this directory",
+                length - excess
+            )),
+        }
+    })
+}
+
+/// The address of a listener. The error has an example with `usual_port`.
+pub(super) fn address(usual_port: u16) -> Parser<SocketAddr> {
+    Parser::new("ADDR:PORT", move |text| {
+        text.parse().map_err(|_| format!("{text:?} is not ADDRESS:PORT, for example 0.0.0.0:{usual_port}"))
+    })
+}
+
+/// A listener for TCP routes, such as `postgres=0.0.0.0:5432`.
+pub(super) fn tcp_listener() -> Parser<(Name, SocketAddr)> {
+    Parser::new("NAME=ADDR:PORT", |text| {
+        let parts = text.split_once('=');
+        match parts
+            .and_then(|(name, address)| Some((Name::new(name.trim()).ok()?, address.trim().parse().ok()?)))
+        {
+            None => Err(format!("{text:?} is not NAME=ADDRESS:PORT, for example postgres=0.0.0.0:5432")),
+            Some((name, _)) if name.as_str() == PROXY_TLS => {
+                Err(format!("{name} is reserved for the listener of proxy_tls"))
+            }
+            Some(listener) => Ok(listener),
+        }
+    })
+}
+
+/// A `HOST:PORT` to which other machines can connect.
+pub(super) fn reachable_address() -> Parser<String> {
+    text("HOST:PORT").and_then(|address| {
+        check_address("the address", &address).map_err(|error| error.to_string())?;
+        Ok(address)
+    })
+}
+
+/// Addresses with commas between them.
+pub(super) fn addresses() -> Parser<Vec<String>> {
+    Parser::new("HOST:PORT", |text| Ok(text.split(',').map(|address| address.trim().to_owned()).collect()))
+}
+
+pub(super) fn object_name() -> Parser<Name> {
+    Parser::new("NAME", |text| Name::new(text).map_err(|error| error.to_string()))
+}
+
+pub(super) fn traffic_disk() -> Parser<u64> {
+    size().and_then(|bytes: u64| match bytes {
+        1..TRAFFIC_DISK_MIN => Err("must be 0, or at least 16MiB".to_owned()),
+        _ => Ok(bytes),
+    })
+}
+
+pub(super) fn log_filter() -> Parser<String> {
+    text("LOG").and_then(|filter| match tracing_subscriber::EnvFilter::try_new(&filter) {
+        Ok(_) => Ok(filter),
+        Err(error) => Err(format!("{filter:?}: {error}")),
+    })
+}
+
+pub(super) fn log_destination() -> Parser<Option<Destination>> {
+    Parser::new("WHERE", |text| match text {
+        "off" => Ok(None),
+        "stdout" => Ok(Some(Destination::Stdout)),
+        "stderr" => Ok(Some(Destination::Stderr)),
+        "" | "-" => Err("must be off, stdout, stderr or a file".to_owned()),
+        file => Ok(Some(Destination::File(file.into()))),
+    })
+}
+
+/// Reads the secret from a file.
+pub(super) fn join_secret() -> Parser<JoinSecret> {
+    path("FILE").and_then(|file| {
+        let text = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+        JoinSecret::new(&text)
+            .ok_or_else(|| format!("{}: has less than {} characters", file.display(), JoinSecret::BYTES_MIN))
+    })
+}
+
+pub(super) fn token_file() -> Parser<PathBuf> {
+    path("FILE").and_then(|file| match file == Path::new("-") {
+        true => Err("must be a file, not `-`".to_owned()),
+        false => Ok(file),
+    })
+}
+
+pub(super) fn cluster_size() -> Parser<usize> {
+    from_str("NUMBER", "a whole number").and_then(|size: usize| match size {
+        0 => Err("must be at least 1".to_owned()),
+        _ => Ok(size),
+    })
+}
