@@ -18,17 +18,18 @@ pub(crate) const PEER_PORT: &str = "peer";
 
 /// Each address gets one line in the log per interval.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// The most addresses that get a line in an interval, so that strangers can't fill the disk.
+/// The maximum number of addresses that get a line in an interval, so that attackers can't fill the
+/// disk.
 const ADDRESSES_MAX: usize = 20;
 
 /// Counts and logs refused logins.
 pub(crate) struct AuthFailures {
     total: IntCounterVec,
-    logged: Mutex<Logged>,
+    logged: Mutex<LogWindow>,
 }
 
 /// The addresses that have a line in this interval.
-struct Logged {
+struct LogWindow {
     since: Instant,
     addresses: BTreeSet<IpAddr>,
     /// Refused logins without a line since the last line.
@@ -48,7 +49,7 @@ impl AuthFailures {
         for port in [ADMIN_PORT, PEER_PORT] {
             total.with_label_values(&[port]);
         }
-        let logged = Logged { since: Instant::now(), addresses: BTreeSet::new(), omitted: 0 };
+        let logged = LogWindow { since: Instant::now(), addresses: BTreeSet::new(), omitted: 0 };
         Ok(Self { total, logged: Mutex::new(logged) })
     }
 
@@ -64,7 +65,7 @@ impl AuthFailures {
     }
 }
 
-impl Logged {
+impl LogWindow {
     /// Returns `None` if this address gets no log line now. Otherwise returns the number of
     /// rejected logins without a line since the last one.
     fn may_log(&mut self, address: IpAddr, now: Instant) -> Option<u64> {
@@ -87,7 +88,7 @@ mod tests {
     #[test]
     fn log_lines_are_limited_per_address_and_in_total() {
         let begun = Instant::now();
-        let mut logged = Logged { since: begun, addresses: BTreeSet::new(), omitted: 0 };
+        let mut logged = LogWindow { since: begun, addresses: BTreeSet::new(), omitted: 0 };
         let address = |last: usize| -> IpAddr { format!("192.0.2.{last}").parse().unwrap() };
         assert_eq!(logged.may_log(address(0), begun), Some(0));
         assert_eq!(logged.may_log(address(0), begun), None);

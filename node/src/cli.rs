@@ -38,11 +38,11 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
-    /// Restore a cluster into an empty data folder, from a backup or from the data folder of a
-    /// member
+    /// Restore a cluster into an empty data directory, from a backup or from the data directory of
+    /// a member
     Restore {
-        /// Backup from `gwctl cluster backup` (`-` for the standard input), or the data folder of a
-        /// member that is not running
+        /// Backup from `gwctl cluster backup` (`-` for the standard input), or the data directory
+        /// of a member that is not running
         source: PathBuf,
         /// Check the source, list its contents and secrets, and change nothing
         #[arg(long)]
@@ -57,7 +57,7 @@ enum Command {
     },
     /// Say whether the node on this machine is ready: exit code 0 or 1
     Health {
-        /// The node's data folder
+        /// The node's data directory
         #[arg(long, env = "PHALANX_DATA", value_name = "DIR", default_value = "phalanx-data")]
         data: PathBuf,
     },
@@ -171,8 +171,8 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     }
     terminal::print_error(
         "this node's data can't be trusted, so it does not start. To rejoin as a new node:\n  \
-         gwctl cluster remove ID      on a healthy node, with this node's id\n  \
-         move the data folder away    on this node, and start it again\n  \
+         gwctl cluster remove ID         on a healthy node, with this node's id\n  \
+         move the data directory away    on this node, and start it again\n  \
          gwctl cluster join HOST:PORT --token-file FILE --data DIR",
     );
     ExitCode::from(EXIT_STORAGE)

@@ -1,7 +1,7 @@
 //! Checks this node once a minute, and whenever somebody asks. Each check has its own file.
 //!
-//! A new check needs a row in `ProblemKind` and in [`CHECKS`]. Only `settings` compares the answers of
-//! several nodes.
+//! A new check needs a row in `ProblemKind` and in [`CHECKS`]. Only `settings` compares the answers
+//! of several nodes.
 
 mod certificates;
 mod clocks;
@@ -42,7 +42,7 @@ use crate::{
     traffic::{Spans, now_s},
 };
 
-/// How often the node looks whether it uses the newest config.
+/// How often the node checks whether it uses the newest config.
 const TICK: Duration = Duration::from_secs(5);
 /// The number of ticks between two complete checks.
 const TICKS: u32 = 12;
@@ -187,10 +187,10 @@ pub(crate) async fn watch(doctor: Arc<Doctor>, node: Arc<Node>) {
         tokio::time::sleep(TICK).await;
         let member = node.member.read().await;
         let Some(member) = &*member else { continue };
-        config::look(&doctor, &node, member);
+        config::track_lag(&doctor, &node, member);
         ticks += 1;
         if ticks % TICKS == 0 {
-            disk::look(&doctor, member);
+            disk::advance_window(&doctor, member);
             let problems = doctor.examine(&node, member).await.problems;
             for FoundProblem { problem, what, next, .. } in problems {
                 tracing::debug!(problem = problem.as_str(), what, next, "the node has a problem");

@@ -22,7 +22,7 @@ use raft::PublicKeys;
 
 pub(crate) use ca::{Authority, Key, csr_public_key, leaf_public_key, sha256};
 pub(crate) use csr::BYTES_MAX as CSR_BYTES_MAX;
-use tls::Live;
+use tls::LiveCertificate;
 pub(crate) use tls::{chain, client_checked_by, server_for_dial_back};
 
 use crate::tokens;
@@ -36,11 +36,11 @@ pub(crate) const LIFETIME_S: u64 = 30 * 24 * 3600;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The content of a file is damaged.
-    #[error("{file} is corrupt: {reason}; restore it, or move the data folder away and join again")]
+    #[error("{file} is corrupt: {reason}; restore it, or move the data directory away and join again")]
     Corrupt {
         /// The file.
         file: PathBuf,
-        /// The mistake.
+        /// The error.
         reason: String,
     },
     /// A file can't be read or written.
@@ -107,7 +107,7 @@ pub(crate) struct NodeIdentity {
     /// list until it has received the replicated state.
     pub(crate) members: Arc<PublicKeys>,
     key: Arc<Key>,
-    live: Arc<Live>,
+    live: Arc<LiveCertificate>,
     file: Arc<PathBuf>,
 }
 
@@ -134,17 +134,17 @@ pub(crate) struct Founded {
 
 /// Creates a cluster: its id, CA, gossip key, pepper and first admin token, and the identity of
 /// node 1. Nothing is stored before [`NodeIdentity::store`].
-pub(crate) fn found(data: &Path, place: &NodeInfo) -> Result<Founded, Error> {
-    check_address("the advertised address", &place.advertise)?;
+pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
+    check_address("the advertised address", &info.advertise)?;
     let now_ms = now_ms();
     let cluster_id = tokens::hex(&tokens::random::<16>());
     let authority = Authority::generate(&cluster_id)?;
     let key = Key::generate()?;
     let node_id = NodeId(1);
     let node = Node {
-        name: place.name.clone(),
-        address: place.advertise.clone(),
-        admin: place.admin.clone(),
+        name: info.name.clone(),
+        address: info.advertise.clone(),
+        admin: info.admin.clone(),
         public_key: key.public_key_sha256(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         joined_at_ms: now_ms,
@@ -179,20 +179,20 @@ pub(crate) fn found(data: &Path, place: &NodeInfo) -> Result<Founded, Error> {
     Ok(Founded { identity, change, admin_token: admin.text() })
 }
 
-/// Creates the first member of a cluster that is founded again from its remains. Returns its
-/// identity, which is not stored yet, and its entry in the list of members.
+/// Creates the first member of a cluster that is restored from a backup or from a member's data.
+/// Returns its identity, which is not stored yet, and its entry in the list of members.
 pub(crate) fn found_again(
     data: &Path,
-    place: &NodeInfo,
+    info: &NodeInfo,
     cluster: &Cluster,
     node_id: NodeId,
 ) -> Result<(NodeIdentity, Node), Error> {
-    check_address("the advertised address", &place.advertise)?;
+    check_address("the advertised address", &info.advertise)?;
     let (authority, key) = (authority(cluster)?, Key::generate()?);
     let node = Node {
-        name: place.name.clone(),
-        address: place.advertise.clone(),
-        admin: place.admin.clone(),
+        name: info.name.clone(),
+        address: info.advertise.clone(),
+        admin: info.admin.clone(),
         public_key: key.public_key_sha256(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         joined_at_ms: now_ms(),
@@ -211,7 +211,7 @@ pub(crate) fn found_again(
 }
 
 impl NodeIdentity {
-    /// Reads the identity in this data folder. `None` if the node never joined a cluster.
+    /// Reads the identity in this data directory. `None` if the node never joined a cluster.
     pub(crate) fn load(data: &Path) -> Result<Option<Self>, Error> {
         let file = data.join(FILE);
         let Some(stored) = store::read::<store::Stored>(&file)? else { return Ok(None) };
@@ -221,7 +221,7 @@ impl NodeIdentity {
 
     fn new(stored: store::Stored, data: &Path) -> Result<Self, Error> {
         let key = Key::from_pem(&stored.key_pem.0)?;
-        let live = Live::new(&key, &stored.certificate_pem, &stored.ca_pem)?;
+        let live = LiveCertificate::new(&key, &stored.certificate_pem, &stored.ca_pem)?;
         Ok(Self {
             node_id: stored.node_id,
             cluster_id: stored.cluster_id,

@@ -187,10 +187,10 @@ impl Node {
             None => {
                 Err("the node is in no cluster yet, and waits for the others. Its log says why".to_owned())
             }
-            Some(member) if member.consensus.was_removed_itself() => {
-                Err("the node was removed from its cluster: to use it again, empty its data folder and join"
-                    .to_owned())
-            }
+            Some(member) if member.consensus.was_removed_itself() => Err(
+                "the node was removed from its cluster: to use it again, empty its data directory and join"
+                    .to_owned(),
+            ),
             Some(member)
                 if *self.installed.borrow() == Revision::default()
                     && member.consensus.config().borrow().revision > Revision::default() =>

@@ -90,7 +90,7 @@ impl Runner {
         );
         tokio::select! {
             () = shutdown_signal() => {}
-            () = disk::until_it_takes_writes(self.node.settings.data.clone()) => {}
+            () = disk::until_writable(self.node.settings.data.clone()) => {}
         }
         Err(anyhow::anyhow!("{why}"))
     }

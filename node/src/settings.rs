@@ -1,8 +1,8 @@
 //! The settings of this process: flags, then the environment, then a file, then defaults. They are
 //! checked once, at the start.
 //!
-//! This file declares the settings that `node` uses. Those of the data plane are declared in
-//! `gateway`.
+//! This file declares the settings that `node` uses. `gateway` declares the settings of the data
+//! plane.
 
 mod sources;
 mod values;

@@ -28,7 +28,7 @@ pub enum BadToken {
         /// The expected beginning.
         prefix: &'static str,
     },
-    /// The checksum does not fit: the text has a typing mistake.
+    /// The checksum does not match, so the text has a typo.
     #[error("the token is mistyped or cut off: its checksum does not fit")]
     Checksum,
 }
@@ -111,8 +111,8 @@ impl Join {
     }
 }
 
-/// A secret that all nodes of an installation get, so that they find together by themselves. It invites to
-/// the cluster whose members have it, too.
+/// A secret that all nodes of an installation get, so that they can form a cluster automatically. A
+/// node with the secret may join any cluster whose members have the same secret.
 #[derive(Clone)]
 pub(crate) struct JoinSecret(hmac::Key);
 
@@ -136,13 +136,13 @@ impl JoinSecret {
         hex(hmac::sign(&self.0, &[purpose.as_bytes(), ca_sha256].concat()).as_ref())
     }
 
-    /// The join token for the cluster with this CA. It is worth nothing for other clusters.
+    /// The join token for the cluster with this CA. It is not valid for other clusters.
     pub(crate) fn token(&self, ca_sha256: [u8; 32]) -> Join {
         let part = |purpose, bytes: usize| self.derive(purpose, &ca_sha256)[..2 * bytes].to_owned();
         Join { ca_sha256, id: part("phalanx join id ", 5), secret: part("phalanx join token ", SECRET_BYTES) }
     }
 
-    /// Shows that a member of the cluster with this CA has the secret.
+    /// Returns the proof that a member of the cluster with this CA has the secret.
     pub(crate) fn proof(&self, ca_sha256: &[u8; 32]) -> String {
         self.derive("phalanx member ", ca_sha256)
     }
@@ -154,7 +154,7 @@ pub fn verify_admin<'c>(cluster: &'c Cluster, text: &str, now_ms: u64) -> Option
     let token = Admin::parse(text).ok()?;
     let (id, known) = cluster.admin_tokens.get_key_value(&token.id)?;
     let shown = sha256_hex(token.secret.as_bytes());
-    let good = same(&shown, &known.digest) && known.expires_at_ms.is_none_or(|end| now_ms < end);
+    let good = constant_time_eq(&shown, &known.digest) && known.expires_at_ms.is_none_or(|end| now_ms < end);
     good.then_some((id, known))
 }
 
@@ -167,7 +167,7 @@ pub(crate) fn admin_label<'c>(cluster: &'c Cluster, text: &str) -> Option<&'c st
 
 /// Creates an API key, which is shown only once.
 pub(crate) fn issue_key() -> String {
-    // In one of 10^16 cases, too few of the random bytes can be used.
+    // With a probability of 10^-16, too few of the random bytes can be used.
     loop {
         if let Some(credential) = model::key::generate(&random::<{ model::key::RANDOM_BYTES }>()) {
             return credential;
@@ -204,7 +204,7 @@ pub(crate) fn random<const N: usize>() -> [u8; N] {
 }
 
 /// True if two texts are equal. The time that this takes does not show where they differ.
-pub(crate) fn same(one: &str, other: &str) -> bool {
+pub(crate) fn constant_time_eq(one: &str, other: &str) -> bool {
     constant_time::verify_slices_are_equal(one.as_bytes(), other.as_bytes()).is_ok()
 }
 

@@ -1,6 +1,7 @@
-//! The traffic of this node: who calls what, and what fails. The workers of the gateway count requests.
-//! Their counts become a summary for each 10 s in memory, and for each minute, hour and day on the disk
-//! (docs/adr/0045). The node also stores the days of all other nodes.
+//! The traffic statistics of this node: requests and errors by route, consumer and target. The
+//! workers of the gateway count requests. Their counts become a summary for each 10 s in memory,
+//! and for each minute, hour and day on the disk (docs/adr/0045). The node also stores the days of
+//! all other nodes.
 
 mod copies;
 mod report;
@@ -39,14 +40,15 @@ pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_c
 pub(crate) use spans::{SPAN_S, Spans};
 pub(crate) use steps::STEP_S;
 
-/// The most batches that wait, which take up to 16 MiB. Workers add up their own requests while there is
-/// no room.
+/// The maximum number of batches that wait, which take up to 16 MiB. Workers add up their own
+/// requests while there is no room.
 pub(crate) const WAITING_MAX: usize = 128;
-/// The most revisions that are noted in one tick. A node that catches up skips many more.
+/// The maximum number of revisions that are recorded in one tick. A node that catches up skips many
+/// more.
 const REVISIONS_MAX: u64 = 64;
 /// How often the thread looks for the end of a step.
 const TICK: Duration = Duration::from_millis(200);
-/// The most threads that read or add up numbers at the same time.
+/// The maximum number of threads that read or add up statistics at the same time.
 const READERS_MAX: usize = 4;
 
 /// The traffic of this node.
@@ -55,8 +57,8 @@ pub(crate) struct Traffic {
     pub(crate) samples: Arc<Samples>,
     /// The requests of the present step.
     current: Mutex<Current>,
-    /// Readers hold this lock while they also read `current` and `store`. So a step that moves from one
-    /// to the next is counted once.
+    /// Readers hold this lock while they also read `current` and `store`. So a step that moves from
+    /// one to the next is counted once.
     steps: RwLock<RecentSteps>,
     /// The summaries of earlier minutes.
     store: Store,
@@ -78,8 +80,8 @@ pub(crate) fn now_s() -> u64 {
 }
 
 impl Traffic {
-    /// Opens the summaries in this folder, which may take `bytes_max` bytes. A folder that can't be read
-    /// costs its numbers, and nothing else.
+    /// Opens the summaries in this folder, which may take `bytes_max` bytes. If the folder can't be
+    /// read, only its statistics are lost.
     ///
     /// # Errors
     /// Fails if `registry` already has metrics with these names.
@@ -105,8 +107,8 @@ impl Traffic {
         Ok(Arc::new(traffic))
     }
 
-    /// Runs a function that uses files or takes long on another thread. Viewers and members can cause any
-    /// amount of such work, so it waits for its turn.
+    /// Runs a function that uses files or takes long on another thread. Viewers and members can
+    /// cause any amount of such work, so it waits for its turn.
     ///
     /// # Errors
     /// Fails if the node is stopping.
@@ -137,7 +139,8 @@ impl Traffic {
     fn collect(&self, from_workers: &Receiver<Batch>, mut installed: watch::Receiver<Installed>) {
         // The first revision was installed before this start.
         let mut revision = installed.borrow().revision;
-        // Clients choose the counted values. A panic loses some counts, and is reported when it is dropped.
+        // Clients choose the counted values. A panic loses some counts, and is reported when it is
+        // dropped.
         drop(panics::catch(|| self.store.close_hours(now_s())));
         loop {
             let received = from_workers.recv_timeout(TICK);
@@ -195,8 +198,8 @@ impl Traffic {
         }
     }
 
-    /// Adds up the traffic of this time, in seconds since 1970. Also returns when the numbers begin, if
-    /// there are any.
+    /// Adds up the traffic of this time, in seconds since 1970. Also returns when the statistics
+    /// begin, if there are any.
     fn sum(&self, times_s: &Range<u64>, parts: Parts) -> (Counts, Option<u64>) {
         let (mut counts, mut first_s) = (Counts::default(), None);
         self.read(DAY_S, times_s, parts, &mut |summary| {
@@ -206,8 +209,8 @@ impl Traffic {
         (counts, first_s)
     }
 
-    /// Calls `each` with summaries of at most `length_max_s` that together contain the traffic of this
-    /// time once. The first step or minute counts as a whole.
+    /// Calls `each` with summaries of at most `length_max_s` that together contain the traffic of
+    /// this time once. The first step or minute counts as a whole.
     fn read(&self, length_max_s: u64, times_s: &Range<u64>, parts: Parts, each: &mut dyn FnMut(&Summary)) {
         let steps = self.steps.read().unwrap_or_else(PoisonError::into_inner);
         let is_recent = steps.first_s().is_some_and(|first_s| first_s <= times_s.start);
@@ -235,7 +238,8 @@ pub(crate) fn add_responders(responders: &mut Responders, traffic: &Arc<Traffic>
     responders.add(&handles, sharing::copy_days);
 }
 
-/// Starts the thread that collects the counts. It ends after the last worker, and stores what is left.
+/// Starts the thread that collects the counts. It ends after the last worker, and stores the
+/// remaining counts.
 pub(crate) fn start(
     traffic: Arc<Traffic>,
     from_workers: Receiver<Batch>,

@@ -15,7 +15,7 @@ use chitchat::{
 };
 use model::NodeId;
 use node::fuzzing::{
-    address::made_up,
+    address::virtual_address,
     content::{Content, FACTS, Start, id},
     forge::{self, Delta, Known},
 };
@@ -37,7 +37,7 @@ pub(super) fn fuzz(data: &[u8]) {
         let (message, is_raw) = message(&mut input, sender.0);
         is_any |= is_raw;
         if let Ok(message) = content.check(&message, sender, 3, now) {
-            messages.push_back((made_up(sender.0), message));
+            messages.push_back((virtual_address(sender.0), message));
         }
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
@@ -52,7 +52,7 @@ async fn run(messages: VecDeque<(SocketAddr, ChitchatMessage)>, is_any: bool) {
         chitchat_id: id(ME),
         cluster_id: CLUSTER.to_owned(),
         gossip_interval: Duration::from_secs(3_600),
-        listen_addr: made_up(ME.0),
+        listen_addr: virtual_address(ME.0),
         seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig::default(),
         marked_for_deletion_grace_period: Duration::from_secs(3_600),

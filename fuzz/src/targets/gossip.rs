@@ -152,7 +152,7 @@ impl World {
     fn expected(&self, sent: &Sent) -> Result<(), Drop> {
         let from = &self.nodes[sent.node];
         if !from.is_member {
-            return Err(Drop::Stranger);
+            return Err(Drop::NotMember);
         }
         match from.confirmed {
             Some((boot, _)) if boot != sent.boot => return Err(Drop::Boot),

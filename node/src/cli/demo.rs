@@ -127,7 +127,7 @@ routes:
     redirect: {status: 302, path: {full: /hello}}
 "#;
 
-fn at(port: u16) -> SocketAddr {
+fn localhost(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
@@ -152,7 +152,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     ports.extend([ORIGIN, ORIGIN + 1, GREETER]);
     for port in ports {
         // The listener is closed at once. This only reports early that a port is in use.
-        TcpListener::bind(at(port)).with_context(|| {
+        TcpListener::bind(localhost(port)).with_context(|| {
             format!("the demo needs port {port} on 127.0.0.1, but another program uses it")
         })?;
     }
@@ -168,9 +168,9 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
     };
     let mut origins = tokio::task::JoinSet::new();
     for (n, name) in [(0, "origin-1"), (1, "origin-2")] {
-        origins.spawn(origin::serve(name.to_owned(), origin::bind(at(ORIGIN + n)).await?));
+        origins.spawn(origin::serve(name.to_owned(), origin::bind(localhost(ORIGIN + n)).await?));
     }
-    origins.spawn(greeter::serve(origin::bind(at(GREETER)).await?));
+    origins.spawn(greeter::serve(origin::bind(localhost(GREETER)).await?));
     terminal::print(format_args!("Starting three nodes; their data and logs are in {}", dir.display()));
     let nodes: Vec<Node> = (1..=NODES).map(|number| start(number, &dir)).collect::<anyhow::Result<_>>()?;
     let ended = tokio::select! {
@@ -207,9 +207,15 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
     let child = Command::new(std::env::current_exe().context("find this program")?)
         .arg("run")
         .args(["--name", &format!("node{number}"), "--promote-after", "1s", "--workers", "1"])
-        .args(["--proxy", &at(PROXY + number).to_string(), "--admin", &at(ADMIN + number).to_string()])
-        .args(["--peer", &at(PEER + number).to_string()])
-        // The default needs more open files than many systems allow, which `gwctl doctor` would report.
+        .args([
+            "--proxy",
+            &localhost(PROXY + number).to_string(),
+            "--admin",
+            &localhost(ADMIN + number).to_string(),
+        ])
+        .args(["--peer", &localhost(PEER + number).to_string()])
+        // The default needs more open files than many systems allow, which `gwctl doctor` would
+        // report.
         .args(["--connections-max", "1000"])
         .arg("--data")
         .arg(&data)
@@ -319,7 +325,7 @@ async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     };
     let leader = status.members.iter().position(|member| Some(member.id) == status.leader).unwrap_or(0);
     explain(nodes, leader, &key)?;
-    let proxies: Vec<SocketAddr> = nodes.iter().map(|node| at(PROXY + node.number)).collect();
+    let proxies: Vec<SocketAddr> = nodes.iter().map(|node| localhost(PROXY + node.number)).collect();
     visitors::visit(&proxies, &key).await;
     Ok(())
 }
@@ -384,7 +390,7 @@ fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
 async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
     for node in &mut nodes {
         if node.child.try_wait().context("look after a node")?.is_none() {
-            kill_process(Pid::from_child(&node.child), Signal::TERM).context("tell a node to stop")?;
+            kill_process(Pid::from_child(&node.child), Signal::TERM).context("signal a node to stop")?;
         }
     }
     let until = Instant::now() + Duration::from_secs(15);
@@ -415,7 +421,7 @@ fn create_private(path: &Path) -> std::io::Result<File> {
 
 /// The nodes' admin APIs.
 fn admins() -> Vec<String> {
-    (1..=NODES).map(|number| at(ADMIN + number).to_string()).collect()
+    (1..=NODES).map(|number| localhost(ADMIN + number).to_string()).collect()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Sends a request to the node with this data folder. Returns an error if the node rejects the
+/// Sends a request to the node with this data directory. Returns an error if the node rejects the
 /// request.
 pub(crate) async fn ask<T: DeserializeOwned>(
     data: &Path,

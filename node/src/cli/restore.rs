@@ -1,5 +1,5 @@
-//! `gwnode restore`: founds a new cluster from a backup, or from the data folder of a member after
-//! the majority was lost.
+//! `gwnode restore`: founds a new cluster from a backup, or from the data directory of a member
+//! after the majority was lost.
 
 mod decryption;
 
@@ -21,17 +21,17 @@ use crate::{
     tokens,
 };
 
-/// The most secrets of each kind that are listed by name.
+/// The maximum number of secrets of each kind that are listed by name.
 const NAMES_MAX: usize = 1_000;
 
-/// Checks a backup or the data folder of a member, and lists its contents. `key` decrypts an
-/// encrypted backup. With `settings`, founds the cluster again in their data folder. Errors of the
-/// standard output are ignored, because a reader such as `head` may have ended.
+/// Checks a backup or the data directory of a member, and lists its contents. `key` decrypts an
+/// encrypted backup. With `settings`, founds the cluster again in their data directory. Errors of
+/// the standard output are ignored, because a reader such as `head` may have ended.
 pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> anyhow::Result<()> {
     let _source = if from.is_dir() { Some(lock_member(&from)?) } else { None };
     let remains = if from.is_dir() {
         if !key.is_none() {
-            bail!("{} is a data folder, which is never encrypted: leave out the key", from.display());
+            bail!("{} is a data directory, which is never encrypted: leave out the key", from.display());
         }
         Remains::of_member(&from)
     } else {
@@ -64,22 +64,22 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
         .context("the address at which other nodes reach this one is missing: --advertise HOST:PORT")?;
     // Stores this address, which is used until the address in the settings changes.
     address::choose(&data, None, Some(&advertise), None);
-    let place = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise };
-    let (identity, node) = identity::found_again(&data, &place, cluster, remains.node_id())?;
+    let info = NodeInfo { name: settings.name, advertise, admin: settings.admin_advertise };
+    let (identity, node) = identity::found_again(&data, &info, cluster, remains.node_id())?;
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
-    // This comes last, because it makes the folder the data folder of a member.
+    // This comes last, because it makes the folder the data directory of a member.
     identity.store()?;
     let socket = data.join(crate::os::data_dir::SOCKET_FILE).display().to_string();
     let _ = writeln!(
         io::stdout(),
-        "{} is now the data folder of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
+        "{} is now the data directory of node {} in the restored cluster, with epoch {} and revision {revision}.\n\n\
          1. Stop all members of the old cluster that still run: they would keep serving the old config.\n\
          2. Start this node: gwnode run --data {} ...\n\
          3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
          4. Replace the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
-         5. Let the other nodes join with empty data folders: gwctl --socket {socket} cluster token create --uses 16\n\n\
+         5. Let the other nodes join with empty data directorys: gwctl --socket {socket} cluster token create --uses 16\n\n\
          All changes since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
          revoke them once more.",
         data.display(),
@@ -90,10 +90,10 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     Ok(())
 }
 
-/// Locks the data folder of a member, which must not be running.
+/// Locks the data directory of a member, which must not be running.
 fn lock_member(folder: &Path) -> anyhow::Result<File> {
     let path = folder.join("lock");
-    let what = || format!("{} is no data folder of a node", folder.display());
+    let what = || format!("{} is not the data directory of a node", folder.display());
     let file = File::options().write(true).open(path).with_context(what)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
@@ -105,12 +105,12 @@ fn lock_member(folder: &Path) -> anyhow::Result<File> {
 }
 
 fn must_be_empty(data: &Path) -> anyhow::Result<()> {
-    let what = || format!("read the data folder {}", data.display());
+    let what = || format!("read the data directory {}", data.display());
     for entry in std::fs::read_dir(data).with_context(what)? {
         let name = entry.with_context(what)?.file_name();
         if name != "lock" {
             bail!(
-                "{} is not empty (it contains {}): restore into an empty data folder",
+                "{} is not empty (it contains {}): restore into an empty data directory",
                 data.display(),
                 name.to_string_lossy()
             );

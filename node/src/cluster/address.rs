@@ -13,12 +13,12 @@ const FILE: &str = "address.json";
 
 /// The address in use, and the address in the settings when it was chosen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Chosen {
+struct StoredAddress {
     address: String,
     settings: Option<String>,
 }
 
-/// Chooses the address and remembers the choice in the data folder. `given` is the address from
+/// Chooses the address and remembers the choice in the data directory. `given` is the address from
 /// gwctl, `settings` the one in the settings, and `listed` the one in the cluster's list of
 /// members.
 pub(crate) fn choose(
@@ -29,7 +29,7 @@ pub(crate) fn choose(
 ) -> Option<String> {
     let file = data.join(FILE);
     // If the file is damaged, the cluster still knows the address.
-    let before = identity::read_file::<Chosen>(&file).ok().flatten();
+    let before = identity::read_file::<StoredAddress>(&file).ok().flatten();
     let is_unchanged = before.as_ref().is_some_and(|before| before.settings.as_ref() == settings);
     let known = before.as_ref().map(|before| before.address.clone()).or(listed);
     let address = match given {
@@ -37,7 +37,7 @@ pub(crate) fn choose(
         None if is_unchanged => known.or_else(|| settings.cloned()),
         None => settings.cloned().or(known),
     }?;
-    let chosen = Chosen { address: address.clone(), settings: settings.cloned() };
+    let chosen = StoredAddress { address: address.clone(), settings: settings.cloned() };
     if before.as_ref() != Some(&chosen)
         && let Err(error) = identity::write_file(&file, &chosen)
     {

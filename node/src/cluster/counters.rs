@@ -37,8 +37,8 @@ const HEARD_FOR: Duration = Duration::from_secs(1);
 const HELLO_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the number of reachable members is updated.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
-/// The most bytes that a node sends per second, on average. Above that, records wait and share
-/// fewer datagrams.
+/// The maximum average rate at which a node sends, in bytes per second. Above that, records wait
+/// and share fewer datagrams.
 const BYTES_PER_S_MAX: f64 = 4e6;
 /// Bytes that the headers of UDP and IPv4 and the encryption add to a datagram.
 const DATAGRAM_BYTES: usize = 28 + 56;

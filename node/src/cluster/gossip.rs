@@ -46,7 +46,7 @@ use tokio::{
 };
 
 use self::{
-    address::made_up,
+    address::virtual_address,
     content::{FACTS, FORGET_AFTER},
     directory::Directory,
     reader::Reader,
@@ -260,11 +260,11 @@ impl Gossip {
     }
 }
 
-/// Records that a node starts with the data folder `data`.
+/// Records that a node starts with the data directory `data`.
 ///
 /// # Errors
 /// Fails if the time of the start can't be stored.
-pub(crate) fn begin(data: &Path) -> anyhow::Result<LocalBoot> {
+pub(crate) fn record_start(data: &Path) -> anyhow::Result<LocalBoot> {
     Ok(LocalBoot::new(started_ms(data)?))
 }
 
@@ -319,7 +319,7 @@ impl Task {
     fn introduce(&self, peers: &[PeerFacts]) {
         for peer in peers.iter().filter(|peer| peer.health != Health::Healthy) {
             // An error means that chitchat has ended, which `Gossip::failed` reports.
-            let _ = self.handle.gossip(made_up(peer.node_id));
+            let _ = self.handle.gossip(virtual_address(peer.node_id));
         }
     }
 

@@ -27,7 +27,7 @@ const HEARD_FOR: Duration = Duration::from_secs(3);
 const HELLO_INTERVAL: Duration = Duration::from_millis(500);
 /// How often results that are not urgent are sent.
 const SEND_INTERVAL: Duration = Duration::from_millis(100);
-/// The most datagrams per [`SEND_INTERVAL`]. Further results wait.
+/// The maximum number of datagrams per [`SEND_INTERVAL`]. Further results wait.
 const DATAGRAMS_MAX: usize = 32;
 
 /// Exchanges results of health checks with other nodes. Owned by the task that reads the gossip
@@ -71,7 +71,7 @@ impl HealthGossip {
         &self.checks
     }
 
-    /// Makes the next [`Self::send_due`] send results, because one of them is urgent.
+    /// Makes the next [`Self::send_due`] send results, because a result is urgent.
     pub(crate) fn make_due(&mut self) {
         self.send_at = Instant::now();
     }

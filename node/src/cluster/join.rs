@@ -46,7 +46,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for an answer. The leader first connects back to this node, and commits the change.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most TLS handshakes at the same time on the port of a node that joins.
+/// The maximum number of concurrent TLS handshakes on the port of a node that joins.
 const HANDSHAKES_MAX: usize = 16;
 /// TLS needs a server name, but it is not checked here.
 const ANY_NAME: &str = "joining.phalanx.internal";
@@ -61,7 +61,7 @@ fn joining_file(data: &Path) -> PathBuf {
     data.join("joining.json")
 }
 
-/// What invites a node to a cluster.
+/// The credential with which a node joins a cluster.
 pub(crate) enum Invitation<'a> {
     /// The text of a join token.
     Token(&'a str),
@@ -69,8 +69,8 @@ pub(crate) enum Invitation<'a> {
     Secret(&'a JoinSecret),
 }
 
-/// Joins the cluster of this invitation through the member at `address`. `place` has the name and the
-/// addresses of this node, and its advertised address must lead to `listener`. The identity is
+/// Joins the cluster of this invitation through the member at `address`. `info` has the name and
+/// the addresses of this node, and its advertised address must lead to `listener`. The identity is
 /// stored when this returns.
 ///
 /// After an error, nothing has changed, with one exception: if the answer was lost, the node may be
@@ -79,14 +79,14 @@ pub(crate) async fn join(
     data: &Path,
     address: &str,
     invitation: &Invitation<'_>,
-    place: &NodeInfo,
+    info: &NodeInfo,
     listener: &TcpListener,
 ) -> Result<NodeIdentity, Error> {
     let token = match invitation {
         Invitation::Token(text) => Some(tokens::Join::parse(text)?),
         Invitation::Secret(_) => None,
     };
-    identity::check_address("the advertised address", &place.advertise)?;
+    identity::check_address("the advertised address", &info.advertise)?;
     let file = joining_file(data);
     let key = match identity::read_file::<Joining>(&file)? {
         Some(joining) => Key::from_pem(&joining.key_pem.0)
@@ -101,9 +101,9 @@ pub(crate) async fn join(
         token_id: String::new(),
         token_secret: String::new(),
         csr_der: key.csr()?.into(),
-        name: place.name.clone(),
-        advertise: place.advertise.clone(),
-        admin: place.admin.clone(),
+        name: info.name.clone(),
+        advertise: info.advertise.clone(),
+        admin: info.admin.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         protocol_min: cluster_proto::PROTOCOL_MIN,
         protocol_max: cluster_proto::PROTOCOL,
@@ -111,13 +111,13 @@ pub(crate) async fn join(
     };
     let answering = answer(listener, &key)?;
     let asking = async {
-        let stream = reach(address, token.as_ref().map(|token| token.ca_sha256)).await?;
+        let stream = connect_in_time(address, token.as_ref().map(|token| token.ca_sha256)).await?;
         let token = match (invitation, token) {
             (Invitation::Secret(secret), _) => {
-                secret.token(ca_of(&stream).ok_or_else(|| no_member(address))?)
+                secret.token(ca_of(&stream).ok_or_else(|| not_in_cluster(address))?)
             }
             (Invitation::Token(_), Some(token)) => token,
-            (Invitation::Token(_), None) => return Err(no_member(address)),
+            (Invitation::Token(_), None) => return Err(not_in_cluster(address)),
         };
         let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
         let reply = ask(address, stream, JoinRequest { token_id, token_secret, ..request }).await?;
@@ -128,7 +128,7 @@ pub(crate) async fn join(
         never = answering => never,
     };
     if let Invitation::Secret(secret) = invitation
-        && !tokens::same(&reply.secret_proof, &secret.proof(&token.ca_sha256))
+        && !tokens::constant_time_eq(&reply.secret_proof, &secret.proof(&token.ca_sha256))
     {
         let reason = format!("{address} does not have the join secret: this node does not trust it");
         return Err(Error::Refused { code: Code::Denied, reason });
@@ -143,14 +143,15 @@ pub(crate) async fn join(
 }
 
 /// Connects to a member. With a hash, its CA must be the one with this hash.
-async fn reach(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
+async fn connect_in_time(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
     timeout(CONNECT_TIMEOUT, connect(address, ca_sha256)).await.unwrap_or_else(|_| {
         let reason = "no answer within 5 s".to_owned();
         Err(Error::Unreachable { address: address.to_owned(), reason })
     })
 }
 
-/// The hash of the CA that has signed the server's certificate. `None` for a node that is in no cluster.
+/// The hash of the CA that has signed the server's certificate. `None` for a node that is in no
+/// cluster.
 fn ca_of(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
     let (leaf, others) = stream.get_ref().1.peer_certificates()?.split_first()?;
     let now = UnixTime::now();
@@ -158,7 +159,7 @@ fn ca_of(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
 }
 
 /// The error for a node that is in no cluster yet.
-fn no_member(address: &str) -> Error {
+fn not_in_cluster(address: &str) -> Error {
     Error::Refused { code: Code::NotFound, reason: format!("{address} is in no cluster yet") }
 }
 
@@ -167,7 +168,7 @@ async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) 
         address: address.to_owned(),
         reason: reason.to_string(),
     };
-    let channel = over(stream).await.map_err(|error| unreachable(&error))?;
+    let channel = channel_over(stream).await.map_err(|error| unreachable(&error))?;
     let mut client = JoinClient::new(channel);
     let reply = timeout(JOIN_TIMEOUT, client.join(request)).await;
     match reply.map_err(|_| unreachable(&"no answer within 15 s"))? {
@@ -183,8 +184,8 @@ async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) 
     }
 }
 
-/// Connects to a server whose certificate is signed by the CA with this hash, if there is one. Nothing is
-/// sent before that is checked.
+/// Connects to a server whose certificate is signed by the CA with this hash, if there is one.
+/// Nothing is sent before that is checked.
 async fn connect(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
     let unreachable =
         |error: std::io::Error| Error::Unreachable { address: address.to_owned(), reason: error.to_string() };
@@ -226,7 +227,7 @@ fn no_peer_port(address: &str) -> Error {
 }
 
 /// Returns a channel that uses only this connection.
-async fn over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::transport::Error> {
+async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::transport::Error> {
     let once = Arc::new(Mutex::new(Some(stream)));
     let connector = tower::service_fn(move |_| {
         let stream = once.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -238,7 +239,7 @@ async fn over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::transport:
 }
 
 /// Until it is dropped, shows other nodes that this node is in no cluster.
-pub(crate) fn answer_strangers(listener: &TcpListener) -> Result<impl Future<Output = ()>, Error> {
+pub(crate) fn answer_without_cluster(listener: &TcpListener) -> Result<impl Future<Output = ()>, Error> {
     answer(listener, &Key::generate()?)
 }
 
@@ -250,21 +251,21 @@ fn answer<'a, R>(
     let acceptor = TlsAcceptor::from(identity::server_for_dial_back(key)?);
     Ok(async move {
         let mut handshakes = JoinSet::new();
-        // A limited number, so that strangers can't keep the leader from connecting.
-        let mut places = raft::ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX);
+        // A limited number, so that attackers can't keep the leader from connecting.
+        let mut limiter = raft::ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX);
         loop {
             tokio::select! {
                 // Ended tasks come first. Otherwise they would pile up in a flood.
                 biased;
                 Some(ended) = handshakes.join_next_with_id() => {
-                    places.remove(ended.map_or_else(|error| error.id(), |(id, ())| id));
+                    limiter.remove(ended.map_or_else(|error| error.id(), |(id, ())| id));
                 }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
                         let handshake = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
                         // The side that connects reports errors.
                         let task = handshakes.spawn(panics::contain(panics::Operation::Connection, handshake));
-                        places.add(raft::network_of(from.ip()), task);
+                        limiter.add(raft::network_of(from.ip()), task);
                     }
                     // Most likely there are no file descriptors left. Some are freed when other
                     // connections end.

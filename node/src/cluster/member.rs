@@ -38,7 +38,8 @@ use crate::{
 /// How long a node waits for the answers of the others by default.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The member, while this node is in a cluster. The member can't stop while a reader holds the lock.
+/// The member, while this node is in a cluster. The member can't stop while a reader holds the
+/// lock.
 pub(crate) type Membership = Arc<RwLock<Option<Member>>>;
 
 /// The peer port: Raft and joining over TCP, gossip over UDP.
@@ -109,7 +110,7 @@ impl Member {
         let members = (*identity.members).clone();
         let consensus = Consensus::start(storage, who, &tls, members, Arc::new(Checks), settings).await?;
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
-        let boot = gossip::begin(&context.settings.data)?;
+        let boot = gossip::record_start(&context.settings.data)?;
         let (installed, auth_failures) = (context.installed.clone(), context.auth_failures.clone());
         let (responders, secret) = (context.responders.clone(), context.settings.join_secret.clone());
         let routes = peer_service::routes(

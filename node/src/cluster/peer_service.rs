@@ -1,5 +1,5 @@
-//! Calls between members besides Raft: waiting until a revision is installed, confirming which start
-//! of a node sent a datagram, and questions about what a node has seen.
+//! Calls between members besides Raft: waiting until a revision is installed, confirming which
+//! start of a node sent a datagram, and questions about what a node has seen.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,11 +26,11 @@ use crate::{
     tokens::JoinSecret,
 };
 
-/// The largest request, in bytes.
+/// The maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// The largest answer to a question, in bytes.
+/// The maximum size of an answer to a question, in bytes.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// The longest that [`Peer::await_installed`] waits.
+/// The maximum time that [`Peer::await_installed`] waits.
 const AWAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Reads the calling member from what the peer port found out about the connection.
@@ -122,7 +122,7 @@ impl Peer for PeerService {
         if caller == self.identity.node_id && is_duplicate {
             tracing::error!(
                 "another process was started with the identity of this node, probably from a copy of its data \
-                 folder. It should stop by itself"
+                 directory. It should stop by itself"
             );
         }
         let Session { boot: Boot { started_ms, nonce }, secret } = self.boot.session(caller);

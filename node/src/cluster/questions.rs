@@ -1,8 +1,8 @@
-//! Typed questions between members, about what each node has seen itself, such as when API keys were
-//! last used.
+//! Typed questions between members, about what each node has seen itself, such as when API keys
+//! were last used.
 //!
-//! A module that needs a question declares its type, implements [`Question`], and adds a function to
-//! the [`Responders`]. On the wire, a question is the JSON object `{NAME: question}`.
+//! A module that needs a question declares its type, implements [`Question`], and adds a function
+//! to the [`Responders`]. On the wire, a question is the JSON object `{NAME: question}`.
 
 use std::{collections::BTreeMap, sync::Arc};
 

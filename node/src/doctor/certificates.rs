@@ -1,4 +1,4 @@
-//! Whether certificates end soon, and why an authority has not issued one.
+//! Checks whether certificates expire soon, and why an authority has not issued one.
 
 use gateway::CertificateInfo;
 use model::{Name, api::ProblemKind};
@@ -8,7 +8,7 @@ use crate::tasks::{acme, certificates};
 
 /// The certificate of a node is renewed long before this time, in milliseconds.
 const NODE_SOON_MS: u64 = 5 * 86_400_000;
-/// The most certificates that are reported.
+/// The maximum number of certificates that are reported.
 const NAMED_MAX: usize = 20;
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {

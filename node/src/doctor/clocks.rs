@@ -1,4 +1,4 @@
-//! Whether the clocks of the members agree.
+//! Checks whether the clocks of the members agree.
 
 use model::api::ProblemKind;
 

@@ -1,4 +1,4 @@
-//! Whether the data plane uses the newest config.
+//! Checks whether the data plane uses the newest config.
 
 use std::{
     sync::PoisonError,
@@ -18,9 +18,9 @@ const LAG_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Lag(Option<(Revision, Instant)>);
 
 impl Lag {
-    /// Notes the revision that the node uses, and the newest one. Returns since when the node is too
-    /// far behind.
-    fn note(&mut self, installed: Revision, newest: Revision, now: Instant) -> Option<Instant> {
+    /// Records the revision that the node uses, and the newest one. Returns since when the node is
+    /// too far behind.
+    fn update(&mut self, installed: Revision, newest: Revision, now: Instant) -> Option<Instant> {
         if self.0.is_some_and(|(wanted, _)| installed >= wanted) {
             self.0 = None;
         }
@@ -31,8 +31,8 @@ impl Lag {
     }
 }
 
-/// Notes which revision the node uses now. Returns the newest one if the node is too far behind.
-pub(super) fn look(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
+/// Records which revision the node uses now. Returns the newest one if the node is too far behind.
+pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
     let leader = member.consensus.status().leader;
     let peers = member.gossip.peers();
     let announced = peers.iter().find(|peer| Some(peer.node_id) == leader);
@@ -40,11 +40,12 @@ pub(super) fn look(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revi
     let newest = member.consensus.config().borrow().revision.max(announced.unwrap_or_default());
     let installed = *node.installed.borrow();
     let mut lag = doctor.lag.lock().unwrap_or_else(PoisonError::into_inner);
-    lag.note(installed, newest, Instant::now()).map(|_| newest)
+    lag.update(installed, newest, Instant::now()).map(|_| newest)
 }
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
-    let (newest, installed) = (look(visit.doctor, visit.node, visit.member), *visit.node.installed.borrow());
+    let (newest, installed) =
+        (track_lag(visit.doctor, visit.node, visit.member), *visit.node.installed.borrow());
     let (what, next) = match (panic_location(visit.node), newest) {
         (Some(location), _) => (
             format!(
@@ -79,13 +80,13 @@ mod tests {
     #[test]
     fn only_a_node_that_stays_behind_has_a_problem() {
         let (mut lag, start) = (Lag::default(), Instant::now());
-        let mut note = |installed, newest, after_s| {
+        let mut update = |installed, newest, after_s| {
             let now = start + Duration::from_secs(after_s);
-            lag.note(Revision(installed), Revision(newest), now).is_some()
+            lag.update(Revision(installed), Revision(newest), now).is_some()
         };
-        assert!(!note(1, 2, 0) && !note(1, 3, 9));
-        assert!(note(1, 3, 10));
+        assert!(!update(1, 2, 0) && !update(1, 3, 9));
+        assert!(update(1, 3, 10));
         // It has reached the revision that it lacked first, and is only a little behind new ones.
-        assert!(!note(2, 9, 11) && !note(8, 10, 20) && !note(9, 11, 21));
+        assert!(!update(2, 9, 11) && !update(8, 10, 20) && !update(9, 11, 21));
     }
 }

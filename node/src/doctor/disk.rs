@@ -1,4 +1,4 @@
-//! Whether the disk has space, and takes writes fast enough.
+//! Checks whether the disk has space, and writes fast enough.
 
 use std::sync::PoisonError;
 
@@ -29,7 +29,7 @@ impl SyncWindow {
 }
 
 /// Begins the next minute of syncs.
-pub(super) fn look(doctor: &Doctor, member: &Member) {
+pub(super) fn advance_window(doctor: &Doctor, member: &Member) {
     let mut window = doctor.syncs.lock().unwrap_or_else(PoisonError::into_inner);
     *window = SyncWindow { before: window.last, last: member.consensus.syncs() };
 }
@@ -51,7 +51,7 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
                 "",
                 format!("only {} MiB of {} MiB are free at {}", free >> 20, total >> 20, data.display()),
                 "not affected; the node leaves the cluster when the disk is full, and serves its last config",
-                "free some space, or move the data folder to a larger disk",
+                "free some space, or move the data directory to a larger disk",
             ));
         }
     }
@@ -62,7 +62,7 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
             "",
             "1 % of the writes to the disk take over 100 ms",
             "not affected; changes of the config take longer",
-            "use a faster disk for the data folder, or one that other programs don't use",
+            "use a faster disk for the data directory, or one that other programs don't use",
         ));
     }
     found

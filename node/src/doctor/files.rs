@@ -1,4 +1,4 @@
-//! Whether the system allows as many open files as the connections need.
+//! Checks whether the system allows as many open files as the connections need.
 
 use model::api::ProblemKind;
 

@@ -1,4 +1,4 @@
-//! Whether the members reach each other.
+//! Checks whether the members reach each other.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -38,14 +38,14 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
             // The leader is not among its own followers.
             None => status.leader == Some(*id),
         });
-        found.extend(judge(*id, node, gossip, answers));
+        found.extend(diagnose(*id, node, gossip, answers));
     }
     found
 }
 
 /// `gossip` is the time since the last datagram of the member arrived. `answers` says whether the
 /// leader reaches it.
-fn judge(id: NodeId, node: &cluster::Node, gossip: Duration, answers: Option<bool>) -> Option<Finding> {
+fn diagnose(id: NodeId, node: &cluster::Node, gossip: Duration, answers: Option<bool>) -> Option<Finding> {
     let cluster::Node { name, address, .. } = node;
     match (gossip > *SILENCE_MAX, answers) {
         (false, _) => None,
@@ -81,7 +81,7 @@ mod tests {
             joined_at_ms: 0,
         };
         let problem = |silence_s, answers| {
-            judge(NodeId(2), &node, Duration::from_secs(silence_s), answers).map(|found| found.problem)
+            diagnose(NodeId(2), &node, Duration::from_secs(silence_s), answers).map(|found| found.problem)
         };
         assert_eq!(problem(59, Some(false)), None);
         assert_eq!(problem(61, Some(true)), Some(ProblemKind::LimitsCutOff));

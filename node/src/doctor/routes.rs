@@ -1,11 +1,11 @@
-//! Whether the errors or times of a route have risen.
+//! Checks whether the errors or times of a route have risen.
 
 use model::api::ProblemKind;
 use traffic::{Trace, Worse};
 
 use super::{Finding, Visit};
 
-/// The most routes that are reported.
+/// The maximum number of routes that are reported.
 const ROUTES_MAX: usize = 20;
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {

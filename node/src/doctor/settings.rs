@@ -1,4 +1,4 @@
-//! Whether the nodes have the same settings, where a difference would surprise clients.
+//! Checks whether the nodes have the same settings, where a difference would surprise clients.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Whether sinks take the data of this node.
+//! Checks whether sinks accept the data of this node.
 
 use std::{sync::PoisonError, time::Duration};
 

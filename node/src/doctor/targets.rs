@@ -1,4 +1,4 @@
-//! Whether all targets are in use.
+//! Checks whether all targets are healthy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,9 +13,10 @@ use raft::Past;
 
 use super::{Finding, Visit};
 
-/// The most upstreams that are reported.
+/// The maximum number of upstreams that are reported.
 const UPSTREAMS_MAX: usize = 20;
-/// An older change is hardly the reason why a target fails now, so nobody is advised to revert it.
+/// An older change is unlikely to be the reason why a target fails now, so the doctor does not
+/// suggest a revert.
 const RECENT_MS: u64 = 24 * 3_600_000;
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
@@ -83,7 +84,8 @@ fn is_needed_by_clients(config: &Config, upstream: &Name) -> bool {
         || named.any(|(_, kind, name)| kind == Kind::Upstream && name == *upstream)
 }
 
-/// Returns the newest change of a route of the upstream, if the route had another destination before.
+/// Returns the newest change of a route of the upstream, if the route had another destination
+/// before.
 fn moved_here<'a>(past: &'a Past, upstream: &Name) -> Option<(Revision, &'a Name)> {
     let routes = past.config.routes.iter().filter(|(_, route)| calls(&route.spec, upstream));
     let (revision, name) = routes.map(|(name, route)| (route.changed, name)).max()?;

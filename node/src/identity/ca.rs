@@ -26,11 +26,13 @@ pub(crate) struct Key(KeyPair);
 
 impl Key {
     pub(crate) fn generate() -> Result<Self, Error> {
-        Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(bad)?))
+        Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?))
     }
 
     pub(crate) fn from_pem(pem: &str) -> Result<Self, Error> {
-        Ok(Self(KeyPair::from_pkcs8_pem_and_sign_algo(pem, &PKCS_ECDSA_P256_SHA256).map_err(bad)?))
+        Ok(Self(
+            KeyPair::from_pkcs8_pem_and_sign_algo(pem, &PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?,
+        ))
     }
 
     pub(crate) fn pem(&self) -> String {
@@ -55,13 +57,14 @@ impl Key {
     pub(crate) fn csr(&self) -> Result<Vec<u8>, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
-        Ok(params.serialize_request(&self.0).map_err(bad)?.der().to_vec())
+        Ok(params.serialize_request(&self.0).map_err(certificate_error)?.der().to_vec())
     }
 
     /// A self-signed certificate. It only proves that its holder has the private key.
     pub(super) fn self_signed(&self) -> Result<CertificateDer<'static>, Error> {
-        let params = CertificateParams::new(vec!["joining.phalanx.internal".to_owned()]).map_err(bad)?;
-        Ok(params.self_signed(&self.0).map_err(bad)?.der().clone())
+        let params =
+            CertificateParams::new(vec!["joining.phalanx.internal".to_owned()]).map_err(certificate_error)?;
+        Ok(params.self_signed(&self.0).map_err(certificate_error)?.der().clone())
     }
 }
 
@@ -83,13 +86,13 @@ impl Authority {
         params.not_before = rcgen::date_time_ymd(1970, 1, 1);
         params.not_after = rcgen::date_time_ymd(9999, 12, 31);
         params.serial_number = Some(serial());
-        let certificate_pem = params.self_signed(&key).map_err(bad)?.pem();
+        let certificate_pem = params.self_signed(&key).map_err(certificate_error)?.pem();
         Ok(Self { certificate_pem, issuer: Issuer::new(params, key) })
     }
 
     pub(super) fn load(founding: &Founding) -> Result<Self, Error> {
         let Key(key) = Key::from_pem(&founding.ca_key.0)?;
-        let issuer = Issuer::from_ca_cert_pem(&founding.ca_certificate, key).map_err(bad)?;
+        let issuer = Issuer::from_ca_cert_pem(&founding.ca_certificate, key).map_err(certificate_error)?;
         Ok(Self { certificate_pem: founding.ca_certificate.clone(), issuer })
     }
 
@@ -100,11 +103,12 @@ impl Authority {
 
     /// Signs a certificate (PEM) for the key in this request, with the names of this node.
     pub(crate) fn sign(&self, csr_der: &[u8], id: NodeId, node: &Node) -> Result<String, Error> {
-        let key = SubjectPublicKeyInfo::from_der(csr::public_key(csr_der).map_err(bad)?).map_err(bad)?;
+        let key = SubjectPublicKeyInfo::from_der(csr::public_key(csr_der).map_err(certificate_error)?)
+            .map_err(certificate_error)?;
         // Nodes are identified by the node id in the subject. The names of the CA and of this
         // certificate contain the cluster id.
         let cluster_id = self.cluster_id()?;
-        let mut params = CertificateParams::new(names(&cluster_id, id, node)).map_err(bad)?;
+        let mut params = CertificateParams::new(names(&cluster_id, id, node)).map_err(certificate_error)?;
         params.distinguished_name = named(&server_name(id, &cluster_id));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
@@ -114,15 +118,16 @@ impl Authority {
         params.not_after = (now + Duration::from_secs(LIFETIME_S)).into();
         params.serial_number = Some(serial());
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(&key, &self.issuer).map_err(bad)?.pem())
+        Ok(params.signed_by(&key, &self.issuer).map_err(certificate_error)?.pem())
     }
 
     fn cluster_id(&self) -> Result<String, Error> {
         let der = certificate(&self.certificate_pem)?;
-        let (_, parsed) = x509_parser::parse_x509_certificate(&der).map_err(|error| bad(&error))?;
+        let (_, parsed) =
+            x509_parser::parse_x509_certificate(&der).map_err(|error| certificate_error(&error))?;
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let id = name.and_then(|name| name.strip_prefix("Phalanx cluster "));
-        id.map(str::to_owned).ok_or_else(|| bad("the CA's certificate names no cluster"))
+        id.map(str::to_owned).ok_or_else(|| certificate_error("the CA's certificate names no cluster"))
     }
 }
 
@@ -146,25 +151,25 @@ pub(super) fn names(cluster_id: &str, id: NodeId, node: &Node) -> Vec<String> {
 /// Checks the signature of a signing request. Returns the SHA-256 digest of its key
 /// (SubjectPublicKeyInfo) as 64 hexadecimal digits.
 pub(crate) fn csr_public_key(csr_der: &[u8]) -> Result<String, Error> {
-    Ok(tokens::sha256_hex(csr::public_key(csr_der).map_err(bad)?))
+    Ok(tokens::sha256_hex(csr::public_key(csr_der).map_err(certificate_error)?))
 }
 
 /// The SHA-256 digest of a certificate's key (SubjectPublicKeyInfo), as 64 hexadecimal digits.
 pub(crate) fn leaf_public_key(der: &[u8]) -> Result<String, Error> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| bad(&error))?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| certificate_error(&error))?;
     Ok(tokens::sha256_hex(parsed.public_key().raw))
 }
 
-/// Milliseconds since the Unix epoch at which a certificate begins and ends, and its key.
+/// Milliseconds since the Unix epoch at which a certificate becomes valid and expires, and its key.
 pub(super) fn read(der: &[u8]) -> Result<(u64, Vec<u8>), Error> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| bad(&error))?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| certificate_error(&error))?;
     let end = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
     Ok((end.saturating_mul(1000), parsed.public_key().raw.to_vec()))
 }
 
 /// The first certificate of a PEM text.
 pub(super) fn certificate(pem: &str) -> Result<CertificateDer<'static>, Error> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| bad(&error))
+    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| certificate_error(&error))
 }
 
 pub(crate) fn sha256(der: &[u8]) -> [u8; 32] {
@@ -188,6 +193,6 @@ fn serial() -> SerialNumber {
 }
 
 #[allow(clippy::needless_pass_by_value)] // it ends in map_err
-fn bad(error: impl ToString) -> Error {
+fn certificate_error(error: impl ToString) -> Error {
     Error::Certificate(error.to_string())
 }

@@ -17,7 +17,7 @@ use crate::{
 
 /// The time between two checks. They are regular because the clock may be changed at any time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause after a failed attempt.
+/// The backoff after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Keeps this node's certificate valid, until `stop`.

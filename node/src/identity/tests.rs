@@ -11,7 +11,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
 
-fn place() -> NodeInfo {
+fn node_info() -> NodeInfo {
     NodeInfo {
         name: "one".to_owned(),
         advertise: "gateway-1.example:7080".to_owned(),
@@ -57,7 +57,7 @@ async fn handshake(
 #[tokio::test]
 async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
     let data = tempfile::tempdir().unwrap();
-    let (one, other) = [(); 2].map(|()| found(data.path(), &place()).unwrap().identity).into();
+    let (one, other) = [(); 2].map(|()| found(data.path(), &node_info()).unwrap().identity).into();
     let (server, client) = (one.peer_tls().unwrap().server, other.peer_tls().unwrap().client);
     let shown = handshake(server, client, "any.name").await.unwrap();
     assert_eq!(leaf_public_key(&shown).unwrap(), one.key.public_key_sha256());
@@ -66,7 +66,7 @@ async fn tls_between_nodes_shows_the_key_of_either_side_whoever_it_is() {
 #[tokio::test]
 async fn a_client_with_a_long_chain_of_certificates_is_refused() {
     let data = tempfile::tempdir().unwrap();
-    let tls = found(data.path(), &place()).unwrap().identity.peer_tls().unwrap();
+    let tls = found(data.path(), &node_info()).unwrap().identity.peer_tls().unwrap();
     let own = tls.client.client_auth_cert_resolver.resolve(&[], &[]).unwrap();
     for (length, is_accepted) in [(3, true), (4, false), (1_000, false)] {
         let (mut client, mut padded) = ((*tls.client).clone(), (*own).clone());
@@ -80,7 +80,7 @@ async fn a_client_with_a_long_chain_of_certificates_is_refused() {
 #[tokio::test]
 async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
     let data = tempfile::tempdir().unwrap();
-    let founded = found(data.path(), &place()).unwrap();
+    let founded = found(data.path(), &node_info()).unwrap();
     let one = founded.identity.clone();
     one.store().unwrap();
     let (server, client) = {
@@ -98,7 +98,7 @@ async fn a_renewed_certificate_is_stored_and_shown_to_new_connections() {
     let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
     assert_eq!((loaded.node_id, loaded.certificate_pem()), (NodeId(1), renewed));
 
-    let other = found(data.path(), &place()).unwrap().identity;
+    let other = found(data.path(), &node_info()).unwrap().identity;
     assert!(one.renew(&other.certificate_pem(), &one.ca_pem()).is_err());
     assert_eq!(one.certificate_pem(), loaded.certificate_pem());
 }
@@ -109,7 +109,7 @@ fn an_identity_is_private_to_its_owner_and_a_corrupt_one_says_so() {
 
     let data = tempfile::tempdir().unwrap();
     assert!(NodeIdentity::load(data.path()).unwrap().is_none());
-    found(data.path(), &place()).unwrap().identity.store().unwrap();
+    found(data.path(), &node_info()).unwrap().identity.store().unwrap();
     let file = data.path().join(FILE);
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let sound = std::fs::read(&file).unwrap();
@@ -132,7 +132,7 @@ fn an_identity_is_private_to_its_owner_and_a_corrupt_one_says_so() {
 #[test]
 fn only_the_key_is_taken_from_a_signing_request() {
     let data = tempfile::tempdir().unwrap();
-    let founded = found(data.path(), &place()).unwrap();
+    let founded = found(data.path(), &node_info()).unwrap();
     let cluster = signer(&founded);
     let key = Key::generate().unwrap();
     let mut node = cluster.nodes[&NodeId(1)].clone();

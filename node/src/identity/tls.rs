@@ -31,21 +31,26 @@ struct Current {
 }
 
 /// The certificate of this node. Renewals replace it, and new handshakes use the newest one.
-pub(crate) struct Live(ArcSwap<Current>);
+pub(crate) struct LiveCertificate(ArcSwap<Current>);
 
 /// The certificate that was in use before it was replaced.
-pub(super) struct Before(Arc<Current>);
+pub(super) struct PreviousCertificate(Arc<Current>);
 
-impl Live {
+impl LiveCertificate {
     pub(super) fn new(key: &Key, certificate_pem: &str, ca_pem: &str) -> Result<Self, Error> {
         Ok(Self(ArcSwap::from_pointee(current(key, certificate_pem, ca_pem)?)))
     }
 
-    pub(super) fn swap(&self, key: &Key, certificate_pem: &str, ca_pem: &str) -> Result<Before, Error> {
-        Ok(Before(self.0.swap(Arc::new(current(key, certificate_pem, ca_pem)?))))
+    pub(super) fn swap(
+        &self,
+        key: &Key,
+        certificate_pem: &str,
+        ca_pem: &str,
+    ) -> Result<PreviousCertificate, Error> {
+        Ok(PreviousCertificate(self.0.swap(Arc::new(current(key, certificate_pem, ca_pem)?))))
     }
 
-    pub(super) fn put_back(&self, before: Before) {
+    pub(super) fn put_back(&self, before: PreviousCertificate) {
         self.0.store(before.0);
     }
 
@@ -70,19 +75,19 @@ impl Live {
     }
 }
 
-impl fmt::Debug for Live {
+impl fmt::Debug for LiveCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Live(ends_at_ms: {})", self.ends_at_ms())
+        write!(f, "LiveCertificate(ends_at_ms: {})", self.ends_at_ms())
     }
 }
 
-impl ResolvesServerCert for Live {
+impl ResolvesServerCert for LiveCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.0.load().certified.clone())
     }
 }
 
-impl ResolvesClientCert for Live {
+impl ResolvesClientCert for LiveCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.0.load().certified.clone())
     }
@@ -107,7 +112,10 @@ fn current(key: &Key, certificate_pem: &str, ca_pem: &str) -> Result<Current, Er
     chain(&leaf, &root, inside).map_err(|error| {
         Error::Certificate(format!("the certificate was not signed by the cluster's CA: {error}"))
     })?;
-    let signer = provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8())).map_err(bad)?;
+    let signer = provider()
+        .key_provider
+        .load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8()))
+        .map_err(certificate_error)?;
     // The certificate of the CA is sent too, because a node that joins only knows its hash.
     let certified = Arc::new(CertifiedKey::new(vec![leaf, root], signer));
     Ok(Current { certified, pem: certificate_pem.to_owned(), ca_pem: ca_pem.to_owned(), ends_at_ms })
@@ -136,9 +144,10 @@ fn supported() -> WebPkiSupportedAlgorithms {
 
 /// TLS of the peer port. Every client certificate is accepted, and none is needed: the crate `raft`
 /// decides by the certificate's public key who the client is.
-pub(super) fn peer_server(live: &Arc<Live>) -> Result<Arc<ServerConfig>, Error> {
-    let config =
-        ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).map_err(bad)?;
+pub(super) fn peer_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(certificate_error)?;
     let mut config = config.with_client_cert_verifier(Arc::new(AnyClient)).with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"h2".to_vec()];
     // Sessions are not resumed, so each connection proves its identity again.
@@ -149,9 +158,10 @@ pub(super) fn peer_server(live: &Arc<Live>) -> Result<Arc<ServerConfig>, Error> 
 
 /// TLS to other members. Every server certificate is accepted: the crate `raft` checks that its
 /// public key belongs to the member that was dialled.
-pub(super) fn peer_client(live: &Arc<Live>) -> Result<Arc<ClientConfig>, Error> {
-    let config =
-        ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).map_err(bad)?;
+pub(super) fn peer_client(live: &Arc<LiveCertificate>) -> Result<Arc<ClientConfig>, Error> {
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(certificate_error)?;
     let verifier = Arc::new(CheckedBy(|_: &CertificateDer<'_>, _: &[CertificateDer<'_>], _| Ok(())));
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
     let mut config = config.with_client_cert_resolver(live.clone());
@@ -160,7 +170,8 @@ pub(super) fn peer_client(live: &Arc<Live>) -> Result<Arc<ClientConfig>, Error> 
     Ok(Arc::new(config))
 }
 
-/// The most certificates that a client may send after its own. Nodes send one, for the CA.
+/// The maximum number of certificates that a client may send after its own. Nodes send one, for the
+/// CA.
 const INTERMEDIATES_MAX: usize = 2;
 
 /// Accepts clients with any certificate or none. TLS still verifies that a client has the private
@@ -219,9 +230,9 @@ fn no_tls12() -> rustls::Error {
 }
 
 /// TLS of the admin port. Callers prove their identity with a token, not with a certificate.
-pub(super) fn admin_server(live: &Arc<Live>) -> Result<Arc<ServerConfig>, Error> {
+pub(super) fn admin_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
     let config = ServerConfig::builder_with_provider(provider());
-    let config = config.with_protocol_versions(&[&TLS13, &TLS12]).map_err(bad)?;
+    let config = config.with_protocol_versions(&[&TLS13, &TLS12]).map_err(certificate_error)?;
     let mut config = config.with_no_client_auth().with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
@@ -230,10 +241,14 @@ pub(super) fn admin_server(live: &Arc<Live>) -> Result<Arc<ServerConfig>, Error>
 /// TLS for a node that joins. Its self-signed certificate shows the leader, which connects back,
 /// that the node has the key.
 pub(crate) fn server_for_dial_back(key: &Key) -> Result<Arc<ServerConfig>, Error> {
-    let signer = provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8())).map_err(bad)?;
+    let signer = provider()
+        .key_provider
+        .load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8()))
+        .map_err(certificate_error)?;
     let certified = CertifiedKey::new(vec![key.self_signed()?], signer);
-    let config =
-        ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).map_err(bad)?;
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(certificate_error)?;
     let mut config =
         config.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -249,8 +264,9 @@ where
         + Sync
         + 'static,
 {
-    let config =
-        ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).map_err(bad)?;
+    let config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .map_err(certificate_error)?;
     let verifier = Arc::new(CheckedBy(check));
     let mut config = config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
@@ -305,6 +321,6 @@ where
 }
 
 #[allow(clippy::needless_pass_by_value)] // it ends in map_err
-fn bad(error: impl ToString) -> Error {
+fn certificate_error(error: impl ToString) -> Error {
     Error::Certificate(error.to_string())
 }

@@ -1,5 +1,5 @@
-//! The last refused attempts to use the admin API. They come from strangers, who could flood a
-//! replicated log. So each node keeps its own in memory.
+//! The last refused attempts to use the admin API. They come from unauthenticated clients, which
+//! could flood a replicated log. So each node keeps its own in memory.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,7 +12,7 @@ use prometheus::{IntCounterVec, Opts};
 
 use crate::identity;
 
-/// The most attempts that are kept with known tokens, and the most without.
+/// The maximum number of attempts that are kept with known tokens, and also without.
 const KEPT_MAX: usize = 1_000;
 
 /// Why an attempt was refused.
@@ -42,14 +42,14 @@ impl RefusalReason {
 /// Counts refused attempts, and keeps the last ones.
 pub(crate) struct Refusals {
     total: IntCounterVec,
-    /// Strangers can't displace the attempts with known tokens, which may be stolen.
-    with_token: Mutex<Kept>,
-    without_token: Mutex<Kept>,
+    /// Unauthenticated clients can't displace the attempts with known tokens, which may be stolen.
+    with_token: Mutex<RecentAttempts>,
+    without_token: Mutex<RecentAttempts>,
 }
 
 /// The last attempts. A sender of many attempts displaces only its own.
 #[derive(Default)]
-struct Kept {
+struct RecentAttempts {
     /// The oldest first.
     attempts: VecDeque<RefusedAttempt>,
     /// The number of attempts of each sender.
@@ -61,7 +61,7 @@ fn sender(attempt: &RefusedAttempt) -> &str {
     if attempt.author.is_empty() { &attempt.action.address } else { &attempt.author }
 }
 
-impl Kept {
+impl RecentAttempts {
     fn add(&mut self, attempt: RefusedAttempt) {
         *self.counts.entry(sender(&attempt).to_owned()).or_default() += 1;
         self.attempts.push_back(attempt);

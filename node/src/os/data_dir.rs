@@ -44,11 +44,11 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
     };
     match closed {
         Ok(()) => {
-            tracing::warn!(folder = %folder.display(), "closed the data folder: other users could enter it")
+            tracing::warn!(folder = %folder.display(), "closed the data directory: other users could enter it")
         }
         Err(error) => tracing::warn!(
             folder = %folder.display(), %error,
-            "other users can enter the data folder: give the node a folder of its own, with mode 0700"
+            "other users can enter the data directory: give the node a folder of its own, with mode 0700"
         ),
     }
     // Files are closed too, because another process may already have the folder open, or closing
@@ -83,12 +83,12 @@ fn close(path: &Path) {
     }
 }
 
-/// Locks the data folder. Creates it if it is missing, and makes it private.
+/// Locks the data directory. Creates it if it is missing, and makes it private.
 ///
 /// # Errors
 /// Fails if another process uses the folder, or the folder can't be used.
 pub(crate) fn lock(data: &Path) -> anyhow::Result<fs::File> {
-    let what = || format!("use the data folder {}", data.display());
+    let what = || format!("use the data directory {}", data.display());
     make_private(data).with_context(what)?;
     let file = fs::File::create(data.join("lock")).with_context(what)?;
     match file.try_lock() {

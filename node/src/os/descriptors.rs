@@ -27,7 +27,7 @@ pub(crate) struct Descriptors {
     pub(crate) admin_end: RawFd,
     /// The peer port closes connections of unknown clients from this number on.
     pub(crate) peer_end: RawFd,
-    /// The most client connections.
+    /// The maximum number of client connections.
     pub(crate) clients_max: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Waits until the disk of the data folder accepts writes again.
+//! Waits until the disk of the data directory accepts writes again.
 
 use std::{
     fs::{self, File},
@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_BYTES: usize = 4 << 20;
 
 /// Returns when a test file can be written.
-pub(crate) async fn until_it_takes_writes(data: PathBuf) {
+pub(crate) async fn until_writable(data: PathBuf) {
     let mut ticks = tokio::time::interval(INTERVAL);
     loop {
         ticks.tick().await;

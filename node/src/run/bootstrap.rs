@@ -17,7 +17,7 @@ use crate::{
     settings::{Bootstrap, Settings},
 };
 
-/// Refuses to form a second cluster on a node that formed one before and lost its data folder.
+/// Refuses to form a second cluster on a node that formed one before and lost its data directory.
 ///
 /// # Errors
 /// Fails if a token file of the first cluster exists.
@@ -29,7 +29,7 @@ pub(super) fn must_be_first_init(settings: &Settings) -> anyhow::Result<()> {
     let files = [&settings.join_token_file, &settings.admin_token_file].into_iter().flatten();
     let Some(file) = files.into_iter().find(|file| file.exists()) else { return Ok(()) };
     anyhow::bail!(
-        "{} exists, so this node has formed a cluster before, but its data folder {} is empty. A second cluster \
+        "{} exists, so this node has formed a cluster before, but its data directory {} is empty. A second cluster \
          would compete with the first.\n  To bring the node back, run these commands on another node and start \
          this one with --bootstrap join:\n    gwctl cluster status\n    gwctl cluster remove ID-OF-THIS-NODE\n    \
          gwctl cluster token create\n  To form a new cluster, delete the file.",
@@ -53,7 +53,7 @@ impl Runner {
         Ok(())
     }
 
-    /// With an empty data folder: forms or joins a cluster if the settings say so.
+    /// With an empty data directory: forms or joins a cluster if the settings say so.
     pub(super) fn bootstrap(self: &Arc<Self>) {
         let runner = self.clone();
         match self.node.settings.bootstrap {
@@ -144,9 +144,10 @@ impl Runner {
                     }
                 }
             }
-            // Together with this node, a majority is in no cluster. So a node that has lost its data never
-            // forms a second cluster, even if it can't reach the others. A member without a leader
-            // can't admit nodes, but has the config from which an admin can restore the cluster.
+            // Together with this node, a majority is in no cluster. So a node that has lost its
+            // data never forms a second cluster, even if it can't reach the others. A member
+            // without a leader can't admit nodes, but has the config from which an admin can
+            // restore the cluster.
             if is_first && !has_found_member && without_cluster >= nodes.len() / 2 {
                 match self.bootstrap_init().await {
                     Ok(()) => return,
@@ -161,7 +162,7 @@ impl Runner {
     async fn wait_to_join(&self, time: Duration) {
         let parts = self.member_parts.lock().await;
         let waiting = tokio::time::sleep(time);
-        match parts.as_ref().map(|parts| join::answer_strangers(&parts.port.tcp)) {
+        match parts.as_ref().map(|parts| join::answer_without_cluster(&parts.port.tcp)) {
             Some(Ok(answering)) => tokio::select! {
                 () = waiting => {}
                 () = answering => {}

@@ -79,7 +79,7 @@ impl Formation for Runner {
             member.consensus.ask_members().await;
             if member.consensus.was_removed_itself() {
                 let reason = format!(
-                    "this node was removed from its cluster. Stop it, empty its data folder {}, start it again and join",
+                    "this node was removed from its cluster. Stop it, empty its data directory {}, start it again and join",
                     self.node.settings.data.display()
                 );
                 return Err(identity::Error::Refused { code: Code::Conflict, reason });
@@ -91,13 +91,14 @@ impl Formation for Runner {
                 let reason = format!(
                     "this node is a member already, as node {id}, but no leader accepts it. If the members that it knew were \
                      replaced while it was off: run `gwctl cluster remove {id}` on another node, stop this one, empty its \
-                     data folder {}, start it again and join",
+                     data directory {}, start it again and join",
                     self.node.settings.data.display()
                 );
                 return Err(identity::Error::Refused { code: Code::Conflict, reason });
             }
             if same {
-                // Most likely a retry of a join that worked. But a restored cluster has the same CA.
+                // Most likely a retry of a join that worked. But a restored cluster has the same
+                // CA.
                 let identity = &member.identity;
                 return Ok(JoinResult {
                     cluster_id: identity.cluster_id.clone(),
@@ -106,7 +107,7 @@ impl Formation for Runner {
                 });
             }
             let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` if that cluster has \
-                          other members, stop gwnode, empty its data folder and start it again";
+                          other members, stop gwnode, empty its data directory and start it again";
             return Err(identity::Error::Refused { code: Code::Conflict, reason: reason.into() });
         }
         self.accept(address, &Invitation::Token(token), advertise).await

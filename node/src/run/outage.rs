@@ -59,7 +59,7 @@ pub(super) async fn serve_last_config(
     }
     let next = tokio::select! {
         () = shutdown_signal() => ControlFlow::Break(()),
-        () = disk::until_it_takes_writes(settings.data.clone()) => ControlFlow::Continue(()),
+        () = disk::until_writable(settings.data.clone()) => ControlFlow::Continue(()),
     };
     gateway.drain(settings.grace).await;
     stop.cancel();

@@ -14,9 +14,9 @@ use crate::{identity, node::Node};
 const MARKER_FILE: &str = "removed.json";
 /// The beginning of the names of folders with old data.
 const OLD_FOLDER: &str = "removed-";
-/// Entries of the data folder that don't belong to a member.
+/// Entries of the data directory that don't belong to a member.
 const KEPT: [&str; 4] = [MARKER_FILE, "lock", "traffic", "lost+found"];
-/// How often a starting node looks whether it was removed.
+/// How often a starting node checks whether it was removed.
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Ends the node if it learns of its removal before a majority has confirmed it as a member. A node
@@ -40,11 +40,11 @@ pub(super) async fn end_if_removed(node: Arc<Node>, failed: watch::Sender<Option
     }
 }
 
-/// Moves the data of a removed member into a subfolder, if there is a marker. After a crash, the next
-/// start moves the rest.
+/// Moves the data of a removed member into a subfolder, if there is a marker. After a crash, the
+/// next start moves the rest.
 ///
 /// # Errors
-/// Fails if the data folder can't be read or changed.
+/// Fails if the data directory can't be read or changed.
 pub(super) fn set_old_data_aside(data: &Path) -> anyhow::Result<()> {
     let marker = data.join(MARKER_FILE);
     let Some(id) = identity::read_file::<NodeId>(&marker)? else { return Ok(()) };

@@ -1,5 +1,5 @@
-//! Starts a node: first the storage, then the data plane, then the admin API, the membership and the
-//! background tasks.
+//! Starts a node: first the storage, then the data plane, then the admin API, the membership and
+//! the background tasks.
 
 use std::{
     ops::ControlFlow,
@@ -64,7 +64,7 @@ pub(super) async fn open_storage(
     let has_state = storage.cluster().borrow().founding.is_some() || storage.config().borrow().revision.0 > 0;
     anyhow::ensure!(
         identity.is_some() || !has_state,
-        "{} has data of a cluster, but no identity of a node. If a restore has failed, move the folder away and \
+        "{} has data of a cluster, but no identity of a node. If a restore has failed, move the directory away and \
          restore again",
         settings.data.display()
     );

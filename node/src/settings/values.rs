@@ -29,7 +29,8 @@ pub(crate) enum Bootstrap {
     Init,
     /// Join the cluster of the member in the setting `join`.
     Join,
-    /// Join the cluster of the nodes in the setting `join`. If there is none, the first node forms it.
+    /// Join the cluster of the nodes in the setting `join`. If there is none, the first node forms
+    /// it.
     Auto,
 }
 

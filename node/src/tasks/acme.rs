@@ -1,4 +1,5 @@
-//! Orders and renews certificates from authorities that speak ACME, such as Let's Encrypt (RFC 8555).
+//! Orders and renews certificates from authorities that speak ACME, such as Let's Encrypt (RFC
+//! 8555).
 //!
 //! The leader orders. This file decides when, and `order.rs` talks to the authority. Authorities
 //! have strict rate limits, so no failure may lead to orders in quick succession.
@@ -65,7 +66,8 @@ struct Attempts {
     failures: usize,
     error: Option<String>,
     next_at: Instant,
-    /// A certificate that the cluster could not store yet, for example because the config is frozen.
+    /// A certificate that the cluster could not store yet, for example because the config is
+    /// frozen.
     unstored: Option<Issued>,
 }
 
@@ -197,7 +199,8 @@ pub(crate) fn is_provisional(leaf: &CertificateInfo) -> bool {
     leaf.subject.contains(PROVISIONAL_NAME)
 }
 
-/// Returns a certificate for these hosts that clients get until an authority has issued one, and its key.
+/// Returns a certificate for these hosts that clients get until an authority has issued one, and
+/// its key.
 ///
 /// # Errors
 /// If a host is not valid.

@@ -11,7 +11,7 @@ use crate::{cluster::member::Membership, identity};
 const INTERVAL: Duration = Duration::from_secs(12 * 3_600);
 /// The log warns about certificates that expire within this time, in seconds.
 const SOON_S: u64 = 14 * 86_400;
-/// The most warnings per check.
+/// The maximum number of warnings per check.
 const NAMED_MAX: usize = 20;
 
 /// Checks the certificates at intervals, and once when the config of a cluster arrives.
@@ -34,8 +34,9 @@ pub(crate) async fn watch(membership: Membership) {
     }
 }
 
-/// Returns the certificates that expire soon or have expired, with the days left. The cluster renews
-/// certificates of an authority in the last third of their time, so they count only in the last sixth.
+/// Returns the certificates that expire soon or have expired, with the days left. The cluster
+/// renews certificates of an authority in the last third of their time, so they count only in the
+/// last sixth.
 pub(crate) fn expiring(config: &Config, now_s: u64) -> Vec<(model::Name, i64)> {
     let days = |end_s: u64| {
         let left_s = i64::try_from(end_s).unwrap_or(i64::MAX) - i64::try_from(now_s).unwrap_or(i64::MAX);

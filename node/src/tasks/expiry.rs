@@ -1,5 +1,5 @@
-//! Removes API keys and admin tokens that expired long ago, and revocations that have ended, so that
-//! they don't pile up.
+//! Removes API keys and admin tokens that expired long ago, and revocations that have expired, so
+//! that they don't pile up.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(3_600);
 const KEPT_S: u64 = 30 * 86_400;
 /// Nothing is removed while the clocks of members differ by more: this node's may be the wrong one.
 const CLOCK_OFFSET_MAX_MS: u64 = 86_400_000;
-/// The most objects that one change removes.
+/// The maximum number of objects that one change removes.
 const REMOVALS_MAX: usize = 10_000;
 /// The author of the removals in the audit log.
 const AUTHOR: &str = "expiry";
@@ -77,7 +77,7 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
 }
 
 /// The removal of each key that expired more than [`KEPT_S`] before `now_s`, and of each revocation
-/// that has ended.
+/// that has expired.
 fn removals(config: &Config, now_s: u64) -> Vec<Op> {
     let old = config.keys.iter().filter(|key| key.is_expired(now_s.saturating_sub(KEPT_S)));
     let old = old.map(|key| Op::Delete { kind: Kind::Key, name: key.name() });

@@ -18,7 +18,7 @@ use crate::{
 
 /// Time limit for committing the change.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a failed attempt.
+/// The backoff after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for another process with this node's identity.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 #[error(
     "another process already runs as node {node} at {address}. Two processes with the same identity damage the \
-     cluster, so this one stops. If its data folder is a copy, empty the folder and join the cluster as a new node"
+     cluster, so this one stops. If its data directory is a copy, empty the folder and join the cluster as a new node"
 )]
 pub(crate) struct Duplicate {
     node: NodeId,
@@ -37,7 +37,7 @@ pub(crate) struct Duplicate {
 /// Another member is listed at the address.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Taken(String);
+struct AddressInUse(String);
 
 /// Keeps this node's entry in the list of members up to date.
 pub(crate) struct Listing {
@@ -92,7 +92,7 @@ impl Listing {
     async fn update_or_release_address(&self, entry: Node, listed: &str) -> anyhow::Result<()> {
         let updated = self.update(entry.clone()).await;
         let address = format!("node-{}.moving.invalid:1", self.identity.node_id);
-        if updated.as_ref().is_err_and(|error| error.is::<Taken>()) && listed != address {
+        if updated.as_ref().is_err_and(|error| error.is::<AddressInUse>()) && listed != address {
             self.update(Node { address, ..entry }).await?;
         }
         updated
@@ -103,7 +103,7 @@ impl Listing {
         let updated = self.consensus.cluster_change(change, "node", None, UPDATE_TIMEOUT).await;
         match updated.context("ask the leader")? {
             ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
-            ClusterOutcome::Refused { code: Code::Conflict, reason } => Err(Taken(reason).into()),
+            ClusterOutcome::Refused { code: Code::Conflict, reason } => Err(AddressInUse(reason).into()),
             ClusterOutcome::Refused { reason, .. } => bail!("{reason}"),
         }
     }
@@ -119,7 +119,7 @@ impl Listing {
     }
 }
 
-/// The entry that this node should have in info of `listed`.
+/// The entry that this node should have instead of `listed`.
 fn entry(info: &NodeInfo, listed: &Node) -> Node {
     Node {
         name: info.name.clone(),

@@ -16,16 +16,16 @@ use crate::{
     tokens,
 };
 
-/// The most revocations that wait. While the cluster has no quorum, further logouts are never
-/// stored.
+/// The maximum number of revocations that wait. While the cluster has no quorum, further logouts
+/// are never stored.
 pub(crate) const WAITING_MAX: usize = 10_000;
 /// How long a change that takes access away waits for all nodes by default (docs/adr/0069).
 pub(crate) const REVOCATION_WAIT: Duration = Duration::from_millis(500);
 /// The shortest time between two changes.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after a change has failed.
+/// The backoff after a change has failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The most revocations in one change.
+/// The maximum number of revocations in one change.
 const BATCH_MAX: usize = 1_000;
 /// The author of the revocations in the audit log.
 const AUTHOR: &str = "logout";
@@ -76,8 +76,8 @@ async fn await_nodes(
     let _ = tokio::join!(tokio::time::timeout(REVOCATION_WAIT, here), join_all(nodes.into_iter().map(ask)));
 }
 
-/// Stores these logouts. Tries again while the cluster has no quorum. Returns the revision that has them,
-/// or `None` if they can't be stored.
+/// Stores these logouts. Tries again while the cluster has no quorum. Returns the revision that has
+/// them, or `None` if they can't be stored.
 async fn store(consensus: &Consensus, logouts: &[Logout]) -> Option<Revision> {
     let ops: Vec<Op> = logouts.iter().map(|logout| operation(&logout.revocation)).collect::<Option<_>>()?;
     let count = ops.len();
@@ -113,8 +113,8 @@ async fn store(consensus: &Consensus, logouts: &[Logout]) -> Option<Revision> {
     }
 }
 
-/// Returns the operation that stores a revocation. Its name depends only on the content, so that a logout
-/// that a provider reports twice is stored once.
+/// Returns the operation that stores a revocation. Its name depends only on the content, so that a
+/// logout that a provider reports twice is stored once.
 fn operation(revocation: &Revocation) -> Option<Op> {
     let doc = document::canonical(&serde_json::to_value(revocation).ok()?);
     let digest = digest::digest(&digest::SHA256, &doc);

@@ -1,6 +1,6 @@
-//! Applies purges to the cache of this node. Purges by operators come through the Raft log, so that no
-//! node misses one. Pages that clients have changed are only announced to the other nodes, since a log
-//! entry for each write would be too many.
+//! Applies purges to the cache of this node. Purges by operators come through the Raft log, so that
+//! no node misses one. Pages that clients have changed are only announced to the other nodes, since
+//! a log entry for each write would be too many.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -15,15 +15,17 @@ use crate::cluster::{
     questions::{Question, Responders},
 };
 
-/// The most changed pages that wait. Further ones stay in the caches of other nodes until they expire.
+/// The maximum number of changed pages that wait. Further ones stay in the caches of other nodes
+/// until they expire.
 pub(crate) const WAITING_MAX: usize = 10_000;
-/// The most changed pages in one announcement. Questions have up to 16 KiB.
+/// The maximum number of changed pages in one announcement. Questions have up to 16 KiB.
 const BATCH_MAX: usize = 256;
 /// The shortest time between two announcements.
 const INTERVAL: Duration = Duration::from_millis(10);
 /// How long another node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most announcements that wait for an answer. Nodes that don't answer must not use up memory.
+/// The maximum number of announcements that wait for an answer. Nodes that don't answer must not
+/// use up memory.
 const ANNOUNCEMENTS_MAX: usize = 256;
 
 /// Makes a node drop the pages that clients have changed.
@@ -67,8 +69,8 @@ fn apply(cache: &NodeCache, purges: &[Purge]) {
     }
 }
 
-/// Applies all purges of the cluster, and announces the number of the newest in `applied`. Its first
-/// value is the number of the newest purge before this process was started.
+/// Applies all purges of the cluster, and announces the number of the newest in `applied`. Its
+/// first value is the number of the newest purge before this process was started.
 pub(crate) async fn follow(
     cache: Arc<NodeCache>,
     mut purges: watch::Receiver<Purges>,

@@ -18,9 +18,10 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for all reports when the node stops.
 const LAST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most keys in a report.
+/// The maximum number of keys in a report.
 const ITEMS_MAX: usize = 1_000;
-/// The most reports in a row. The remaining keys are reported after the next [`INTERVAL`].
+/// The maximum number of reports in a row. The remaining keys are reported after the next
+/// [`INTERVAL`].
 const REPORTS_MAX: usize = 10;
 
 /// Reports at intervals until `stop` is cancelled.

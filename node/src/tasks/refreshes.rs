@@ -1,5 +1,5 @@
-//! Has the tokens of each login session refreshed by one node, so that the provider sees a refresh token
-//! only once ([ADR 0042](../../../docs/adr/0042-one-node-refreshes-a-session.md)).
+//! Lets one node refresh the tokens of each login session, so that the provider sees a refresh
+//! token only once ([ADR 0042](../../../docs/adr/0042-one-node-refreshes-a-session.md)).
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::cluster::{
     questions::Question,
 };
 
-/// The most refreshes that wait. This node does further ones itself.
+/// The maximum number of refreshes that wait. This node does further ones itself.
 pub(crate) const WAITING_MAX: usize = 1_024;
 /// How long the responsible node may take. It waits up to 5 s for the provider.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(5_500);
@@ -59,8 +59,8 @@ async fn ask(membership: &Membership, refresh: TokenRefresh) -> Refreshed {
     }
 }
 
-/// Returns the node that refreshes a session: of the nodes that this one hears, it has the highest rank
-/// (rendezvous hashing).
+/// Returns the node that refreshes a session: the reachable node with the highest rank (rendezvous
+/// hashing).
 fn responsible(member: &Member, session: &[u8; 32]) -> NodeId {
     let peers = member.gossip.peers();
     let others = peers.iter().filter(|peer| peer.health.is_reachable()).map(|peer| peer.node_id);

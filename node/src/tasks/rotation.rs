@@ -1,4 +1,4 @@
-//! Creates and replaces the keys of token issuers and logins, if this node is the leader.
+//! Creates and rotates the keys of token issuers and logins, if this node is the leader.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{identity, tasks::expiry, tokens};
 
-/// How often the leader looks for keys to replace. It also does after each change of a policy.
+/// How often the leader looks for keys to rotate. It also does after each change of a policy.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The author of the changes in the audit log.
 const AUTHOR: &str = "rotation";
@@ -36,7 +36,7 @@ pub(crate) async fn keep(consensus: Consensus, me: NodeId, stop: CancellationTok
         }
         let policies_changed = async {
             let is_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
-            // Pending for ever if the sender is gone: the node stops then.
+            // Never resolves if the sender is gone, because the node is stopping then.
             if is_changed.await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -54,7 +54,8 @@ async fn replace_due(consensus: &Consensus, config: &Config) {
     let mut due = rotating_key::due(config, now_s);
     let is_alone = consensus.cluster().borrow().nodes.len() == 1;
     if !is_alone && !expiry::is_clock_confirmed(consensus) {
-        // With a wrong clock, a key could end too early. But a policy without keys needs one now.
+        // With a wrong clock, a key could expire too early. But a policy without keys needs one
+        // now.
         let has_key = |policy: &Name| config.rotating_keys.values().any(|key| key.spec.policy == *policy);
         due.create.retain(|(policy, ..)| !has_key(policy));
         due.delete.clear();
@@ -71,8 +72,8 @@ async fn replace_due(consensus: &Consensus, config: &Config) {
     }
 }
 
-/// Replaces all keys in the applied config immediately, because they may have been stolen. Tokens
-/// that the cluster has issued and login sessions end.
+/// Rotates all keys in the applied config immediately, because they may have been stolen. This
+/// invalidates all login sessions and all tokens that the cluster has issued.
 ///
 /// # Errors
 /// If the change can't be committed.
@@ -90,7 +91,7 @@ pub(crate) async fn replace_all(
     Ok(())
 }
 
-/// Returns the operations that replace the keys of these policies. With `now`, the new keys are used
+/// Returns the operations that rotate the keys of these policies. With `now`, the new keys are used
 /// at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
 pub(crate) fn replace(config: &Config, is_selected: impl Fn(&Name) -> bool, now: bool) -> Vec<Op> {
     let now_s = identity::now_ms() / 1_000;

@@ -15,7 +15,8 @@ use traffic::{Parts, Summary};
 
 use super::store::{DAY_S, DAYS_MAX};
 
-/// The most nodes with copies of the same day. Members can be replaced several times a day.
+/// The maximum number of nodes with copies of the same day. Members can be replaced several times a
+/// day.
 const NODES_MAX: usize = 4 * model::cluster::NODES_MAX;
 
 /// The traffic of a node on a day (UTC).
@@ -105,8 +106,8 @@ impl Copies {
         self.days().into_iter().filter(|day| overlaps(*day, times_s)).map(|day| day.node).collect()
     }
 
-    /// True if this day is missing, and there may be room for it. Days after tomorrow are invented, and would
-    /// displace all real ones.
+    /// True if this day is missing, and there may be room for it. Days after tomorrow are invented,
+    /// and would displace all real ones.
     pub(super) fn lacks(&self, day: Day, now_s: u64) -> bool {
         self.bytes_max > 0 && day.number <= now_s / DAY_S + 1 && self.index().lacks(day)
     }
@@ -126,7 +127,8 @@ impl Copies {
         Ok(())
     }
 
-    /// Adds a file to the index. Of two files for the same day, the one with fewer requests is deleted.
+    /// Adds a file to the index. Of two files for the same day, the one with fewer requests is
+    /// deleted.
     fn insert(&self, day: Day, bytes: u64) {
         let mut index = self.index();
         let stored = index.files.entry((day.number, day.node)).or_insert((day, bytes));
@@ -159,7 +161,8 @@ impl Copies {
         }
     }
 
-    /// Returns the encoded summary of a day. A damaged copy is deleted, so that it is fetched again.
+    /// Returns the encoded summary of a day. A damaged copy is deleted, so that it is fetched
+    /// again.
     pub(super) fn load(&self, day: Day) -> Option<Vec<u8>> {
         let name = day.file_name();
         // A newer copy may have replaced the file just now.

@@ -1,5 +1,5 @@
-//! Questions about the traffic of all nodes. Each node adds up its summaries, and the node that was asked
-//! adds up the answers.
+//! Questions about the traffic of all nodes. Each node adds up its summaries, and the node that was
+//! asked adds up the answers.
 
 use std::{
     cell::Cell,
@@ -27,13 +27,14 @@ const INSTALLED_S: u64 = 60 * DAY_S;
 const READ_IN_A_SECOND_S: u64 = 100 * DAY_S;
 /// The longest time that members get for an answer, in seconds.
 const ANSWER_MAX_S: u64 = 5;
-/// The most sums in a question.
+/// The maximum number of sums in a question.
 const SUMS_MAX: usize = 8;
-/// The most steps of minutes or hours in a question.
+/// The maximum number of steps of minutes or hours in a question.
 const STEPS_MAX: u64 = 500;
-/// The most routes whose steps are counted.
+/// The maximum number of routes whose steps are counted.
 const ROUTES_MAX: usize = 100;
-/// The size without compression at which an answer is refused. A few compressed bytes can stand for gigabytes.
+/// The size without compression at which an answer is refused. A few compressed bytes can stand for
+/// gigabytes.
 const UNPACKED_BYTES_MAX: usize = 32 << 20;
 /// Limits the questions whose answers this node holds.
 static OPEN_QUESTIONS: Semaphore = Semaphore::const_new(64);
@@ -129,7 +130,8 @@ impl Span {
 }
 
 impl Steps {
-    /// Returns the summary of each step with requests. `read` provides summaries with the given parts.
+    /// Returns the summary of each step with requests. `read` provides summaries with the given
+    /// parts.
     fn add_up(&self, read: impl FnOnce(Parts, &mut dyn FnMut(&Summary))) -> Vec<Summary> {
         let parts = Parts { routes: !self.routes.is_empty(), ..Parts::default() };
         let length_s = self.length_s.max(STEP_S);
@@ -150,7 +152,8 @@ impl Steps {
 /// Encoded summaries.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct TrafficAnswer {
-    /// In the order of [`TrafficQuestion::sums`]. `None` if the node has no numbers of that time.
+    /// In the order of [`TrafficQuestion::sums`]. `None` if the node has no statistics of that
+    /// time.
     sums: Vec<Option<String>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     steps: Vec<String>,
@@ -171,7 +174,8 @@ impl Traffic {
         TrafficAnswer { sums: question.sums.iter().map(sum).collect(), steps: steps.map(encode).collect() }
     }
 
-    /// Reads the answers of members, and adds answers from copies for all other nodes. This reads files.
+    /// Reads the answers of members, and adds answers from copies for all other nodes. This reads
+    /// files.
     fn complete(&self, question: &TrafficQuestion, answers: Answers<TrafficAnswer>) -> Answers<Received> {
         let Answers { answers, mut silent } = answers;
         let mut read = BTreeMap::new();
@@ -222,7 +226,8 @@ impl Traffic {
     }
 }
 
-/// True if the numbers of a day belong to this time. Today's numbers end now, by another node's clock.
+/// True if the statistics of a day belong to this time. Today's statistics end now, by another
+/// node's clock.
 fn is_within(day: &Summary, times_s: &Range<u64>) -> bool {
     times_s.start <= day.from_s && day.to_s <= times_s.end.saturating_add(MINUTE_S)
 }
@@ -233,12 +238,12 @@ pub(crate) struct Received {
     pub(crate) sums: Vec<Option<Summary>>,
     pub(crate) steps: Vec<Summary>,
     /// True if the first sum comes from copies of the node's days, and lacks requests that can't be
-    /// separated from the numbers of other times.
+    /// separated from the statistics of other times.
     pub(crate) is_partial: bool,
 }
 
-/// Asks all members. A member whose answer can't be read counts as silent. Silent and former members
-/// get an answer from the copies of their days, if this node has any.
+/// Asks all members. A member whose answer can't be read counts as silent. Silent and former
+/// members get an answer from the copies of their days, if this node has any.
 pub(crate) async fn ask(
     traffic: &Arc<Traffic>,
     member: &Member,
@@ -283,8 +288,8 @@ fn receive(answer: &TrafficAnswer) -> Option<Received> {
     })
 }
 
-/// Returns when the first node had installed each revision of the last 60 days, as far as it is known,
-/// and the members that did not answer.
+/// Returns when the first node had installed each revision of the last 60 days, as far as it is
+/// known, and the members that did not answer.
 pub(crate) async fn installed_at(
     traffic: &Arc<Traffic>,
     member: &Member,

@@ -1,5 +1,5 @@
-//! Every node stores the days of all nodes, so the numbers outlive the node that has counted them
-//! (docs/adr/0063).
+//! Every node stores the days of all nodes, so the statistics outlive the node that has counted
+//! them (docs/adr/0063).
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_secs(3_600);
 /// How soon it asks a member again that has not answered.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a node waits after its start or a change of the members. Until the others know of the
-/// change, they would refuse its calls, and log them as calls of a stranger.
+/// change, they would refuse its calls, and log them as unauthenticated calls.
 const SETTLING: Duration = Duration::from_secs(5);
 /// How long a member may take for an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,7 +114,8 @@ impl Sharing {
         member.as_ref().map(|member| Self::new(traffic, member)).ok_or("the node is in no cluster")
     }
 
-    /// The members except for one. Empty if this node was removed, since they would refuse its calls.
+    /// The members except for one. Empty if this node was removed, since they would refuse its
+    /// calls.
     fn others(&self, but: NodeId) -> Vec<NodeId> {
         let cluster = self.consensus.cluster().borrow().clone();
         let is_member =
@@ -158,19 +159,19 @@ impl Sharing {
         };
         let copied = tokio::time::timeout(HAND_OVER_TIMEOUT, copying).await.context("it takes too long");
         if let Err(error) = copied.and_then(|copied| copied) {
-            tracing::info!(%from, %to, %error, "a member has not copied the newest numbers of the traffic");
+            tracing::info!(%from, %to, %error, "a member has not copied the newest traffic statistics");
         }
     }
 
     /// Copies the days of all other members, and waits until it is time for the next round.
     async fn run_round(&self) {
         let me = self.identity.node_id;
-        let (mut cluster, mut pause) = (self.consensus.cluster(), INTERVAL);
+        let (mut cluster, mut delay) = (self.consensus.cluster(), INTERVAL);
         let members = others(&cluster.borrow(), me);
         for id in self.others(me) {
             if let Err(error) = self.copy_from(id).await {
-                tracing::debug!(node = %id, %error, "can't copy the numbers of earlier traffic");
-                pause = RETRY_INTERVAL;
+                tracing::debug!(node = %id, %error, "can't copy the statistics of earlier traffic");
+                delay = RETRY_INTERVAL;
             }
         }
         let changed = async {
@@ -178,7 +179,7 @@ impl Sharing {
                 std::future::pending::<()>().await;
             }
         };
-        let _ = tokio::time::timeout(pause, changed).await;
+        let _ = tokio::time::timeout(delay, changed).await;
     }
 }
 
@@ -225,7 +226,7 @@ pub(crate) async fn hand_over_before_removal(traffic: &Arc<Traffic>, member: &Me
     }
 }
 
-/// Lets the other members copy today's numbers of this node, which may never start again.
+/// Lets the other members copy today's statistics of this node, which may never start again.
 pub(crate) async fn hand_over_before_stop(traffic: &Arc<Traffic>, membership: &Membership) {
     if let Ok(sharing) = Sharing::from_membership(traffic, membership).await
         && sharing.traffic.work(Traffic::requests_today).await.is_ok_and(|requests| requests > 0)

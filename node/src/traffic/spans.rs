@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use super::store::{HOUR_S, MINUTE_S};
 
-/// Routes are named if they have become worse in the last 5 minutes, compared with the 5 minutes before
-/// and the hour before these.
+/// Routes are named if they have become worse in the last 5 minutes, compared with the 5 minutes
+/// before and the hour before these.
 pub(crate) const SPAN_S: u64 = 5 * MINUTE_S;
 
 /// The times that are compared to find out which routes have become worse.

@@ -1,5 +1,5 @@
-//! The traffic of the last 5 minutes in steps of 10 s, in memory. The steps of a minute are added up
-//! for the disk.
+//! The traffic of the last 5 minutes in steps of 10 s, in memory. The steps of a minute are added
+//! up for the disk.
 
 use std::{collections::VecDeque, ops::Range};
 

@@ -19,8 +19,8 @@ pub(super) const DAY_PARTS: Parts = Parts { sampled: false, ..Parts::ALL };
 /// How much older than an earlier summary a summary may be, after a clock was set back a little.
 const LATE_S: u64 = 2 * MINUTE_S;
 
-/// The lengths of summaries, in the order of [`SERIES`]. If there is no room, the oldest minutes are
-/// deleted first, then the oldest hours.
+/// The lengths of summaries, in the order of [`SERIES`]. If there is no room, the oldest minutes
+/// are deleted first, then the oldest hours.
 const LENGTHS_S: [u64; 3] = [MINUTE_S, HOUR_S, DAY_S];
 const SERIES: [Series; 3] = [
     Series { name: "minutes", keep_s: 7 * DAY_S, late_s: LATE_S },
@@ -32,8 +32,8 @@ const DAYS: usize = 2;
 /// How many hours or days without a summary are looked through after a start.
 const GAPS_MAX: [u64; 2] = [7 * 24, 60];
 
-/// The summaries on the disk. Without room for any, or if the disk has failed at the start, there are
-/// none.
+/// The summaries on the disk. Without room for any, or if the disk has failed at the start, there
+/// are none.
 pub(super) struct Store {
     archive: Option<Mutex<Archive>>,
     /// The result of [`Store::days`], until another day is stored.
@@ -79,7 +79,8 @@ impl Store {
         self.days.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(read).clone()
     }
 
-    /// Stores the summary of a minute, and the summaries of the hour and the day if they have ended.
+    /// Stores the summary of a minute, and the summaries of the hour and the day if they have
+    /// ended.
     pub(super) fn add_minute(&self, minute: &Summary, now_s: u64) {
         self.append(MINUTES, minute.from_s, minute);
         if minute.from_s / HOUR_S != now_s / HOUR_S {

@@ -56,7 +56,7 @@ pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
             if is_removed && !was_removed {
                 tracing::error!(
                     "the other members say that this node was removed from the cluster. If `gwctl cluster status` on \
-                     another node confirms this: stop the node, empty its data folder, start it and join the cluster"
+                     another node confirms this: stop the node, empty its data directory, start it and join the cluster"
                 );
             }
             was_removed = is_removed;

@@ -19,7 +19,7 @@ pub struct DamagedStart {
 }
 
 /// The recovery steps that the log must contain.
-const STEPS: [&str; 3] = ["gwctl cluster remove", "move the data folder away", "gwctl cluster join"];
+const STEPS: [&str; 3] = ["gwctl cluster remove", "move the data directory away", "gwctl cluster join"];
 
 /// Finds failed starts with a wrong exit code, an incomplete message, or changed files.
 pub(super) fn check(observed: &Observed) -> Vec<String> {

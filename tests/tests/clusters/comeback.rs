@@ -160,13 +160,13 @@ fn a_node_removed_while_it_was_off_reports_that() {
         (ready.status == 503 && text.contains("was removed from its cluster")).then_some(())
     });
     assert_eq!(cluster.admin(2).status()["removed"], true);
-    assert!(cluster.nodes[2].log_text().contains("empty its data folder"));
+    assert!(cluster.nodes[2].log_text().contains("empty its data directory"));
 
     // Joining with the old data directory fails at once, with the right advice.
     let request = json!({"address": cluster.nodes[0].peer.to_string(), "token": cluster.token()});
     let refused = cluster.admin(2).ask("POST", "/v1/cluster/join", &request).unwrap();
     let text = String::from_utf8_lossy(&refused.body).into_owned();
-    assert!(refused.status == 409 && text.contains("empty its data folder"), "{} {text}", refused.status);
+    assert!(refused.status == 409 && text.contains("empty its data directory"), "{} {text}", refused.status);
 }
 
 #[test]

@@ -144,7 +144,7 @@ fn a_node_with_a_damaged_log_does_not_start_and_explains_how_to_rejoin() {
     assert!(log.contains(file.to_str().unwrap()), "the log does not name the file: {log}");
     for step in [
         "gwctl cluster remove ID",
-        "move the data folder away",
+        "move the data directory away",
         "gwctl cluster join HOST:PORT --token-file FILE",
     ] {
         assert!(log.contains(step), "the log does not contain the step {step:?}: {log}");

@@ -143,7 +143,7 @@ fn invalid_backups_and_folders_in_use_are_rejected_without_changes() {
         assert!(refused(&file).contains("frame"));
     }
     assert!(refused(&dir.path().join("none")).contains("No such file"));
-    assert!(refused(dir.path()).contains("is no data folder of a node"));
+    assert!(refused(dir.path()).contains("is not the data directory of a node"));
     fs::write(&file, &original).unwrap();
     fs::create_dir(&node.data).unwrap();
     fs::write(node.data.join("other"), "").unwrap();

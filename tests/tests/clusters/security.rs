@@ -183,7 +183,7 @@ fn an_existing_data_folder_is_closed_to_other_users() {
     let data = dir.path().join("data");
     std::fs::DirBuilder::new().mode(0o755).create(&data).unwrap();
     let cluster = Cluster::form_linked_in(1, vec![data.clone()], 0);
-    assert!(cluster.nodes[0].log_text().contains("closed the data folder"));
+    assert!(cluster.nodes[0].log_text().contains("closed the data directory"));
     let mut folders = vec![data];
     while let Some(folder) = folders.pop() {
         for path in

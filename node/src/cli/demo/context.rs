@@ -46,10 +46,10 @@ impl Installed {
         let path = set("PHALANX_CONTEXT")
             .or_else(|| set("XDG_CONFIG_HOME").map(|dir| dir.join("phalanx/contexts.toml")))
             .or_else(|| set("HOME").map(|dir| dir.join(".config/phalanx/contexts.toml")));
-        Self::at(path.context("neither PHALANX_CONTEXT nor HOME is set")?, context)
+        Self::add_to_file(path.context("neither PHALANX_CONTEXT nor HOME is set")?, context)
     }
 
-    fn at(path: PathBuf, context: Context) -> anyhow::Result<Self> {
+    fn add_to_file(path: PathBuf, context: Context) -> anyhow::Result<Self> {
         let mut contexts = Contexts::read(&path)?;
         let previous = contexts.current.replace(NAME.to_owned()).filter(|previous| previous != NAME);
         contexts.contexts.insert(NAME.to_owned(), context);
@@ -120,7 +120,7 @@ mod tests {
         let context =
             Context { addresses: vec!["a:1".to_owned()], token: "t".to_owned(), ca: "c\n".to_owned() };
         let current = || Contexts::read(&path).unwrap().current;
-        drop(Installed::at(path.clone(), context.clone()).unwrap());
+        drop(Installed::add_to_file(path.clone(), context.clone()).unwrap());
         assert_eq!(current(), None);
 
         let production = Contexts {
@@ -129,7 +129,7 @@ mod tests {
         };
         production.write(&path).unwrap();
         let before = std::fs::read(&path).unwrap();
-        let installed = Installed::at(path.clone(), context).unwrap();
+        let installed = Installed::add_to_file(path.clone(), context).unwrap();
         assert_eq!(current().as_deref(), Some("demo"));
         drop(installed);
         assert_eq!(std::fs::read(&path).unwrap(), before);

@@ -51,7 +51,7 @@ impl Numbers {
         Some((number, true))
     }
 
-    /// Notes that the process with this number has sent a datagram.
+    /// Records that the process with this number has sent a datagram.
     pub(super) fn touch(&mut self, number: usize, now: Instant) {
         self.holders[number].heard_at = now;
     }

@@ -17,9 +17,10 @@ use model::{
     usage::{NodeProcess, QuotaUsage},
 };
 
-/// The most key names kept in memory. Above that, names of unused keys are removed first.
+/// The maximum number of key names kept in memory. Above that, names of unused keys are removed
+/// first.
 const NAMES_MAX: usize = 131_072;
-/// Key names in the Raft log are cut to this count characters.
+/// Key names in the Raft log are cut to this number of characters.
 const TEXT_CHARS_MAX: usize = 100;
 /// Seconds after the end of a period until it is over on all nodes, even if their clocks differ.
 const OVER_S: u64 = 3_600;

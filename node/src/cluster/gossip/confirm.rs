@@ -43,7 +43,7 @@ impl Confirmations {
         if self.asked.get(&node).is_some_and(|asked_at| now < *asked_at + ASK_INTERVAL) {
             return;
         }
-        // Until there is an answer, the time is that at which the question is given up.
+        // Until there is an answer, this is the deadline of the question.
         self.asked.insert(node, now + ASK_TIMEOUT);
         let asking = (self.ask)(node);
         self.answers.spawn(async move {
@@ -52,7 +52,7 @@ impl Confirmations {
         });
     }
 
-    /// The next answer. Dropping the future loses none.
+    /// Returns the next answer. This is cancel safe.
     pub(super) async fn next(&mut self) -> (NodeId, Session) {
         loop {
             match self.answers.join_next().await {

@@ -20,7 +20,7 @@ use std::{
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use model::NodeId;
 
-use super::{address::made_up, seal::Drop};
+use super::{address::virtual_address, seal::Drop};
 
 /// The names of the facts that chitchat stores of a member.
 pub const FACTS: [&str; 9] = [
@@ -36,11 +36,11 @@ pub const FACTS: [&str; 9] = [
 ];
 /// The longest value of a fact, in bytes.
 const FACT_BYTES_MAX: usize = 1024;
-/// The most bytes of facts in a message, once unpacked. The facts of 64 members take a quarter of
-/// it.
+/// The maximum size of the facts in a message, once unpacked. The facts of 64 members take a
+/// quarter of it.
 const UNPACKED_BYTES_MAX: usize = 256 << 10;
-/// The most starts of other nodes that chitchat may store. The list of some 900 would fill a
-/// datagram, and chitchat would end the process.
+/// The maximum number of starts of other nodes that chitchat may store. The list of some 900 would
+/// fill a datagram, and chitchat would end the process.
 const STARTS_MAX: usize = 512;
 /// chitchat forgets a node after this time without a heartbeat.
 pub(super) const FORGET_AFTER: Duration = Duration::from_secs(600);
@@ -146,9 +146,9 @@ impl Content {
     /// facts.
     fn rewrite_digest(&self, input: &mut Input<'_>, sender: Start, output: &mut Vec<u8>) -> Option<()> {
         let mut nodes = Vec::new();
-        for _ in 0..input.short()? {
+        for _ in 0..input.read_u16()? {
             let start = input.start()?;
-            let [heartbeat, _, version] = [input.long()?, input.long()?, input.long()?];
+            let [heartbeat, _, version] = [input.read_u64()?, input.read_u64()?, input.read_u64()?];
             if let Some(start) = start.filter(|start| *start == self.me || self.starts.contains_key(start)) {
                 // chitchat ignores a heartbeat of 0. A node's heartbeat counts only if the node
                 // itself sends it.
@@ -175,14 +175,14 @@ impl Content {
             match input.byte()? {
                 NODE => {
                     is_own = input.start()? == Some(sender);
-                    let [_, after] = [input.long()?, input.long()?];
+                    let [_, after] = [input.read_u64()?, input.read_u64()?];
                     if is_own && own.replace((after, 0)).is_some() {
                         return None;
                     }
                 }
                 FACT => {
                     let (name, value) = (input.text()?, input.text()?);
-                    let (version, state) = (input.long()?, input.byte()?);
+                    let (version, state) = (input.read_u64()?, input.byte()?);
                     if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
                         if version <= *newest {
                             return None;
@@ -194,7 +194,7 @@ impl Content {
                     }
                 }
                 MAX_VERSION => {
-                    let version = input.long()?;
+                    let version = input.read_u64()?;
                     if let Some((_, newest)) = own.as_mut().filter(|_| is_own) {
                         // chitchat would end the process if a fact were newer.
                         *newest = version.max(*newest);
@@ -233,7 +233,7 @@ fn is_fact(name: &str, value: &str) -> bool {
 
 /// The id that chitchat uses for this start of a node.
 pub fn id((node, started_ms): Start) -> ChitchatId {
-    ChitchatId::new(node.to_string(), started_ms, made_up(node))
+    ChitchatId::new(node.to_string(), started_ms, virtual_address(node))
 }
 
 /// Unpacks the blocks of a stream, one after the other, and returns their total length. Returns
@@ -272,17 +272,17 @@ impl<'m> Input<'m> {
         self.take(1).map(|bytes| bytes[0])
     }
 
-    fn short(&mut self) -> Option<u16> {
+    fn read_u16(&mut self) -> Option<u16> {
         Some(u16::from_le_bytes(self.take(2)?.try_into().ok()?))
     }
 
-    fn long(&mut self) -> Option<u64> {
+    fn read_u64(&mut self) -> Option<u64> {
         Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
     }
 
     /// Bytes that begin with their length.
     fn part(&mut self) -> Option<&'m [u8]> {
-        let length = self.short()?;
+        let length = self.read_u16()?;
         self.take(length.into())
     }
 
@@ -294,7 +294,7 @@ impl<'m> Input<'m> {
     /// use.
     fn start(&mut self) -> Option<Option<Start>> {
         let name = self.text()?;
-        let started_ms = self.long()?;
+        let started_ms = self.read_u64()?;
         let address_bytes = match self.byte()? {
             4 => 4,
             6 => 16,

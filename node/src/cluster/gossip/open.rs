@@ -13,7 +13,7 @@ use super::{
     window::Window,
 };
 
-/// After a pause, a member may send the datagrams of this time at once.
+/// The burst: after an idle period, a member may send this much time's worth of datagrams at once.
 const BURST: Duration = Duration::from_secs(1);
 
 /// Opens the datagrams of members that have confirmed their present start. It knows one start of
@@ -64,7 +64,7 @@ impl Opener {
     ) -> Result<Opened<'d>, Drop> {
         let head = Head::read(datagram, keyring)?;
         if !is_member(head.node) {
-            return Err(Drop::Stranger);
+            return Err(Drop::NotMember);
         }
         let known = self.senders.get_mut(&head.node).filter(|sender| sender.session.boot == head.boot);
         let length = known.ok_or(Drop::Boot)?.open(keyring, &head, datagram, now)?;
@@ -84,9 +84,9 @@ struct Sender {
 struct Inbox {
     keys: Vec<(u8, LessSafeKey)>,
     window: Window,
-    /// Moves on by the interval of the kind with each datagram (generic cell rate algorithm, ITU-T
-    /// I.371).
-    paid_until: Option<Instant>,
+    /// The theoretical arrival time. It advances by the interval of the kind with each datagram
+    /// (generic cell rate algorithm, ITU-T I.371).
+    next_arrival: Option<Instant>,
 }
 
 impl Sender {
@@ -98,8 +98,8 @@ impl Sender {
         datagram: &mut [u8],
         now: Instant,
     ) -> Result<usize, Drop> {
-        let place = Kind::ALL.iter().position(|kind| *kind == head.kind).ok_or(Drop::Version)?;
-        let inbox = &mut self.inboxes[place];
+        let index = Kind::ALL.iter().position(|kind| *kind == head.kind).ok_or(Drop::Version)?;
+        let inbox = &mut self.inboxes[index];
         inbox.window.check(head.counter)?;
         if !inbox.keys.iter().any(|(id, _)| *id == head.key_id) {
             let key = keyring.derive(head.kind, head.key_id, head.node, &self.session).ok_or(Drop::Key)?;
@@ -108,25 +108,25 @@ impl Sender {
         let (_, key) = inbox.keys.iter().find(|(id, _)| *id == head.key_id).ok_or(Drop::Key)?;
         let length = head.open(key, datagram)?;
         inbox.window.take(head.counter);
-        inbox.pay(interval(head.kind), now)?;
+        inbox.check_rate(interval(head.kind), now)?;
         Ok(length)
     }
 }
 
 impl Inbox {
-    /// Refuses the datagram if the sender has sent more than it may.
-    fn pay(&mut self, interval: Duration, now: Instant) -> Result<(), Drop> {
-        let paid_until = self.paid_until.map_or(now, |paid_until| paid_until.max(now));
-        if paid_until > now + BURST {
+    /// Refuses the datagram if the sender exceeds its rate limit.
+    fn check_rate(&mut self, interval: Duration, now: Instant) -> Result<(), Drop> {
+        let next_arrival = self.next_arrival.map_or(now, |next_arrival| next_arrival.max(now));
+        if next_arrival > now + BURST {
             return Err(Drop::Busy);
         }
-        self.paid_until = Some(paid_until + interval);
+        self.next_arrival = Some(next_arrival + interval);
         Ok(())
     }
 }
 
-/// The mean time between the datagrams of one sender, at the highest rate that is taken. That is
-/// several times the rate at which nodes send.
+/// The mean time between the datagrams of one sender, at the highest accepted rate. That is several
+/// times the rate at which nodes send.
 fn interval(kind: Kind) -> Duration {
     match kind {
         Kind::Gossip | Kind::Health => Duration::from_millis(1),

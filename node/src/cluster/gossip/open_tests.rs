@@ -94,7 +94,7 @@ fn keys_clusters_and_kinds_are_told_apart() {
     assert_eq!(open_with("d", key.clone()), Err(Drop::Cluster));
     let mut copy = datagram.clone();
     let refused = pair.opener.open(&pair.keyring, &mut copy, |_| false, Instant::now());
-    assert_eq!(refused.err(), Some(Drop::Stranger));
+    assert_eq!(refused.err(), Some(Drop::NotMember));
     let plain = b"PGsome plain text that is long enough to have a head and a tag";
     assert_eq!(pair.open(plain), Err(Drop::Version));
     assert_eq!(pair.open(&plain[1..]), Err(Drop::Unsealed));

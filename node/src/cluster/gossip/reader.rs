@@ -26,9 +26,11 @@ use super::{
 };
 use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 
-/// The most messages that wait for chitchat. Further ones are dropped, which gossip tolerates.
+/// The maximum number of messages that wait for chitchat. Further ones are dropped, which gossip
+/// tolerates.
 const MESSAGES_MAX: usize = 256;
-/// The most datagrams that are read in a row before counters and health checks are sent.
+/// The maximum number of datagrams that are read in a row before counters and health checks are
+/// sent.
 const IN_A_ROW_MAX: usize = 64;
 
 /// Reads the socket.
@@ -153,9 +155,9 @@ impl Reader {
                 self.confirmations.request(Head::read(datagram, &members.keyring)?.node);
                 return Err(Drop::Boot);
             }
-            Err(Drop::Stranger) => {
+            Err(Drop::NotMember) => {
                 self.removed_senders.report(Head::read(datagram, &members.keyring)?.node, from, now);
-                return Err(Drop::Stranger);
+                return Err(Drop::NotMember);
             }
             opened => opened?,
         };

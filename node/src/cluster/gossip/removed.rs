@@ -7,7 +7,7 @@ use std::{
 
 use model::NodeId;
 
-/// The least time between two lines. It applies to all senders together, because anyone can forge
+/// The minimum time between two lines. It applies to all senders together, because anyone can forge
 /// the node id and the address of a datagram.
 const INTERVAL: Duration = Duration::from_secs(60);
 

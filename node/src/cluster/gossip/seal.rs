@@ -77,7 +77,7 @@ pub enum Drop {
     /// It belongs to another cluster.
     Cluster,
     /// The sender is not a member.
-    Stranger,
+    NotMember,
     /// It is sealed with a key that is not in use here.
     Key,
     /// It can't be decrypted, so it is forged or damaged.
@@ -102,7 +102,7 @@ impl Drop {
         Self::Unsealed,
         Self::Version,
         Self::Cluster,
-        Self::Stranger,
+        Self::NotMember,
         Self::Key,
         Self::Forged,
         Self::Boot,
@@ -119,7 +119,7 @@ impl Drop {
             Self::Unsealed => "unsealed",
             Self::Version => "version",
             Self::Cluster => "cluster",
-            Self::Stranger => "stranger",
+            Self::NotMember => "stranger",
             Self::Key => "key",
             Self::Forged => "forged",
             Self::Boot => "boot",

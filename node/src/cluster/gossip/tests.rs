@@ -71,7 +71,7 @@ impl Ring {
     }
 
     async fn start(&self, id: NodeId, data: usize, socket: UdpSocket) -> Gossip {
-        let boot = begin(self.data[data].path()).unwrap();
+        let boot = record_start(self.data[data].path()).unwrap();
         self.boots.lock().unwrap().insert(id, boot.clone());
         let boots = self.boots.clone();
         let ask: Ask = Arc::new(move |node| {
@@ -195,10 +195,10 @@ async fn members_use_a_new_key_and_ignore_a_removed_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unsealed_datagrams_are_dropped_and_counted() {
     let ring = Ring::new().await;
-    let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let outsider = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let gossip = &ring.gossips[0];
-    stranger.send_to(b"hello", gossip.address()).await.unwrap();
-    stranger.send_to(&[0; 1200], gossip.address()).await.unwrap();
+    outsider.send_to(b"hello", gossip.address()).await.unwrap();
+    outsider.send_to(&[0; 1200], gossip.address()).await.unwrap();
     until("both to be counted", || dropped(gossip, "unsealed") == 2).await;
     until("the others all the same", || hears(gossip, 2, "starting") && hears(gossip, 3, "starting")).await;
     assert_eq!(dropped(gossip, "forged"), 0);

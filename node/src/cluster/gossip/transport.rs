@@ -1,8 +1,8 @@
 //! chitchat's messages over sealed UDP, addressed by node id rather than by socket address.
 //!
-//! chitchat knows each node by one socket address for good. The real one may change, and may be a
-//! DNS name. So chitchat gets a made-up address that only holds the node id, and this transport
-//! looks up the real one.
+//! chitchat knows each node by one fixed socket address. The real address may change, and may be a
+//! DNS name. So chitchat gets a virtual address that only holds the node id, and this transport
+//! looks up the real address.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,7 +25,7 @@ use prometheus::{IntCounter, IntCounterVec, Opts};
 use tokio::{net::UdpSocket, sync::mpsc};
 
 use super::{
-    address::{made_up, node_of},
+    address::{node_of, virtual_address},
     seal::{ADDED_BYTES, Drop, Keyring, Kind, LocalBoot, Sealer},
 };
 
@@ -112,7 +112,7 @@ pub(super) type Messages = mpsc::Receiver<io::Result<(NodeId, ChitchatMessage)>>
 impl Transport for Sealed {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
-        Ok(Box::new(End {
+        Ok(Box::new(SealedSocket {
             outlet: Outlet::new(
                 Kind::Gossip,
                 self.node,
@@ -127,7 +127,7 @@ impl Transport for Sealed {
     }
 }
 
-struct End {
+struct SealedSocket {
     outlet: Outlet,
     members: Arc<ArcSwap<Members>>,
     metrics: Metrics,
@@ -135,7 +135,7 @@ struct End {
 }
 
 #[async_trait]
-impl Socket for End {
+impl Socket for SealedSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let Some(node) = node_of(to) else { return Ok(()) };
         let body = message.serialize_to_vec();
@@ -155,7 +155,7 @@ impl Socket for End {
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         let (node, message) = self.messages.recv().await.context("the socket is not read any more")??;
-        Ok((made_up(node), message))
+        Ok((virtual_address(node), message))
     }
 }
 

@@ -21,7 +21,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Refuses a counter that was taken, or that is too old to tell.
+    /// Refuses a counter that was accepted before, or that is too old to be checked.
     pub(super) fn check(&self, counter: u64) -> Result<(), Drop> {
         if counter > self.newest {
             return Ok(());
@@ -29,26 +29,26 @@ impl Window {
         if self.newest - counter >= WINDOW {
             return Err(Drop::Old);
         }
-        let (word, bit) = Self::place(counter);
+        let (word, bit) = Self::bit_position(counter);
         if self.taken[word] & bit == 0 { Ok(()) } else { Err(Drop::Replay) }
     }
 
-    /// Marks a counter as taken.
+    /// Marks a counter as accepted.
     pub(super) fn take(&mut self, counter: u64) {
         if counter > self.newest {
             let skipped: RangeInclusive<u64> =
                 counter.saturating_sub(WINDOW - 1).max(self.newest + 1)..=counter;
             for fresh in skipped {
-                let (word, bit) = Self::place(fresh);
+                let (word, bit) = Self::bit_position(fresh);
                 self.taken[word] &= !bit;
             }
             self.newest = counter;
         }
-        let (word, bit) = Self::place(counter);
+        let (word, bit) = Self::bit_position(counter);
         self.taken[word] |= bit;
     }
 
-    fn place(counter: u64) -> (usize, u64) {
+    fn bit_position(counter: u64) -> (usize, u64) {
         let at = counter % WINDOW;
         (usize::try_from(at / 64).expect("less than 16"), 1 << (at % 64))
     }

@@ -6,8 +6,8 @@
 
 use gateway::CheckResult;
 
-/// The most results in a datagram. With the headers of UDP and the encryption it fits into 1,280
-/// bytes, which every IPv6 link carries without fragmentation (RFC 8200, section 5).
+/// The maximum number of results in a datagram. With the headers of UDP and the encryption it fits
+/// into 1,280 bytes, which every IPv6 link carries without fragmentation (RFC 8200, section 5).
 pub(super) const RESULTS_MAX: usize = 120;
 const RESULTS_TYPE: u8 = 1;
 const RESULT_BYTES: usize = 9;

@@ -60,7 +60,7 @@ async fn start(identity: NodeIdentity, data: TempDir, listener: TcpListener, soc
     let consensus =
         Consensus::start(storage, who, &tls, members, Arc::new(Anything), settings).await.unwrap();
     let (installed, installs) = watch::channel(Revision(0));
-    let boot = gossip::begin(data.path()).unwrap();
+    let boot = gossip::record_start(data.path()).unwrap();
     let auth_failures = Arc::new(AuthFailures::new(&gateway::Registry::new()).unwrap());
     let responders = questions::Responders::default();
     let routes = peer_service::routes(
@@ -99,12 +99,12 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
-    let (listener, socket, place) = port().await;
+    let (listener, socket, info) = port().await;
     let data = tempfile::tempdir().unwrap();
-    let founded = identity::found(data.path(), &place).unwrap();
+    let founded = identity::found(data.path(), &info).unwrap();
     founded.identity.store().unwrap();
     let one = start(founded.identity, data, listener, socket).await;
-    one.consensus.form(&place.advertise, founded.change).await.unwrap();
+    one.consensus.form(&info.advertise, founded.change).await.unwrap();
 
     let token = tokens::Join::generate(one.identity.ca_sha256().unwrap());
     let stored = token.stored(identity::now_ms() + 3_600_000, 2);
@@ -112,17 +112,17 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     assert_eq!(one.consensus.propose(change, "test").await.unwrap(), ClusterOutcome::Done);
 
     let mut members = vec![one];
-    let mut address = place.advertise;
+    let mut address = info.advertise;
     for _ in 0..2 {
-        let (listener, socket, place) = port().await;
+        let (listener, socket, info) = port().await;
         let data = tempfile::tempdir().unwrap();
         let joined =
-            join(data.path(), &address, &Invitation::Token(&token.text()), &place, &listener).await.unwrap();
+            join(data.path(), &address, &Invitation::Token(&token.text()), &info, &listener).await.unwrap();
         let member = start(joined, data, listener, socket).await;
         // The next node joins through this one, once it knows the leader.
         until("the leader", || member.consensus.status().leader == Some(NodeId(1))).await;
         until("the cluster", || member.consensus.cluster().borrow().founding.is_some()).await;
-        address = place.advertise;
+        address = info.advertise;
         members.push(member);
     }
     for member in &members {

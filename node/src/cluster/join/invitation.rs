@@ -19,8 +19,8 @@ const AUTHOR: &str = "join secret";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Lets the leader create the join token that belongs to this secret, whenever it is missing: at the
-/// beginning, after a node was removed that had used it, and after the CA was replaced.
+/// Lets the leader create the join token that belongs to this secret, whenever it is missing: at
+/// the beginning, after a node was removed that had used it, and after the CA was replaced.
 pub(crate) async fn keep_invitation(consensus: Consensus, secret: JoinSecret, stop: CancellationToken) {
     let keeping = async {
         loop {

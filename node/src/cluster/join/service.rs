@@ -35,11 +35,12 @@ use crate::{
     tokens::{self, JoinSecret},
 };
 
-/// The largest request, in bytes. With all fields at their limits, a request has less than 3 KiB.
+/// The maximum size of a request, in bytes. With all fields at their limits, a request has less
+/// than 3 KiB.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 /// The longest name, address or version, in bytes.
 const TEXT_BYTES_MAX: usize = 300;
-/// The most requests of one [`Queue`] that are handled at a time. Others wait.
+/// The maximum number of requests of one [`Queue`] that are handled at a time. Others wait.
 const JOINS_MAX: usize = 8;
 /// The time limit for connecting back to the new node.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,13 +59,14 @@ pub(crate) struct JoinService<G> {
     /// repeats its request with a used-up token.
     spent_tokens: Queue,
     /// The queue for callers whose token is unknown. A new token may not have reached this node.
-    strangers: Queue,
+    unauthenticated: Queue,
     auth_failures: Arc<AuthFailures>,
     /// The secret of the installation, for nodes that want to know whether to trust this one.
     secret: Option<JoinSecret>,
 }
 
-/// The limits for one group of callers, so that strangers can't use up the limits of valid callers.
+/// The limits for one group of callers, so that unauthenticated clients can't use up the limits of
+/// valid callers.
 struct Queue {
     slots: Arc<Semaphore>,
     rates: AddressRates,
@@ -103,7 +105,7 @@ impl<G: Group> JoinService<G> {
             cluster,
             invited: Queue::new(),
             spent_tokens: Queue::new(),
-            strangers: Queue::new(),
+            unauthenticated: Queue::new(),
             auth_failures,
             secret,
         }
@@ -173,7 +175,7 @@ impl<G: Group> JoinService<G> {
             admin: request.admin,
             public_key,
             version: request.version,
-            joined_at_ms: 0, // set as it is applied
+            joined_at_ms: 0, // set when the entry is applied
         };
         // Signs a test certificate first. If no certificate can contain the node's name, this must
         // fail before the node is admitted.
@@ -265,7 +267,7 @@ impl<G: Group> JoinService<G> {
             Ok(true) => self.invited.enter(address).await?,
             // All addresses share one rate limit, so that they can't keep the leader busy.
             Ok(false) => self.spent_tokens.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
-            Err(_) => self.strangers.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
+            Err(_) => self.unauthenticated.enter(Ipv4Addr::UNSPECIFIED.into()).await?,
         };
         if leads { self.admit(request).await } else { self.forward(request, forwarded, slot).await }
     }
@@ -317,7 +319,7 @@ fn check_addresses(request: &JoinRequest) -> Result<(), Status> {
 /// Finds the token with this id and the SHA-256 of its secret, whether or not it still admits
 /// nodes.
 fn find_token<'c>(cluster: &'c Cluster, id: &str, digest: &str) -> Result<&'c JoinToken, Status> {
-    let token = cluster.join_tokens.get(id).filter(|token| tokens::same(&token.digest, digest));
+    let token = cluster.join_tokens.get(id).filter(|token| tokens::constant_time_eq(&token.digest, digest));
     token.ok_or_else(|| {
         let reason = "the join token is unknown, or was deleted or used up long ago: create another one";
         status(Code::Unauthenticated, reason)

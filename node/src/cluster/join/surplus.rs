@@ -10,22 +10,23 @@ use model::{NodeId, cluster::ClusterChange};
 use raft::{Consensus, Role};
 use tokio_util::sync::CancellationToken;
 
-/// How often the leader looks at the members.
+/// How often the leader checks the members.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The author of removals in the audit log.
 const AUTHOR: &str = "cluster_size";
 /// Time limit for a removal.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Lets the leader remove members that have been silent for `remove_after`, until `size` members are
-/// left. Runs until `stop` is cancelled.
+/// Lets the leader remove members that have been silent for `remove_after`, until `size` members
+/// are left. Runs until `stop` is cancelled.
 pub(crate) async fn remove_surplus(
     consensus: Consensus,
     size: usize,
     remove_after: Duration,
     stop: CancellationToken,
 ) {
-    // When this leader first saw each member. A member that has never answered is silent since then.
+    // When this leader first saw each member. A member that has never answered is silent since
+    // then.
     let mut first_seen = BTreeMap::new();
     let removing = async {
         loop {

@@ -1,6 +1,6 @@
 //! Tests joining over real TLS, with a fake Raft group.
 
-mod strangers;
+mod unauthenticated;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -81,7 +81,7 @@ impl Group for Shared {
     }
 }
 
-fn place(name: &str, listener: &TcpListener) -> NodeInfo {
+fn node_info(name: &str, listener: &TcpListener) -> NodeInfo {
     let address = listener.local_addr().unwrap().to_string();
     NodeInfo { name: name.to_owned(), advertise: address, admin: "127.0.0.1:9080".to_owned() }
 }
@@ -134,8 +134,8 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-        let place = place("one", &listener);
-        let founded = found(data.path(), &place).unwrap();
+        let info = node_info("one", &listener);
+        let founded = found(data.path(), &info).unwrap();
         let mut cluster = Cluster::default();
         cluster.apply(&founded.change, 1, 0);
         let token = tokens::Join::generate(founded.identity.ca_sha256().unwrap());
@@ -150,7 +150,7 @@ impl Fixture {
             identity: founded.identity,
         };
         let _installed = serve(&group, listener);
-        Self { group, address: place.advertise, token, data, _installed }
+        Self { group, address: info.advertise, token, data, _installed }
     }
 
     fn before(&self) -> Arc<Cluster> {
@@ -162,10 +162,9 @@ impl Fixture {
 async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
     let fixture = Fixture::new().await;
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let place = place("two", &listener);
+    let info = node_info("two", &listener);
     let text = fixture.token.text();
-    let two =
-        join(data.path(), &fixture.address, &Invitation::Token(&text), &place, &listener).await.unwrap();
+    let two = join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.unwrap();
     assert_eq!(two.node_id, NodeId(101));
     assert_eq!(fixture.before().join_tokens[&fixture.token.id].uses_left, 1);
     let loaded = NodeIdentity::load(data.path()).unwrap().unwrap();
@@ -178,7 +177,7 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
     let key_pem = Secret(stored["key_pem"].as_str().unwrap().to_owned());
     identity::write_file(&joining_file(data.path()), &Joining { key_pem }).unwrap();
     let again =
-        join(data.path(), &fixture.address, &Invitation::Token(&text), &place, &listener).await.unwrap();
+        join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.unwrap();
     assert_eq!(again.node_id, two.node_id);
     assert_eq!(fixture.before().join_tokens[&fixture.token.id].uses_left, 1);
 }
@@ -187,20 +186,19 @@ async fn retries_of_a_join_return_the_same_id_and_count_as_one_use() {
 async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
     let fixture = Fixture::new().await;
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let second_place = place("two", &listener);
+    let second_info = node_info("two", &listener);
     let text = fixture.token.text();
-    let two = join(data.path(), &fixture.address, &Invitation::Token(&text), &second_place, &listener)
+    let two = join(data.path(), &fixture.address, &Invitation::Token(&text), &second_info, &listener)
         .await
         .unwrap();
     let follower = Shared { me: two.node_id, identity: two.clone(), ..fixture.group.clone() };
     let installed = serve(&follower, listener);
 
     let (other, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let third_place = place("three", &listener);
-    let three =
-        join(other.path(), &second_place.advertise, &Invitation::Token(&text), &third_place, &listener)
-            .await
-            .unwrap();
+    let third_info = node_info("three", &listener);
+    let three = join(other.path(), &second_info.advertise, &Invitation::Token(&text), &third_info, &listener)
+        .await
+        .unwrap();
     assert_eq!(three.node_id, NodeId(102));
     assert!(three.node_id != follower.me);
 
@@ -229,7 +227,7 @@ async fn a_follower_passes_a_join_on_and_a_member_renews_its_own_certificate() {
 async fn invalid_joins_are_rejected_with_a_reason() {
     let fixture = Fixture::new().await;
     let listener = listen().await;
-    let good = place("two", &listener);
+    let good = node_info("two", &listener);
     let elsewhere = listen().await;
     let now = identity::now_ms();
     let (used, late) = (
@@ -265,9 +263,9 @@ async fn invalid_joins_are_rejected_with_a_reason() {
         (fixture.token.text(), at(other_server.address.clone()), "another node or program answers there"),
     ];
     let before = fixture.before();
-    for (token, place, expected) in cases {
+    for (token, info, expected) in cases {
         let data = tempfile::tempdir().unwrap();
-        let error = join(data.path(), &fixture.address, &Invitation::Token(&token), &place, &listener)
+        let error = join(data.path(), &fixture.address, &Invitation::Token(&token), &info, &listener)
             .await
             .err()
             .unwrap();
@@ -282,20 +280,18 @@ async fn invalid_joins_are_rejected_with_a_reason() {
 async fn without_a_leader_or_within_a_foreign_version_nobody_joins() {
     let fixture = Fixture::new().await;
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let place = place("two", &listener);
+    let info = node_info("two", &listener);
     fixture.group.leader.store(0, Ordering::SeqCst);
     let text = fixture.token.text();
-    let error = join(data.path(), &fixture.address, &Invitation::Token(&text), &place, &listener)
-        .await
-        .err()
-        .unwrap();
+    let error =
+        join(data.path(), &fixture.address, &Invitation::Token(&text), &info, &listener).await.err().unwrap();
     assert_eq!(error.code(), Code::Unavailable);
     assert!(error.to_string().contains("no leader"), "{error}");
 
     fixture.group.leader.store(1, Ordering::SeqCst);
     let request =
         JoinRequest { version: "9.0.0".to_owned(), protocol_min: 90, protocol_max: 91, ..Default::default() };
-    let stream = reach(&fixture.address, Some(fixture.token.ca_sha256)).await.unwrap();
+    let stream = connect_in_time(&fixture.address, Some(fixture.token.ca_sha256)).await.unwrap();
     let error = ask(&fixture.address, stream, request).await.err().unwrap();
     assert!(error.to_string().starts_with("version 9.0.0 speaks protocols 90 to 91"), "{error}");
 }

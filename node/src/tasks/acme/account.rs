@@ -1,5 +1,5 @@
-//! Accounts at authorities. Certificates with the same authority and contact share one, because Let's
-//! Encrypt allows only ten new accounts from an address in three hours.
+//! Accounts at authorities. Certificates with the same authority and contact share one, because
+//! Let's Encrypt allows only ten new accounts from an address in three hours.
 
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@ use model::Acme;
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
-/// The largest response, in bytes. An order with 100 hosts has about 40 KiB.
+/// The maximum size of a response, in bytes. An order with 100 hosts has about 40 KiB.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 struct LimitedClient(Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>);

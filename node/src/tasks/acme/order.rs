@@ -1,5 +1,5 @@
-//! One order of a certificate (RFC 8555, section 7.4). Before the authority checks a host, all nodes
-//! learn the answer to its challenge, because the check can arrive at any of them.
+//! One order of a certificate (RFC 8555, section 7.4). Before the authority checks a host, all
+//! nodes learn the answer to its challenge, because the check can arrive at any of them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -57,7 +57,7 @@ pub(super) async fn order(
     kind: ChallengeType,
 ) -> anyhow::Result<Issued> {
     let ordering = async {
-        let (mut order, account) = place(member, accounts, hosts, acme).await?;
+        let (mut order, account) = create_order(member, accounts, hosts, acme).await?;
         answer_challenges(member, &mut order, kind).await?;
         let status = order.poll_ready(&POLLING).await;
         if !matches!(status, Ok(OrderStatus::Ready)) {
@@ -75,7 +75,7 @@ pub(super) async fn order(
 }
 
 /// Creates the order. Replaces the account if the authority does not accept it any more.
-async fn place(
+async fn create_order(
     member: &Member,
     accounts: &mut Accounts,
     hosts: &[String],

@@ -1,4 +1,4 @@
-//! Strangers can't block joins, hide their attempts or cause much work.
+//! Unauthenticated clients can't block joins, hide their attempts or cause much work.
 
 use futures::FutureExt;
 
@@ -7,11 +7,13 @@ use super::*;
 /// A client that an attacker could write. It sends any request, and all of them over one
 /// connection.
 async fn client(fixture: &Fixture, address: &str) -> JoinClient<Channel> {
-    JoinClient::new(over(connect(address, Some(fixture.token.ca_sha256)).await.unwrap()).await.unwrap())
+    JoinClient::new(
+        channel_over(connect(address, Some(fixture.token.ca_sha256)).await.unwrap()).await.unwrap(),
+    )
 }
 
 /// A request with an unknown token and a broken signing request.
-fn request_of_stranger() -> JoinRequest {
+fn request_with_unknown_token() -> JoinRequest {
     JoinRequest {
         token_id: "unknown".to_owned(),
         token_secret: "wrong".to_owned(),
@@ -23,10 +25,10 @@ fn request_of_stranger() -> JoinRequest {
 }
 
 #[tokio::test]
-async fn the_token_is_checked_before_the_signing_request_and_strangers_do_not_block_valid_callers() {
+async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_not_block_valid_callers() {
     let fixture = Fixture::new().await;
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let (text, second) = (fixture.token.text(), place("two", &listener));
+    let (text, second) = (fixture.token.text(), node_info("two", &listener));
     let two =
         join(data.path(), &fixture.address, &Invitation::Token(&text), &second, &listener).await.unwrap();
     let follower = Shared { me: two.node_id, identity: two.clone(), ..fixture.group.clone() };
@@ -36,11 +38,11 @@ async fn the_token_is_checked_before_the_signing_request_and_strangers_do_not_bl
     let mut listeners = Vec::new();
     for (member, name) in [(&fixture.address, "three"), (&second.advertise, "four")] {
         let mut client = client(&fixture, member).await;
-        let refused = client.join(request_of_stranger()).await.unwrap_err();
+        let refused = client.join(request_with_unknown_token()).await.unwrap_err();
         assert!(refused.message().starts_with("the join token is unknown"), "{refused}");
         let more = (0..300).map(|_| {
             let mut client = client.clone();
-            async move { client.join(request_of_stranger()).await.unwrap_err() }
+            async move { client.join(request_with_unknown_token()).await.unwrap_err() }
         });
         futures::future::join_all(more).await;
         let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
@@ -48,7 +50,7 @@ async fn the_token_is_checked_before_the_signing_request_and_strangers_do_not_bl
         let stored = token.stored(identity::now_ms() + 3_600_000, 1);
         let change = ClusterChange::PutJoinToken { id: token.id.clone(), token: stored };
         fixture.group.propose(change, "").await.unwrap();
-        join(data.path(), member, &Invitation::Token(&token.text()), &place(name, &listener), &listener)
+        join(data.path(), member, &Invitation::Token(&token.text()), &node_info(name, &listener), &listener)
             .await
             .unwrap();
         listeners.push(listener);
@@ -70,7 +72,7 @@ async fn only_members_can_say_that_they_forward_a_request() {
     let member = raft::PeerCertificate { node_id, public_key };
     let forged = raft::PeerCertificate { node_id, public_key: "forged".to_owned() };
     for (certificate, counted) in [(None, 1.0), (Some(forged), 2.0), (Some(member), 2.0)] {
-        let mut request = tonic::Request::new(request_of_stranger());
+        let mut request = tonic::Request::new(request_with_unknown_token());
         request.metadata_mut().insert("phalanx-forwarded", "1".parse().unwrap());
         let address = "192.0.2.1:1".parse().unwrap();
         request.extensions_mut().insert(raft::PeerConnection { address, certificate });
@@ -84,12 +86,12 @@ async fn only_members_can_say_that_they_forward_a_request() {
 async fn silent_connections_do_not_keep_the_leader_from_calling_back() {
     let fixture = Fixture::new().await;
     let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
-    let place = place("two", &listener);
+    let info = node_info("two", &listener);
     let mut silent = Vec::new();
     for _ in 0..2 * HANDSHAKES_MAX {
-        silent.push(TcpStream::connect(&place.advertise).await.unwrap());
+        silent.push(TcpStream::connect(&info.advertise).await.unwrap());
     }
-    join(data.path(), &fixture.address, &Invitation::Token(&fixture.token.text()), &place, &listener)
+    join(data.path(), &fixture.address, &Invitation::Token(&fixture.token.text()), &info, &listener)
         .await
         .unwrap();
 }
@@ -99,7 +101,7 @@ async fn every_field_of_a_request_has_a_size_limit() {
     let fixture = Fixture::new().await;
     let mut client = client(&fixture, &fixture.address).await;
     let long = "x".repeat(301);
-    let good = request_of_stranger();
+    let good = request_with_unknown_token();
     for request in [
         JoinRequest { token_id: long.clone(), ..good.clone() },
         JoinRequest { token_secret: long.clone(), ..good.clone() },
@@ -131,7 +133,7 @@ fn request_of_invited(fixture: &Fixture, advertise: String) -> JoinRequest {
         advertise,
         admin: "127.0.0.1:9080".to_owned(),
         feature_level: model::feature::FEATURE_LEVEL,
-        ..request_of_stranger()
+        ..request_with_unknown_token()
     }
 }
 
@@ -147,7 +149,7 @@ async fn callers_with_unknown_tokens_share_one_rate_limit() {
         code_of(&Join::join(&service, request).await.unwrap_err()) == Code::Exhausted
     };
     let mut addresses = 0;
-    while !is_limited(request_of_stranger(), addresses).await {
+    while !is_limited(request_with_unknown_token(), addresses).await {
         addresses += 1;
         assert!(addresses < 1_000, "each address has a limit of its own");
     }
