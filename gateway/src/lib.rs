@@ -41,6 +41,7 @@ pub use message::{
     error::Error,
     matcher::{Arrival, Head},
     path,
+    reason::{AddedReason, Reason},
 };
 pub use observe::access::{AccessLog, Destination};
 pub use observe::metrics::Registry;

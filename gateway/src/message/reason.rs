@@ -1,6 +1,17 @@
 //! The reasons for which the gateway itself rejects a request or fails to serve it. The access log,
 //! the metrics, the problem documents, `gwctl route explain` and the docs use the same list.
 
+use std::sync::OnceLock;
+
+/// The maximum number of reasons that policy types can add.
+const ADDED_MAX: usize = 64;
+/// The name and the `code` of each reason that a policy type has added in this process.
+static ADDED: [OnceLock<(&str, &str)>; ADDED_MAX] = [const { OnceLock::new() }; ADDED_MAX];
+
+/// Identifies a reason from [`Reason::add`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AddedReason(u8);
+
 /// Defines [`Reason`]. Each row has a variant, its name in logs and metrics, and the `code` that
 /// clients get.
 macro_rules! reasons {
@@ -8,26 +19,31 @@ macro_rules! reasons {
         /// The reason why the gateway itself rejected a request or failed to serve it.
         /// `docs/reference/monitoring.md` explains each reason.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Reason {
-            $($variant,)*
+        pub enum Reason {
+            $(#[doc = concat!("`", $word, "`")] $variant,)*
+            /// A reason that a policy type has added.
+            Added(AddedReason),
         }
 
         impl Reason {
-            /// Every reason, in the order of the enum.
-            pub(crate) const ALL: &[Self] = &[$(Self::$variant,)*];
+            /// The built-in reasons, in the order of their indexes.
+            const BUILT_IN: &[Self] = &[$(Self::$variant,)*];
 
-            /// Returns the name in the access log, the metrics and `route explain`.
-            pub(crate) const fn as_str(self) -> &'static str {
+            /// Returns the position in [`all`](Self::all), for counters and records.
+            pub(crate) fn index(self) -> usize {
+                enum Index {
+                    $($variant,)*
+                }
                 match self {
-                    $(Self::$variant => $word,)*
+                    $(Self::$variant => Index::$variant as usize,)*
+                    Self::Added(added) => Self::BUILT_IN.len() + usize::from(added.0),
                 }
             }
 
-            /// Returns the `code` in problem documents. It is less precise than the reason if the
-            /// reason would help an attacker or reveal details of the upstream.
-            pub(crate) const fn code(self) -> &'static str {
+            fn texts(self) -> (&'static str, &'static str) {
                 match self {
-                    $(Self::$variant => $code,)*
+                    $(Self::$variant => ($word, $code),)*
+                    Self::Added(added) => ADDED[usize::from(added.0)].get().copied().unwrap_or_default(),
                 }
             }
         }
@@ -128,6 +144,47 @@ reasons! {
     Panic "panic" "internal",
 }
 
+impl Reason {
+    /// All indexes are below this number.
+    pub(crate) const COUNT_MAX: usize = Self::BUILT_IN.len() + ADDED_MAX;
+
+    /// Returns the reason with this name, and adds it if it is new. Clients see only the `code`. A policy
+    /// type must first call this in its `start`, because workers read the list only once.
+    ///
+    /// # Panics
+    /// If the name has another `code` already, or if 64 reasons were added before.
+    pub fn add(name: &'static str, code: &'static str) -> Self {
+        let built_in = Self::BUILT_IN.iter().copied().find(|known| known.as_str() == name);
+        let reason = built_in.or_else(|| {
+            let (index, _) =
+                (0..=u8::MAX).zip(&ADDED).find(|(_, slot)| slot.get_or_init(|| (name, code)).0 == name)?;
+            Some(Self::Added(AddedReason(index)))
+        });
+        match reason {
+            Some(reason) if reason.code() == code => reason,
+            Some(reason) => panic!("the reason {name} already has the code {}", reason.code()),
+            None => panic!("policy types can add at most {ADDED_MAX} reasons"),
+        }
+    }
+
+    /// Returns all reasons in the order of their indexes.
+    pub(crate) fn all() -> impl Iterator<Item = Self> {
+        let added = (0..=u8::MAX).zip(&ADDED).take_while(|(_, slot)| slot.get().is_some());
+        Self::BUILT_IN.iter().copied().chain(added.map(|(index, _)| Self::Added(AddedReason(index))))
+    }
+
+    /// Returns the name in the access log, the metrics and `route explain`.
+    pub(crate) fn as_str(self) -> &'static str {
+        self.texts().0
+    }
+
+    /// Returns the `code` in problem documents. It is less precise than the reason if the reason would
+    /// help an attacker or reveal details of the upstream.
+    pub(crate) fn code(self) -> &'static str {
+        self.texts().1
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,15 +202,28 @@ mod tests {
                 (cells[1].trim_matches('`'), cells[2].trim_matches('`'))
             })
             .collect();
-        let known: Vec<_> = Reason::ALL.iter().map(|reason| (reason.as_str(), reason.code())).collect();
+        let known: Vec<_> = Reason::BUILT_IN.iter().map(|reason| (reason.as_str(), reason.code())).collect();
         assert_eq!(documented, known);
     }
 
     #[test]
+    fn an_added_reason_has_one_index_after_the_built_in_ones() {
+        let reason = Reason::add("tenant_unknown", "denied");
+        assert_eq!((reason.as_str(), reason.code()), ("tenant_unknown", "denied"));
+        assert_eq!(Reason::add("tenant_unknown", "denied"), reason);
+        assert_ne!(Reason::add("tenant_blocked", "denied"), reason);
+        assert_eq!(Reason::all().nth(reason.index()), Some(reason));
+        assert_eq!(Reason::add("rule_denied", "denied"), Reason::RuleDenied);
+    }
+
+    #[test]
     fn the_names_of_reasons_are_unique() {
-        for (at, reason) in Reason::ALL.iter().enumerate() {
-            assert_eq!(*reason as usize, at);
-            assert!(Reason::ALL[..at].iter().all(|other| other.as_str() != reason.as_str()), "{reason:?}");
+        for (at, reason) in Reason::BUILT_IN.iter().enumerate() {
+            assert_eq!(reason.index(), at);
+            assert!(
+                Reason::BUILT_IN[..at].iter().all(|other| other.as_str() != reason.as_str()),
+                "{reason:?}"
+            );
         }
     }
 }

@@ -56,9 +56,9 @@ impl Count {
     }
 }
 
-/// Requests that the gateway itself rejected or failed to serve, in the order of [`Reason::ALL`].
+/// Requests that the gateway itself rejected or failed to serve, by [`Reason::index`].
 #[derive(Debug)]
-struct Refusals([Count; Reason::ALL.len()]);
+struct Refusals([Count; Reason::COUNT_MAX]);
 
 impl Default for Refusals {
     fn default() -> Self {
@@ -109,8 +109,7 @@ impl Metrics {
 
     /// Counts a request that the gateway itself rejected or failed to serve.
     pub(crate) fn count_refusal(&self, reason: Reason) {
-        // The number of a reason is its index in `Reason::ALL`, which a test ensures.
-        self.refusals.0[reason as usize].add(1);
+        self.refusals.0[reason.index()].add(1);
     }
 
     /// Counts a client that exceeded this limit.
@@ -257,9 +256,9 @@ impl Collector for Collected {
             .iter()
             .enumerate()
             .map(|(at, class)| counter(&[("class", class)], self.sum(|worker| &worker.requests[at])));
-        let refusals = Reason::ALL.iter().map(|reason| {
+        let refusals = Reason::all().map(|reason| {
             let labels = [("reason", reason.as_str()), ("code", reason.code())];
-            counter(&labels, self.sum(|worker| &worker.refusals.0[*reason as usize]))
+            counter(&labels, self.sum(|worker| &worker.refusals.0[reason.index()]))
         });
         let limits = Limit::ALL.iter().map(|(limit, name)| {
             counter(&[("limit", name)], self.sum(|worker| &worker.limits[*limit as usize]))

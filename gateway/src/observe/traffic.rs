@@ -17,7 +17,7 @@ use crate::{base::timer, message::reason::Reason};
 
 /// The maximum time that a worker keeps a batch, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
-const _: () = assert!(Reason::ALL.len() < u8::MAX as usize, "the number of a reason must fit into a record");
+const _: () = assert!(Reason::COUNT_MAX < u8::MAX as usize, "the number of a reason must fit into a record");
 
 /// The records of one worker.
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl Labels {
 impl Traffic {
     /// Gives the batches to this receiver. Without one, nothing is counted.
     pub(crate) fn new(to: Option<SyncSender<Batch>>) -> Self {
-        let reasons: Vec<&str> = Reason::ALL.iter().map(|reason| reason.as_str()).collect();
+        let reasons: Vec<&str> = Reason::all().map(Reason::as_str).collect();
         Self(to.map(|to| Counting {
             recorder: RefCell::new(Recorder::new(&reasons)),
             route_ids: RefCell::default(),
@@ -134,7 +134,7 @@ impl Traffic {
             consumer: labels.consumer,
             status: status.as_u16(),
             // 0 stands for no reason.
-            code: reason.map_or(0, |reason| reason as u8 + 1),
+            code: reason.map_or(0, |reason| u8::try_from(reason.index() + 1).unwrap_or(0)),
             grpc_status: labels.grpc_status,
         };
         counting.record(|recorder| recorder.record(labels.epoch, record));

@@ -21,7 +21,7 @@ pub(crate) struct PolicyStats {
     /// Logins of people that have succeeded, and that have failed. They are rare.
     logins: [AtomicU64; 2],
     /// Refusals by their reason. Only policies that check callers have these.
-    reasons: OnceLock<Box<[AtomicU64; Reason::ALL.len()]>>,
+    reasons: OnceLock<Box<[AtomicU64; Reason::COUNT_MAX]>>,
 }
 
 #[derive(Debug, Default)]
@@ -51,14 +51,14 @@ impl PolicyStats {
     /// Counts why a caller was refused, or would be refused without shadow mode.
     pub(crate) fn count_reason(&self, reason: Reason) {
         let counts = self.reasons.get_or_init(|| Box::new(std::array::from_fn(|_| AtomicU64::new(0))));
-        counts[reason as usize].fetch_add(1, Ordering::Relaxed);
+        counts[reason.index()].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the reasons that were counted, and how often.
     pub(crate) fn reasons(&self) -> impl Iterator<Item = (Reason, u64)> {
         let counts = self.reasons.get().into_iter().flat_map(|counts| counts.iter());
         let counts = counts.map(|count| count.load(Ordering::Relaxed));
-        Reason::ALL.iter().copied().zip(counts).filter(|(_, count)| *count > 0)
+        Reason::all().zip(counts).filter(|(_, count)| *count > 0)
     }
 
     /// Returns the policy's own counters or state of this type, and creates them at the first call. They
