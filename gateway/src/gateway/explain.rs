@@ -70,7 +70,7 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
 struct Checks<'p> {
     plan: &'p Plan,
     settings: &'p Settings,
-    /// The config without shadow mode. Policies refuse there what they would refuse.
+    /// The config without shadow mode. With it, a policy refuses instead of only counting.
     strict: Config,
     ends_at: Instant,
 }

@@ -37,7 +37,7 @@ pub struct Composition {
     /// For each step, the steps that must finish before it starts.
     pub(crate) waits: Box<[StepSet]>,
     pub(crate) respond: Respond,
-    /// The most bytes of the client's body and all responses together.
+    /// The maximum size of the client's body and all responses together, in bytes.
     pub(crate) bytes_max: usize,
     /// How the client's body is used.
     pub(crate) client_body: ClientBodyUse,

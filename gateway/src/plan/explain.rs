@@ -23,7 +23,7 @@ use crate::{
     plan::{CompiledRoute, Plan, paths::Unrouted, router},
 };
 
-/// The most candidates in an explanation.
+/// The maximum number of candidates in an explanation.
 const CANDIDATES_MAX: usize = 100;
 
 /// A match of a route whose host pattern matches the request.

@@ -24,7 +24,7 @@ pub(crate) struct PathText {
 }
 
 impl PathText {
-    /// Compiles a new path. Returns `None` if it has neither expressions nor a query, or a mistake.
+    /// Compiles a new path. Returns `None` if it is invalid, or has neither expressions nor a query.
     pub(crate) fn compile(
         spec: &PathRewrite,
         is_raw: bool,

@@ -10,9 +10,9 @@ use crate::{
     plan::Plan,
 };
 
-/// The most pairs of old and new route that are reported.
+/// A report has at most this many pairs of an old and a new route.
 const REROUTES_MAX: usize = 100;
-/// The most requests that are described for each pair.
+/// The maximum number of example requests for each pair.
 const EXAMPLES_MAX: usize = 3;
 
 impl Plan {

@@ -30,7 +30,7 @@ use crate::{
 mod owner;
 mod table;
 
-/// The most labels of a host name: 253 bytes can contain at most 127.
+/// The maximum number of labels in a host name: 253 bytes have room for 127.
 const LABELS_MAX: usize = 127;
 
 /// All routes by host and path. Clones share their data.

@@ -31,13 +31,14 @@ const RESERVED: [HeaderName; 6] = [
 ];
 /// Request headers that always have credentials, and so can't be in log lines.
 const CREDENTIALS: [&str; 4] = ["authorization", "proxy-authorization", "cookie", "x-api-key"];
-/// The most request headers in a log line, and the longest name. So a line fits into a message of syslog.
+/// The maximum number of request headers in a log line, and the maximum length of their names. With
+/// these limits, a line fits into a syslog message.
 const LOGGED_HEADERS_MAX: usize = 16;
 const LOGGED_NAME_BYTES_MAX: usize = 64;
 /// The smallest buffer and spool, and the largest buffer.
 const SIZE_MIN: u64 = 1 << 20;
 const BUFFER_BYTES_MAX: u64 = 4 << 30;
-/// The most bytes that are sent to a sink at the same time.
+/// The maximum number of bytes in flight to a sink.
 const ROUND_BYTES_MAX: usize = 2 << 20;
 
 /// All sinks of a Plan.

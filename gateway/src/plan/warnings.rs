@@ -14,7 +14,7 @@ use crate::{
     policy::{BuildContext, Policy},
 };
 
-/// The most routes of one policy that are examined.
+/// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;
 
 impl Plan {

@@ -66,8 +66,8 @@ impl<'a> BuildContext<'a> {
         matches!(self.purpose, Purpose::Trial | Purpose::Explain)
     }
 
-    /// Returns the statistics for the policy. They continue those of its previous version. Call this
-    /// once, and return the result from [`Policy::stats`].
+    /// Returns the statistics of the policy's previous version, or new ones. Call this once, and
+    /// return the result from [`Policy::stats`].
     pub(crate) fn stats(self) -> Arc<PolicyStats> {
         self.previous_stats.cloned().unwrap_or_default()
     }

@@ -44,7 +44,7 @@ const REDUCED_CAPACITY: (&str, &str) = (
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The most requests in flight at the same time.
+    /// The maximum number of requests in flight.
     #[schemars(range(min = 1, max = ConcurrencyLimit::LIMIT_MAX))]
     limit: Option<u32>,
     /// Find the limit by measuring how long the upstream takes to answer.

@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// The most entries in a list.
+/// The maximum number of entries in a list.
 const NAMES_MAX: usize = 64;
 /// The longest `max_age`. No browser caches preflight responses for more than a day.
 const MAX_AGE_MAX: Duration = Duration::from_secs(86_400);

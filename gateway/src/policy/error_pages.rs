@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// The most pages of a policy.
+/// The maximum number of pages in a policy.
 const PAGES_MAX: usize = 64;
 /// The value of `{{code}}` for errors of targets.
 const UPSTREAM_CODE: &str = "upstream";

@@ -62,8 +62,8 @@ fn fact(name: &Name) -> Option<Fact> {
     found.map(|(_, fact)| *fact)
 }
 
-/// True if authentication can change the value of one of these names. It finds the caller, and sets
-/// and removes headers.
+/// True if authentication can change the value of any of these names. Authentication finds the
+/// caller, and sets and removes headers.
 pub(crate) fn needs_authentication(names: &[Name]) -> bool {
     names.iter().any(|name| matches!(fact(name), Some(Fact::Caller(_) | Fact::Headers)))
 }

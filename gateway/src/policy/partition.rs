@@ -20,13 +20,13 @@ use crate::{
     },
 };
 
-/// The most properties that a partition can combine.
+/// The maximum number of properties that a partition can combine.
 const PROPERTIES_MAX: usize = 8;
 /// Type bytes for IP networks in the hashed data. The prefix length is added to `NETWORK`; a full
 /// IPv6 address has its own type byte, because 128 does not fit.
 const NETWORK: u8 = 128;
 const SINGLE_ADDRESS: u8 = 5;
-/// The most characters of a header value that are shown.
+/// Reports show at most this many characters of a header value.
 const VALUE_CHARS_MAX: usize = 64;
 /// The length of the partition key in responses, before it is encoded.
 const LABEL_BYTES: usize = 6;

@@ -117,7 +117,7 @@ pub(crate) enum Stage {
 }
 
 impl Stage {
-    /// True if policies of this stage decide who may send requests.
+    /// True if policies of this stage decide which clients may send requests.
     pub(crate) fn controls_access(self) -> bool {
         matches!(self, Self::Filter | Self::Authenticate | Self::Authorize)
     }
@@ -159,7 +159,7 @@ impl RequestUse {
     /// The policy reads the content of a request, and does not look for names.
     pub(crate) const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
 
-    /// True if the fields of a policy contain one of these texts, such as the name of a variable.
+    /// True if the fields of a policy contain any of these texts, such as the name of a variable.
     pub(crate) fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
         let json = serde_json::to_string(fields).unwrap_or_default();
         texts.iter().any(|text| json.contains(text))

@@ -51,8 +51,8 @@ pub(crate) struct RateLimit {
     by: Box<[Property]>,
     /// The group whose variant this is, if it has separate counters.
     group: Option<Name>,
-    /// Longest window first. If a request exceeds several limits, the client is told about the one
-    /// that lasts longest.
+    /// Longest window first. If a request exceeds several limits, the response describes the
+    /// limit that lasts longest.
     limits: Box<[Limit]>,
     cost: Cost,
     on_partition: OnPartition,

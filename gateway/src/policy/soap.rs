@@ -65,7 +65,7 @@ fn empty<T: DeserializeOwned>() -> Option<T> {
     serde_json::from_str("{}").ok()
 }
 
-/// The type `soap`. Its policies are those of `transform`, with other defaults.
+/// The type `soap`. It compiles to a `transform` policy that wraps and unwraps envelopes.
 pub(crate) struct Soap;
 
 impl PolicyType for Soap {

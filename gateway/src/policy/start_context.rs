@@ -25,7 +25,7 @@ pub(crate) struct StartContext<'a> {
     pub(crate) state: &'a mut StateMap,
 }
 
-/// Shared values, at most one of each Rust type.
+/// A map of shared values, whose keys are their Rust types.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StateMap(Extensions);
 

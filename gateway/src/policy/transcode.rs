@@ -170,7 +170,7 @@ impl Policy for Transcode {
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if grpc::Call::from_request(exchange.method, exchange.headers).is_some() {
             self.check_grpc_call(exchange).inspect_err(|_| self.stats.refuse())?;
-            // A rewrite must not turn the call into one of another method.
+            // A rewrite must not change which method is called.
             exchange.new_path = Some(exchange.path.to_owned());
             return Ok(Verdict::Pass);
         }

@@ -161,7 +161,7 @@ impl Policy for Validate {
     }
 }
 
-/// Removes the headers, trailers and cookies that a target can take for those that the operation describes.
+/// Removes the headers, trailers and cookies that a target can confuse with parameters of the operation.
 /// A refusal would lock out browsers, which also send the cookies of other applications.
 fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
     let headers: Vec<HeaderName> = operation.header_names().filter_map(|name| name.parse().ok()).collect();

@@ -375,7 +375,7 @@ fn is_compressed(headers: &HeaderMap) -> bool {
 /// Returns the reason why a compressed body is refused although it could be decompressed.
 fn check_compression(headers: &HeaderMap, upload: &Upload, request: &Request) -> Option<Unclear> {
     let encoding = headers.get(header::CONTENT_ENCODING).filter(|_| is_compressed(headers))?;
-    // A few bytes of Brotli can take more than 5 ms, in which the decoder can't pause.
+    // A few bytes of Brotli can take more than 5 ms, in which the decoder can't yield.
     if encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"br") {
         return Some(Unclear::Unsupported("its body is compressed with Brotli; use gzip or zstd"));
     }

@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 
 use crate::message::forwarded::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 
-/// The most bytes of a body in a trial.
+/// The maximum size of a body in a trial, in bytes.
 const BODY_BYTES_MAX: usize = 16 << 20;
-/// The most characters of a body that are shown.
+/// A trial shows at most this many characters of a body.
 const SHOWN_CHARS_MAX: usize = 64 << 10;
 
 /// Sends a request to a gateway on this machine, and returns its response.

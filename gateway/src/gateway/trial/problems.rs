@@ -22,7 +22,7 @@ const MODULES: [&str; 7] = [
     "gateway::proxy::path",
     "gateway::proxy::underscores",
 ];
-/// The most problems of a trial.
+/// The maximum number of problems that a trial reports.
 const PROBLEMS_MAX: usize = 100;
 
 /// The problems of a trial.

@@ -9,7 +9,7 @@ use super::line::Item;
 /// A field that a policy type adds to log lines, with its name. Sinks, taps and conditions get it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogField {
-    /// A field with a text. Traces have it as the attribute `phalanx.NAME`.
+    /// A field with a text. In traces, it becomes the attribute `phalanx.NAME`.
     Text(&'static str),
     /// A field with a whole number.
     Number(&'static str),

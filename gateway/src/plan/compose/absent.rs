@@ -20,7 +20,7 @@ pub(super) struct Absences<'c> {
     known: StepSet,
 }
 
-/// What is absent.
+/// The value that is absent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     /// The value, the status and the headers.
@@ -50,7 +50,7 @@ impl<'c> Absences<'c> {
         }
     }
 
-    /// Returns what is wrong with an expression.
+    /// Describes the error in an expression.
     pub(super) fn check(&self, program: &Program, must_not_be_null: bool) -> Vec<String> {
         let is_wrong = |effect: AbsenceEffect| effect.fails || (must_not_be_null && effect.is_null);
         let mut messages = Vec::new();

@@ -8,7 +8,7 @@ pub(crate) struct StepSet(u32);
 
 impl StepSet {
     pub(crate) const EMPTY: Self = Self(0);
-    /// The most steps that a set can have.
+    /// The maximum number of steps in a set.
     pub(crate) const STEPS_MAX: usize = u32::BITS as usize;
 
     /// Creates the set of one step, which must be less than [`STEPS_MAX`](Self::STEPS_MAX).

@@ -60,7 +60,7 @@ pub(crate) fn source(sources: &[Source], name: &Name) -> Source {
 }
 
 impl Source {
-    /// True if the client alone chooses the value. It then makes the mistake if the value is wrong.
+    /// True if the client alone chooses the value. A wrong value is then a client error.
     /// `item_is_of_client` says this about the current element.
     pub(crate) fn is_of_client(self, item_is_of_client: bool) -> bool {
         match self {

@@ -17,7 +17,7 @@ use crate::{
     policy::facts::Fact,
 };
 
-/// Compiles expressions. Collects their mistakes and the names that they read.
+/// Compiles expressions. Collects their errors and the names that they read.
 pub(super) struct Reader<'r, 'k> {
     names: &'r Names,
     variables: &'r Variables,

@@ -184,7 +184,7 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
     }
 }
 
-/// Returns the mistake in the literal parts of a path, or `None`.
+/// Returns the error in the literal parts of a path, or `None`.
 fn wrong_literal(text: &str) -> Option<String> {
     let literal = template::without_expressions(text);
     if literal.contains('?') {

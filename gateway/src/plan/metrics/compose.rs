@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// The most steps with their own metrics.
+/// The maximum number of steps with their own metrics.
 const STEPS_MAX: usize = 1_000;
 
 const REQUESTS: (&str, &str) = (

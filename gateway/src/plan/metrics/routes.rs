@@ -22,7 +22,7 @@ use crate::observe::metrics::{
 };
 use crate::plan::{CompiledRoute, Plan};
 
-/// The most routes with their own metrics.
+/// The maximum number of routes with their own metrics.
 const ROUTES_MAX: u32 = 1_000;
 /// The index for all other routes.
 const OTHERS_INDEX: u32 = ROUTES_MAX;

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The most upstreams with their own metrics. All others are added up.
+/// The maximum number of upstreams with their own metrics. All others are added up.
 const UPSTREAMS_MAX: usize = 1_000;
 
 const RESPONSES: Families = Families {

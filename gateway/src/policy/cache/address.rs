@@ -20,7 +20,7 @@ impl PageAddress {
     /// Reads a URL. The scheme, port and query have no meaning, since a purge covers all of them.
     ///
     /// # Errors
-    /// A sentence that names the mistake.
+    /// A sentence that names the error.
     pub fn parse(url: &str) -> Result<Self, String> {
         let has_scheme = |(scheme, _): &(&str, &str)| !scheme.contains(['/', '?', '#']);
         let rest = match url.split_once("://").filter(has_scheme) {

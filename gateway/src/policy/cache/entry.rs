@@ -24,7 +24,7 @@ use crate::message::{
     headers,
 };
 
-/// The most variants of a page.
+/// The maximum number of variants of a page.
 const VARIANTS_MAX: usize = 16;
 /// Roughly the memory of a page besides its key and entries, in bytes.
 const PAGE_BYTES: usize = 256;

@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl NodeCache {
-    /// Returns what is stored for a URL, with all its queries. This searches the whole cache, so a
+    /// Returns the stored pages of a URL, with any query. This searches the whole cache, so a
     /// worker must not call it.
     pub fn explain(&self, address: &PageAddress) -> Vec<StoredPage> {
         let now_ms = timer::unix_us() / 1000;

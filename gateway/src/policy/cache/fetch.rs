@@ -15,7 +15,7 @@ use super::{entry::Entry, store::Key};
 
 /// Fetches are spread over this many locks.
 const SHARDS: usize = 16;
-/// The most requests without a client at the same time.
+/// The maximum number of concurrent background refreshes.
 const REFRESHES_MAX: usize = 1024;
 
 /// The state of a fetch that other requests wait for.
@@ -42,12 +42,12 @@ pub(super) struct Fetches {
     refreshes: AtomicUsize,
 }
 
-/// The place of a request among those for the same response.
+/// The role of a request when several requests need the same response.
 #[derive(Debug)]
 pub(super) enum Place {
     /// This request fetches the response.
     First(Fetch),
-    /// Another request does.
+    /// Another request fetches it, and this request can wait for the result.
     Later(watch::Receiver<Progress>),
 }
 

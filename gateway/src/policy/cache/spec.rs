@@ -20,7 +20,7 @@ const MIB: u64 = 1 << 20;
 const BYTES_MAX: u64 = 1 << 30;
 /// A shorter time would cause needless requests during a normal change of the leader.
 const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
-/// The most entries of a list.
+/// The maximum number of entries in a list.
 const LIST_MAX: usize = 64;
 
 /// Stores responses, and answers requests with them.

@@ -14,9 +14,9 @@ use super::{
 };
 use crate::message::body::{BodyError, BodyStream, ResponseBody};
 
-/// The most bytes that are compressed at once.
+/// The maximum size of the input for one call of the encoder.
 const SLICE_BYTES: usize = 16 * 1024;
-/// The most bytes that are compressed before other tasks may run: about a millisecond of CPU time.
+/// The task yields after this many bytes of input, which take about a millisecond of CPU time.
 const YIELD_BYTES: usize = 32 * 1024;
 /// If more input is available, smaller outputs than this are held back and combined.
 const OUTPUT_BYTES_MIN: usize = 4 * 1024;

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::{base::violations::Violations, message::matcher};
 
-/// The most origins of a policy.
+/// The maximum number of origins in a policy.
 pub(super) const ORIGINS_MAX: usize = 256;
 
 /// An origin.

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// The most limits of a policy.
+/// The maximum number of limits in a policy.
 const LIMITS_MAX: usize = 8;
 /// The shortest window. Nodes can't synchronize their counts faster.
 const WINDOW_MS_MIN: u64 = 100;

@@ -221,7 +221,7 @@ impl Mapping {
         self.when.is_some()
     }
 
-    /// Decides the condition if this is possible with what is known already. Returns `false` if the
+    /// Evaluates the condition if the facts so far are enough for that. Returns `false` if the
     /// message passes unchanged.
     pub(super) fn may_apply(&self, facts: &MessageFacts<'_>) -> bool {
         self.decide(facts).unwrap_or(false)

@@ -10,7 +10,7 @@ use crate::base::{
     memory::{Memory, Reservation},
 };
 
-/// The most steps of a check on the worker thread. They take about a millisecond.
+/// The step budget of a check on the worker thread, which lasts about a millisecond.
 const STEPS_ON_WORKER: usize = 100_000;
 
 /// The memory budget is used up, or the worker stops.

@@ -7,7 +7,7 @@ use std::sync::{
 
 use ::waf::RULES;
 
-/// The most rules that are counted.
+/// The maximum number of rules with their own counter.
 const RULES_MAX: usize = 4096;
 
 /// The number of findings of each rule.

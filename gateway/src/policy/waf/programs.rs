@@ -12,7 +12,7 @@ use crate::base::packed;
 
 /// The highest level of paranoia, which has all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;
-/// The most mistakes that are reported for a rule set.
+/// The maximum number of errors that are reported for a rule set.
 const PROBLEMS_MAX: usize = 20;
 
 /// How a policy uses a rule set.
@@ -47,7 +47,7 @@ pub(super) fn program(set: &Arc<FileSet>, usage: Use) -> Result<Arc<Program>, Ve
     Ok(program)
 }
 
-/// Compiles all rules of a set, to find its mistakes. Returns them as sentences.
+/// Compiles all rules of a set, to find its errors. Returns them as sentences.
 pub(super) fn check(set: &FileSet) -> Result<(), Vec<String>> {
     compile(set, Use { paranoia: PARANOIA_MAX, has_responses: true }).map(drop)
 }

@@ -12,7 +12,7 @@ use crate::base::violations::Violations;
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The largest `threshold`. The engine stops after 100 findings, so a higher score could be missed.
 const THRESHOLD_MAX: u32 = 100 * CRITICAL;
-/// The most exceptions.
+/// The maximum number of exceptions in a policy.
 const EXCEPTIONS_MAX: usize = 1_000;
 
 /// Refuses requests that carry attacks, such as SQL injection and cross-site scripting.

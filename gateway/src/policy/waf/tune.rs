@@ -7,7 +7,7 @@ use model::{Name, api::SuggestedException};
 
 use super::AttackLog;
 
-/// The most suggestions, those for the most requests first.
+/// The maximum number of suggestions. They are sorted by the number of requests that they affect.
 const SUGGESTIONS_MAX: usize = 100;
 
 /// What an exception for a target would let pass.

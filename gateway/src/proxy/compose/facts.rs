@@ -55,7 +55,7 @@ impl StepFacts<'_> {
         self.failure(names, why.into(), false)
     }
 
-    /// If the expression reads only what the client has sent, the client has made the mistake.
+    /// If the expression reads only values from the client, its failure is a client error.
     fn failure(&self, names: &[Name], why: String, is_missing: bool) -> StepFailure {
         let item_is_of_client = self.item.is_some_and(|item| item.is_of_client);
         if are_of_client(&self.composition.sources, names, item_is_of_client) {

@@ -28,7 +28,7 @@ use crate::{
     policy::facts::{FactSet, MessageFacts, RequestCopy, header},
 };
 
-/// The most bytes that a worker thread copies itself.
+/// A worker thread copies at most this many bytes itself.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 /// The most memory of an expression, for each byte of `max`. The values that it reads need up to 5 more.
 const MEMORY_PER_BYTE: usize = 10;

@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// A request to a sink gets no further chunks when it has this many bytes. Many receivers take 1 MiB at
 /// most.
 const BATCH_BYTES: usize = 512 << 10;
-/// The most requests to a sink at the same time.
+/// The maximum number of concurrent requests to a sink.
 const PARALLEL_MAX: usize = 4;
 /// The shortest and the longest pause after a failure.
 const PAUSE_MIN: Duration = Duration::from_secs(1);

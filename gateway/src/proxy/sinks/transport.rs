@@ -28,9 +28,9 @@ use crate::{
 
 /// The time limit for a request to a sink.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The most bytes of a response that are read.
+/// At most this many bytes of a response are read.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
-/// The most characters of a receiver's reason that are kept.
+/// A receiver's error message is truncated to this many characters.
 const REASON_CHARS_MAX: usize = 200;
 
 /// What a receiver has done with a batch.
