@@ -128,15 +128,15 @@ impl Stream {
             match item {
                 Ok(Some(item)) => items.push(item),
                 Ok(None) => return items,
-                Err(fault) => {
-                    items.push(Item::Refused(fault.detail()));
+                Err(error) => {
+                    items.push(Item::Refused(error.detail()));
                     return items;
                 }
             }
         }
     }
 
-    fn head(&mut self) -> Result<Option<Item>, h1::Fault> {
+    fn head(&mut self) -> Result<Option<Item>, h1::ParseError> {
         let Some(head) = self.reader.read(&mut self.buf, &self.limits)? else { return Ok(None) };
         self.decoder = head.decoder;
         let line =
@@ -145,7 +145,7 @@ impl Stream {
         Ok(Some(Item::Head(head.parts.method.to_string(), head.parts.uri.to_string(), lines)))
     }
 
-    fn body(&mut self) -> Result<Option<Item>, h1::Fault> {
+    fn body(&mut self) -> Result<Option<Item>, h1::ParseError> {
         Ok(match self.decoder.decode(&mut self.buf)? {
             Decoded::Data(data) => Some(Item::Data(data.to_vec())),
             Decoded::Trailers(_) | Decoded::End => Some(Item::Data(Vec::new())),

@@ -11,7 +11,7 @@ pub(crate) mod hooks;
 pub(crate) mod known_keys;
 pub(crate) mod outbound;
 mod policy_type;
-pub(crate) mod rest;
+pub(crate) mod remaining_chain;
 mod start_context;
 pub(crate) mod stats;
 
@@ -33,7 +33,7 @@ use crate::{
     policy::{
         authenticator::Authenticator,
         exchange::{Exchange, Verdict},
-        rest::Effect,
+        remaining_chain::Effect,
         stats::PolicyStats,
     },
 };

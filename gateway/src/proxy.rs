@@ -41,7 +41,7 @@ use crate::{
         body::ResponseBody,
         changed_body::{self, NotShared},
         changes::{CompiledHeaders, RenderedHeaders},
-        error::Fault,
+        error::ErrorResponse,
         grpc::Call,
         headers::{self, Trust},
         http2,
@@ -53,7 +53,7 @@ use crate::{
         websocket,
     },
     observe::{
-        access::{LogRule, Note},
+        access::{ExchangeRecord, LogRule},
         metrics::CountedResponse,
     },
     plan::{
@@ -73,13 +73,13 @@ use crate::{
 
 /// Why the gateway answers a request with an error.
 enum Rejection {
-    Fault(Fault),
+    Error(ErrorResponse),
     Refusal(Refusal),
 }
 
-impl From<Fault> for Rejection {
-    fn from(fault: Fault) -> Self {
-        Self::Fault(fault)
+impl From<ErrorResponse> for Rejection {
+    fn from(error: ErrorResponse) -> Self {
+        Self::Error(error)
     }
 }
 
@@ -108,12 +108,12 @@ pub(crate) async fn handle(
     ending.upload = upload.as_ref().map(Upload::progress);
     let plan = services.plan();
     if services.records_all(&plan) {
-        ending.note = services.begin_record(&plan, &connection, (&mut *head, upload.as_ref()), &id);
+        ending.record = services.begin_record(&plan, &connection, (&mut *head, upload.as_ref()), &id);
     }
     let call = Call::from_request(&head.method, &head.headers);
     let mut flow = Flow { call, upload, ..Flow::new(&services, &connection, &plan, &id, ending) };
     let outcome = match head_fault {
-        Some(fault) => Err(fault.into()),
+        Some(error) => Err(error.into()),
         None => {
             let caught = {
                 let responding = pin!(flow.respond(head));
@@ -217,7 +217,7 @@ impl<'a> Flow<'a> {
         let uri = head.uri.clone();
         let query = uri.query();
         if query.is_some_and(|query| !query.is_ascii()) {
-            return Err(Fault::bad_request("The query is not ASCII").into());
+            return Err(ErrorResponse::bad_request("The query is not ASCII").into());
         }
         let (matched, path) = self.route(&head, &host, uri.path(), query)?;
         let target = Target { authority, host, path, query };
@@ -301,18 +301,18 @@ impl<'a> Flow<'a> {
     fn admit(&self, head: &mut Parts) -> Result<(RequestHost, headers::HopInfo), Rejection> {
         let limits = &self.services.settings.limits;
         if head.headers.len() > limits.headers_max {
-            return Err(Fault::headers_too_many().into());
+            return Err(ErrorResponse::headers_too_many().into());
         }
         let addressed = authority::read(head, limits.target_bytes_max, &self.connection.host)?;
         let trust =
             Trust { addresses: self.connection.trusted, identity: self.connection.is_identity_trusted };
         let found = headers::clean_request(&mut head.headers, trust);
         if found.expects_more {
-            return Err(Fault::expectation().into());
+            return Err(ErrorResponse::expectation().into());
         }
         if head.method == Method::TRACE && self.upload.is_some() {
             // RFC 9110, section 9.3.8.
-            return Err(Fault::bad_request("A TRACE has no body").into());
+            return Err(ErrorResponse::bad_request("A TRACE has no body").into());
         }
         Ok((addressed, found))
     }
@@ -324,12 +324,12 @@ impl<'a> Flow<'a> {
             && let Err(bytes_max) = upload.limit(bytes_max)
         {
             self.services.metrics.count_limit(Limit::BodyBytes);
-            return Err(Fault::body_too_large(bytes_max).into());
+            return Err(ErrorResponse::body_too_large(bytes_max).into());
         }
         if !self.connection.may_request(host, &self.plan.certificates) {
             // The next connection begins with a handshake for the right host.
             self.connection.finish();
-            return Err(Fault::MISDIRECTED.into());
+            return Err(ErrorResponse::MISDIRECTED.into());
         }
         Ok(())
     }
@@ -358,19 +358,19 @@ impl<'a> Flow<'a> {
         match route.access_log {
             LogRule::OfNode => {}
             LogRule::Off if !self.plan.sinks.wants_requests && !self.services.taps.is_active() => {
-                self.ending.note = Note::default();
+                self.ending.record = ExchangeRecord::default();
             }
-            LogRule::Off => self.ending.note.log(false),
-            LogRule::On if self.ending.note.is_off() => {
-                self.ending.note = self.services.entry(self.plan, self.connection, head, self.id).into();
-                self.ending.note.log(true);
+            LogRule::Off => self.ending.record.log(false),
+            LogRule::On if self.ending.record.is_off() => {
+                self.ending.record = self.services.entry(self.plan, self.connection, head, self.id).into();
+                self.ending.record.log(true);
             }
-            LogRule::On => self.ending.note.log(true),
+            LogRule::On => self.ending.record.log(true),
         }
         if let Some(condition) = route.log_condition() {
-            self.ending.note.only_if(condition);
+            self.ending.record.only_if(condition);
         }
-        self.ending.note.route(&route.name);
+        self.ending.record.route(&route.name);
         self.services.client.traffic.route(&mut self.ending.labels, &route.name);
         let counts = &self.plan.route_counts;
         self.counted.counts = Some(counts.for_worker(self.plan, route, self.services.client.number));
@@ -378,13 +378,13 @@ impl<'a> Flow<'a> {
     }
 
     /// Returns the error for a request that no route takes.
-    fn unrouted(&self, head: &Head<'_>, why: Unrouted) -> Fault {
+    fn unrouted(&self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
         if self.services.sampler.unrouted.is_due() {
             self.sample(head, None);
         }
         match why {
-            Unrouted::NoRoute => Fault::NO_ROUTE,
-            why => Fault::bad_request(format!("The request is not safe to forward: {why}.")),
+            Unrouted::NoRoute => ErrorResponse::NO_ROUTE,
+            why => ErrorResponse::bad_request(format!("The request is not safe to forward: {why}.")),
         }
     }
 
@@ -400,7 +400,7 @@ impl<'a> Flow<'a> {
         &self,
         route: &'a CompiledRoute,
         weighted: &'a Weighted,
-    ) -> Result<(UpstreamRef<'a>, Option<&'a SplitChanges>), Fault> {
+    ) -> Result<(UpstreamRef<'a>, Option<&'a SplitChanges>), ErrorResponse> {
         let plan = self.plan;
         // The reference count of an upstream is shared by all cores, so it's not increased: the
         // Plan is pinned.
@@ -412,8 +412,8 @@ impl<'a> Flow<'a> {
             .logins
             .find_latest(|target| weighted.upstreams().find(|name| has_target(name, *target)))
             .or_else(|| weighted.pick(self.services.turn()))
-            .ok_or(Fault::unavailable(Reason::Internal))?;
-        let upstream = plan.upstream(name).ok_or(Fault::unavailable(Reason::Internal))?;
+            .ok_or(ErrorResponse::unavailable(Reason::Internal))?;
+        let upstream = plan.upstream(name).ok_or(ErrorResponse::unavailable(Reason::Internal))?;
         let split = route.split_changes(name);
         if upstream.is_resolving {
             let resolved = Box::pin(self.services.resolved(upstream.clone())).await;
@@ -452,7 +452,7 @@ impl<'a> Flow<'a> {
         };
         rendered.ok_or_else(|| {
             let text = "The request lacks something that the gateway needs for the path.";
-            Fault::refusal(Code::Invalid, Reason::Invalid, text, None).into()
+            ErrorResponse::refusal(Code::Invalid, Reason::Invalid, text, None).into()
         })
     }
 
@@ -492,8 +492,8 @@ impl<'a> Flow<'a> {
             };
             let changed =
                 caught.unwrap_or_else(|panic| Err(self.ending.fail(panic.label("hook", name), self.id)));
-            if let Err(fault) = changed {
-                (response, reason, problem) = self.response_of(Err(fault.into()), form);
+            if let Err(error) = changed {
+                (response, reason, problem) = self.response_of(Err(error.into()), form);
                 self.hooks.add_headers_again(&mut response);
             } else if facts.has_recovered.get() {
                 (reason, problem) = (None, None);
@@ -506,7 +506,7 @@ impl<'a> Flow<'a> {
 
     /// Finishes the response. The exchange ends with its body.
     fn finish(mut self, mut response: Response<ResponseBody>, form: &ResponseForm) -> Response<ClientBody> {
-        self.ending.note.respond(response.headers(), &mut self.hooks.log_fields);
+        self.ending.record.respond(response.headers(), &mut self.hooks.log_fields);
         if self.hooks.is_response_shared() {
             self.watch_access(response.body_mut());
         }
@@ -539,25 +539,25 @@ impl<'a> Flow<'a> {
         outcome: Result<Response<ResponseBody>, Rejection>,
         form: &ResponseForm,
     ) -> (Response<ResponseBody>, Option<Reason>, Option<&'static str>) {
-        let (fault, headers) = match outcome {
+        let (error, headers) = match outcome {
             // The client would take a success for the tunnel that it has asked for.
             Ok(response) if form.is_websocket && websocket::is_success_without_tunnel(&response) => {
-                let fault = Fault::from_target(Reason::InvalidResponse);
-                return (fault.response(self.id), Some(fault.reason), fault.problem());
+                let error = ErrorResponse::from_target(Reason::InvalidResponse);
+                return (error.response(self.id), Some(error.reason), error.problem());
             }
             Ok(response) => return (response, None, None),
-            Err(Rejection::Fault(fault)) => (fault, Vec::new()),
+            Err(Rejection::Error(error)) => (error, Vec::new()),
             Err(Rejection::Refusal(Refusal { code, reason, detail, headers, form })) => {
-                (Fault::refusal(code, reason, detail, form), headers)
+                (ErrorResponse::refusal(code, reason, detail, form), headers)
             }
         };
         let mut response = match &self.call {
-            Some(call) => call.refusal(&fault, self.id),
-            None => fault.response(self.id),
+            Some(call) => call.refusal(&error, self.id),
+            None => error.response(self.id),
         };
         // A refusal may have several challenges in `WWW-Authenticate`.
         headers::replace(response.headers_mut(), headers);
-        (response, Some(fault.reason), fault.problem())
+        (response, Some(error.reason), error.problem())
     }
 }
 

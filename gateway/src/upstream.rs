@@ -25,8 +25,8 @@ use smallvec::SmallVec;
 use crate::{
     base::timer,
     client::upload::{Progress, RequestBody},
-    message::{error::Fault, reason::Reason},
-    observe::access::Note,
+    message::{error::ErrorResponse, reason::Reason},
+    observe::access::ExchangeRecord,
     upstream::{compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight},
 };
 
@@ -36,13 +36,13 @@ pub(crate) mod breaker;
 pub(crate) mod budget;
 pub(crate) mod caller;
 pub(crate) mod connect;
-pub(crate) mod figures;
 pub(crate) mod health;
 pub(crate) mod hedge;
 pub(crate) mod http2;
 mod idle_limit;
 mod proxy_header;
 pub(crate) mod raw_body;
+pub(crate) mod stats;
 mod target_response;
 
 pub(crate) mod body_timeout;
@@ -65,8 +65,8 @@ use crate::client::replay::Replay;
 use attempt::{Destination, FailedAttempt, attempt};
 use balance::{Choice, Load};
 use caller::Caller;
-use figures::Figures;
 use retry::{FailureKind, SavedBody};
+use stats::UpstreamStats;
 
 /// The time limits for forwarding one request.
 #[derive(Debug, Default, Clone, Copy)]
@@ -105,19 +105,19 @@ impl Timeouts {
 /// Counts the request as in flight until the returned guard is dropped. Fails if the upstream
 /// already has as many requests in flight as its `limits` allow. Returns `None` if the upstream has
 /// no such limit.
-pub(crate) fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFlight>, Fault> {
+pub(crate) fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFlight>, ErrorResponse> {
     let limit = upstream.spec.limits.requests;
     if limit == 0 {
         return Ok(None);
     }
     InFlight::begin(&upstream.state, limit).map(Some).ok_or_else(|| {
-        figures(client, upstream).overflows.add(1);
-        Fault::OVERFLOW
+        stats(client, upstream).overflows.add(1);
+        ErrorResponse::OVERFLOW
     })
 }
 
-fn figures<'u>(client: &Client, upstream: &'u CompiledUpstream) -> &'u Figures {
-    upstream.state.figures.worker(client.number, || client.worker_count)
+fn stats<'u>(client: &Client, upstream: &'u CompiledUpstream) -> &'u UpstreamStats {
+    upstream.state.stats.worker(client.number, || client.worker_count)
 }
 
 /// Sends the request to a target of the upstream. After a failure it is sent again as the
@@ -129,10 +129,10 @@ pub(crate) async fn forward(
     times: Timeouts,
     caller: &Caller<'_>,
     mut request: Box<Request<RequestBody>>,
-    note: &mut Note,
-) -> Result<TargetResponse, Fault> {
-    let figures = figures(client, upstream);
-    figures.requests.add(1);
+    record: &mut ExchangeRecord,
+) -> Result<TargetResponse, ErrorResponse> {
+    let stats = stats(client, upstream);
+    stats.requests.add(1);
     if let Some(token) = &upstream.token {
         token::add(token, &mut request).await?;
     }
@@ -142,7 +142,7 @@ pub(crate) async fn forward(
     let forwarding = Forwarding {
         client,
         upstream,
-        figures,
+        stats,
         times,
         caller,
         upload,
@@ -150,15 +150,15 @@ pub(crate) async fn forward(
         current_target: Cell::new(None),
         retries: Cell::new(0),
     };
-    let answer = match client.deadlines.until(times.end_ms, pin!(forwarding.run(request, note))).await {
+    let answer = match client.deadlines.until(times.end_ms, pin!(forwarding.run(request, record))).await {
         Some(answer) => answer,
         None => {
             forwarding.total_time_ended();
-            Err(Fault::from_target(Reason::RequestTimeout))
+            Err(ErrorResponse::from_target(Reason::RequestTimeout))
         }
     };
-    let status = answer.as_ref().map_or_else(|fault| fault.status, |answer| answer.response.status());
-    figures.responses.add(status, timer::refresh().saturating_duration_since(start));
+    let status = answer.as_ref().map_or_else(|error| error.status, |answer| answer.response.status());
+    stats.responses.add(status, timer::refresh().saturating_duration_since(start));
     answer
 }
 
@@ -190,7 +190,7 @@ fn save_body(
 struct Forwarding<'a> {
     client: &'a Rc<Client>,
     upstream: &'a CompiledUpstream,
-    figures: &'a Figures,
+    stats: &'a UpstreamStats,
     times: Timeouts,
     caller: &'a Caller<'a>,
     upload: Option<Rc<Progress>>,
@@ -212,8 +212,8 @@ struct NextTarget<'a> {
 impl<'a> NextTarget<'a> {
     /// Picks a target. `suspect_targets` are the ids of targets whose idle connections may be
     /// broken.
-    fn pick(choice: &mut Choice<'a>, suspect_targets: &[u64]) -> Result<Self, Fault> {
-        let picked = choice.next().ok_or(Fault::unavailable(Reason::NoTarget))?;
+    fn pick(choice: &mut Choice<'a>, suspect_targets: &[u64]) -> Result<Self, ErrorResponse> {
+        let picked = choice.next().ok_or(ErrorResponse::unavailable(Reason::NoTarget))?;
         let fresh = picked.was_tried && suspect_targets.contains(&picked.endpoint.state.id);
         Ok(Self { endpoint: picked.endpoint, fresh })
     }
@@ -221,15 +221,15 @@ impl<'a> NextTarget<'a> {
 
 /// Returns the status of an attempt's response, or the reason why there is none.
 fn status_of(attempted: &Result<TargetResponse, FailedAttempt>) -> Result<StatusCode, Reason> {
-    attempted.as_ref().map(|answer| answer.response.status()).map_err(|failed| failed.fault.reason)
+    attempted.as_ref().map(|answer| answer.response.status()).map_err(|failed| failed.error.reason)
 }
 
 impl<'a> Forwarding<'a> {
     async fn run(
         &self,
         mut request: Box<Request<RequestBody>>,
-        note: &mut Note,
-    ) -> Result<TargetResponse, Fault> {
+        record: &mut ExchangeRecord,
+    ) -> Result<TargetResponse, ErrorResponse> {
         let mut choice = Choice::new(self.upstream, &request);
         choice.prefer(self.caller.login_endpoint(self.upstream));
         let mut same_target: Option<&Endpoint> = None;
@@ -242,7 +242,7 @@ impl<'a> Forwarding<'a> {
                 None => NextTarget::pick(&mut choice, &suspect_targets)?,
             };
             let mut target = next.endpoint;
-            note.attempt(&self.upstream.name, &target.label, request.headers_mut());
+            record.attempt(&self.upstream.name, &target.label, request.headers_mut());
             let attempted = match hedge::rule_for(self, &request, &choice) {
                 None => {
                     self.current_target.set(Some(target));
@@ -250,12 +250,12 @@ impl<'a> Forwarding<'a> {
                 }
                 Some(hedge) => {
                     let attempted;
-                    let racing = hedge::race(self, hedge, &mut choice, next, request, note);
+                    let racing = hedge::race(self, hedge, &mut choice, next, request, record);
                     (target, attempted) = Box::pin(racing).await;
                     attempted
                 }
             };
-            note.end_attempt(|| status_of(&attempted));
+            record.end_attempt(|| status_of(&attempted));
             let has_retries_left = self.retries.get() < self.upstream.spec.retry.attempts;
             let has_untried_targets = choice.has_untried();
             match attempted {
@@ -278,7 +278,7 @@ impl<'a> Forwarding<'a> {
                     same_target = Some(target);
                     self.client.counts.retries.add(1);
                     let was_unsent = failed.unsent;
-                    request = self.take_request(&mut failed).ok_or(failed.fault)?;
+                    request = self.take_request(&mut failed).ok_or(failed.error)?;
                     if was_unsent {
                         // The target has not seen this attempt.
                         continue;
@@ -286,7 +286,7 @@ impl<'a> Forwarding<'a> {
                 }
                 Err(mut failed) => {
                     if failed.why == FailureKind::Overflow {
-                        self.figures.overflows.add(1);
+                        self.stats.overflows.add(1);
                     }
                     suspect_targets.push(target.state.id);
                     let wait = if has_retries_left {
@@ -294,8 +294,8 @@ impl<'a> Forwarding<'a> {
                     } else {
                         None
                     };
-                    let Some(wait) = wait else { return Err(failed.fault) };
-                    request = self.take_request(&mut failed).ok_or(failed.fault)?;
+                    let Some(wait) = wait else { return Err(failed.error) };
+                    request = self.take_request(&mut failed).ok_or(failed.error)?;
                     self.wait_before_retry(failed.why, wait).await;
                 }
             }
@@ -312,7 +312,7 @@ impl<'a> Forwarding<'a> {
         request: Box<Request<RequestBody>>,
     ) -> Result<TargetResponse, FailedAttempt> {
         let Self { client, upstream, .. } = self;
-        self.figures.attempts.add(1);
+        self.stats.attempts.add(1);
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
         let sent = timer::last();
@@ -422,21 +422,21 @@ impl<'a> Forwarding<'a> {
     /// Takes one retry from the upstream's retry budget. Returns `false` if the budget is empty.
     fn spend_budget(&self) -> bool {
         let state = &self.upstream.state;
-        let requests = state.figures.sum(|figures| figures.requests.get());
+        let requests = state.stats.sum(|stats| stats.requests.get());
         state.budget.take(&self.upstream.spec.retry.budget, requests, timer::now_ms())
     }
 
     fn reserve_retry(&self) -> bool {
         let is_within_budget = self.spend_budget();
         if !is_within_budget {
-            self.figures.retries_refused.add(1);
+            self.stats.retries_refused.add(1);
         }
         is_within_budget
     }
 
     async fn wait_before_retry(&self, why: FailureKind, wait: Duration) {
         self.client.counts.retries.add(1);
-        self.figures.retried(why);
+        self.stats.retried(why);
         if !wait.is_zero() {
             // If the total time ends during the wait, no target is to blame.
             self.current_target.set(None);
@@ -471,7 +471,7 @@ impl<'a> Forwarding<'a> {
 
 fn count_failed_attempt(client: &Client, upstream: &CompiledUpstream) {
     client.counts.failures.add(1);
-    figures(client, upstream).failures.add(1);
+    stats(client, upstream).failures.add(1);
 }
 
 /// Counts a failure of this target, which may eject it.
@@ -480,7 +480,7 @@ fn count_target_failure(client: &Client, upstream: &CompiledUpstream, target: &E
     let rule = &upstream.spec.health.passive;
     if health::record_failure(&target.state, rule, why, || health::may_eject(upstream)) {
         client.counts.ejections.add(1);
-        figures(client, upstream).ejections.add(1);
+        stats(client, upstream).ejections.add(1);
         tracing::warn!(upstream = %upstream.name, target = %target.label, reason = why, "ejected a target, because its requests failed");
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct Watch {
     tunnel: AtomicBool,
     /// True if the gateway reads from the client for a short time after it has closed its side.
     may_linger: AtomicBool,
-    fault: OnceLock<h1::Fault>,
+    parse_error: OnceLock<h1::ParseError>,
     /// The number of exchanges in progress.
     exchanges: AtomicU32,
     head_since_ms: AtomicU64,
@@ -83,14 +83,14 @@ impl Watch {
     }
 
     /// Records a framing error in the data from the client.
-    pub(crate) fn set_fault(&self, fault: h1::Fault) {
-        // Only the first fault counts, because it ends the connection.
-        let _ = self.fault.set(fault);
+    pub(crate) fn set_parse_error(&self, error: h1::ParseError) {
+        // Only the first error counts, because it ends the connection.
+        let _ = self.parse_error.set(error);
     }
 
     /// Returns the framing error that ends the connection, if there is one.
-    pub(crate) fn fault(&self) -> Option<h1::Fault> {
-        self.fault.get().copied()
+    pub(crate) fn parse_error(&self) -> Option<h1::ParseError> {
+        self.parse_error.get().copied()
     }
 
     fn begin(&self) {

@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::io::AsyncWrite;
 
 use crate::message::h1::{
-    Fault, buffers,
+    ParseError, buffers,
     decoder::{Decoded, Decoder},
     io::Io,
     request::{Head, Reader},
@@ -87,7 +87,7 @@ pub(crate) enum NextRequest {
     /// A valid request.
     Valid(Head),
     /// An invalid request.
-    Invalid(Fault),
+    Invalid(ParseError),
     /// The client has closed its side.
     End,
 }
@@ -121,9 +121,9 @@ impl Wire {
                 match incoming.reader.read(&mut incoming.buf, limits) {
                     Ok(None) => {}
                     Ok(Some(head)) => return Poll::Ready(NextRequest::Valid(head)),
-                    Err(fault) => {
+                    Err(error) => {
                         incoming.is_invalid = true;
-                        return Poll::Ready(NextRequest::Invalid(fault));
+                        return Poll::Ready(NextRequest::Invalid(error));
                     }
                 }
             }
@@ -367,11 +367,11 @@ impl Wire {
                     incoming.wake();
                     return Poll::Ready(None);
                 }
-                Err(fault) => {
+                Err(error) => {
                     incoming.is_body_dropped = true;
                     incoming.wake();
-                    self.watch.set_fault(fault);
-                    return Poll::Ready(Some(Err(BodyError::Framing(fault))));
+                    self.watch.set_parse_error(error);
+                    return Poll::Ready(Some(Err(BodyError::Framing(error))));
                 }
                 Ok(Decoded::More) => {}
             }

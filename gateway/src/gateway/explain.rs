@@ -18,7 +18,7 @@ use crate::{
     base::{cidr::Cidr, memory::Memory},
     client::client_address::ClientAddress,
     message::{
-        error::Fault,
+        error::ErrorResponse,
         headers::{self, Trust},
         reading::Reading,
         reason::Reason,
@@ -226,8 +226,9 @@ impl<'p> Checks<'p> {
                 explained.reason = Some(refusal.reason.as_str().to_owned());
                 explained.why.get_or_insert_with(|| refusal.detail.to_string());
                 explained.result = PolicyResult::Refuses;
-                let fault = Fault::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
-                explained.status = Some(fault.status.as_u16());
+                let error =
+                    ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
+                explained.status = Some(error.status.as_u16());
                 if self.passes_in_shadow(&explained.name, exchange).await {
                     (explained.result, explained.status) = (PolicyResult::WouldRefuse, None);
                 }

@@ -4,7 +4,7 @@ use std::{cell::RefCell, rc::Rc};
 
 use http::{HeaderValue, Method, Version, header, request::Parts};
 
-use crate::message::{error::Fault, host};
+use crate::message::{error::ErrorResponse, host};
 
 /// The host to which a request is addressed.
 pub(crate) struct RequestHost {
@@ -46,32 +46,38 @@ impl LastHost {
 
 /// Reads the host of a request (RFC 9112, section 3.2). Rejects requests that two parsers could
 /// read differently.
-pub(crate) fn read(head: &Parts, target_bytes_max: usize, last: &LastHost) -> Result<RequestHost, Fault> {
+pub(crate) fn read(
+    head: &Parts,
+    target_bytes_max: usize,
+    last: &LastHost,
+) -> Result<RequestHost, ErrorResponse> {
     if head.method == Method::CONNECT {
-        return Err(Fault::bad_request("The gateway does not support CONNECT"));
+        return Err(ErrorResponse::bad_request("The gateway does not support CONNECT"));
     }
     let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
     if target > target_bytes_max {
-        return Err(Fault::target_too_long());
+        return Err(ErrorResponse::target_too_long());
     }
     let mut hosts = head.headers.get_all(header::HOST).iter();
     let host = hosts.next();
     if hosts.next().is_some() {
-        return Err(Fault::bad_request("The request has more than one Host header"));
+        return Err(ErrorResponse::bad_request("The request has more than one Host header"));
     }
     let Some(host) = host else {
         if head.version >= Version::HTTP_11 || head.uri.authority().is_some() {
-            return Err(Fault::bad_request("The request has no Host header"));
+            return Err(ErrorResponse::bad_request("The request has no Host header"));
         }
         return Ok(RequestHost { authority: None, host: Rc::from("") });
     };
-    let name = last.normalise(host).ok_or(Fault::bad_request("The Host header is not valid"))?;
+    let name = last.normalise(host).ok_or(ErrorResponse::bad_request("The Host header is not valid"))?;
     if let Some(named) = head.uri.authority() {
         if !matches!(head.uri.scheme_str(), Some("http" | "https")) {
-            return Err(Fault::bad_request("The scheme of the request target is not http or https"));
+            return Err(ErrorResponse::bad_request("The scheme of the request target is not http or https"));
         }
         if !named.as_str().as_bytes().eq_ignore_ascii_case(host.as_bytes()) {
-            return Err(Fault::bad_request("The Host header and the request target have different hosts"));
+            return Err(ErrorResponse::bad_request(
+                "The Host header and the request target have different hosts",
+            ));
         }
     }
     Ok(RequestHost { authority: Some(host.clone()), host: name })

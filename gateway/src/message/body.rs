@@ -37,10 +37,10 @@ pub(crate) enum BodyError {
     Short,
     /// The client sent an invalid chunk or invalid trailers.
     #[error(transparent)]
-    Framing(h1::Fault),
+    Framing(h1::ParseError),
     /// The target sent an invalid chunk or invalid trailers.
     #[error("the framing of the target's response is not valid: {0}")]
-    Target(h1::Fault),
+    Target(h1::ParseError),
     /// The sender sent nothing more before the timeout.
     #[error("timeout while waiting for more of the body")]
     Timeout,

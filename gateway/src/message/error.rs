@@ -59,7 +59,7 @@ const CLOSE: HeaderValue = HeaderValue::from_static("close");
 /// An error response of the gateway itself. Clients can read the text, so it contains no addresses,
 /// no names of upstreams and no internal error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct ErrorResponse {
     pub(crate) status: StatusCode,
     pub(crate) code: Code,
     pub(crate) reason: Reason,
@@ -69,7 +69,7 @@ pub(crate) struct Fault {
     form: Option<Box<Form>>,
 }
 
-impl Fault {
+impl ErrorResponse {
     const fn new(status: StatusCode, code: Code, reason: Reason, title: &'static str) -> Self {
         Self { status, code, reason, title, detail: Cow::Borrowed(""), close: false, form: None }
     }
@@ -137,12 +137,12 @@ impl Fault {
     }
 
     /// Creates the error for an invalid request head.
-    pub(crate) fn from_head(fault: h1::Fault) -> Self {
-        match fault {
-            h1::Fault::HeadTooLarge | h1::Fault::HeadersTooMany => Self::headers_too_many(),
-            h1::Fault::TargetTooLong => Self::target_too_long(),
-            h1::Fault::Version => Self::version(),
-            fault => Self::bad_request(fault.detail()),
+    pub(crate) fn from_head(error: h1::ParseError) -> Self {
+        match error {
+            h1::ParseError::HeadTooLarge | h1::ParseError::HeadersTooMany => Self::headers_too_many(),
+            h1::ParseError::TargetTooLong => Self::target_too_long(),
+            h1::ParseError::Version => Self::version(),
+            error => Self::bad_request(error.detail()),
         }
     }
 

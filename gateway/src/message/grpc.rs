@@ -15,7 +15,7 @@ use model::Code;
 
 use crate::message::{
     body::{BodyError, BodyStream, ResponseBody},
-    error::Fault,
+    error::ErrorResponse,
     header_map,
 };
 
@@ -50,15 +50,15 @@ impl Call {
     }
 
     /// Returns an error response, which has only headers ("Trailers-Only").
-    pub(crate) fn refusal(&self, fault: &Fault, request_id: &HeaderValue) -> Response<ResponseBody> {
+    pub(crate) fn refusal(&self, error: &ErrorResponse, request_id: &HeaderValue) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::empty());
         *response.status_mut() = StatusCode::OK;
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, self.kind.clone());
-        let status = if *fault == Fault::NO_ROUTE { UNIMPLEMENTED } else { fault.code.grpc_status() };
+        let status = if *error == ErrorResponse::NO_ROUTE { UNIMPLEMENTED } else { error.code.grpc_status() };
         headers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
-        headers.insert(GRPC_MESSAGE, message(fault.text()));
-        fault.mark(headers, request_id);
+        headers.insert(GRPC_MESSAGE, message(error.text()));
+        error.mark(headers, request_id);
         response
     }
 }
@@ -251,19 +251,19 @@ mod tests {
     #[test]
     fn error_responses_have_a_grpc_status() {
         let id = HeaderValue::from_static("1");
-        for (fault, status) in [
-            (Fault::NO_ROUTE, "12"),
-            (Fault::from_target(Reason::TargetClosed), "14"),
-            (Fault::from_target(Reason::ResponseTimeout), "4"),
-            (Fault::bad_request("x"), "3"),
-            (Fault::refusal(Code::Exhausted, Reason::RateLimited, "", None), "8"),
-            (Fault::refusal(Code::Unauthenticated, Reason::KeyMissing, "", None), "16"),
-            (Fault::refusal(Code::Denied, Reason::AddressDenied, "", None), "7"),
+        for (error, status) in [
+            (ErrorResponse::NO_ROUTE, "12"),
+            (ErrorResponse::from_target(Reason::TargetClosed), "14"),
+            (ErrorResponse::from_target(Reason::ResponseTimeout), "4"),
+            (ErrorResponse::bad_request("x"), "3"),
+            (ErrorResponse::refusal(Code::Exhausted, Reason::RateLimited, "", None), "8"),
+            (ErrorResponse::refusal(Code::Unauthenticated, Reason::KeyMissing, "", None), "16"),
+            (ErrorResponse::refusal(Code::Denied, Reason::AddressDenied, "", None), "7"),
         ] {
             let call = Call { kind: HeaderValue::from_static("application/grpc+proto"), timeout: None };
-            let response = call.refusal(&fault, &id);
+            let response = call.refusal(&error, &id);
             assert_eq!(response.status(), StatusCode::OK);
-            assert_eq!(response.headers()[GRPC_STATUS], status, "{fault:?}");
+            assert_eq!(response.headers()[GRPC_STATUS], status, "{error:?}");
             assert_eq!(response.headers()[header::CONTENT_TYPE], "application/grpc+proto");
         }
     }

@@ -9,14 +9,14 @@ mod chunk;
 pub(crate) mod date;
 pub(crate) mod decoder;
 pub(crate) mod encode;
-pub(crate) mod fault;
 pub(crate) mod fields;
 pub(crate) mod interims;
 pub(crate) mod io;
 pub(crate) mod lines;
 pub(crate) mod outbox;
+pub(crate) mod parse_error;
 mod repair;
 pub(crate) mod request;
 pub(crate) mod response;
 
-pub(crate) use fault::Fault;
+pub(crate) use parse_error::ParseError;

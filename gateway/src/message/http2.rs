@@ -2,19 +2,23 @@
 
 use http::{HeaderMap, HeaderValue, Uri, header, request::Parts, uri::PathAndQuery};
 
-use crate::message::{error::Fault, headers::is_invalid_name, websocket};
+use crate::message::{error::ErrorResponse, headers::is_invalid_name, websocket};
 
 /// Converts a request to the form that it has in HTTP/1.1 (RFC 9113, section 8.3.1): `:authority`
 /// becomes `Host`, the target is only a path, and all cookies are in one header (section 8.2.3).
-pub(crate) fn to_http1(head: &mut Parts) -> Result<(), Fault> {
+pub(crate) fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
     if let Some(authority) = head.uri.authority() {
         match head.headers.get(header::HOST) {
             // A second `Host` header is rejected later.
             Some(host) if host.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes()) => {}
-            Some(_) => return Err(Fault::bad_request("The Host header and :authority have different hosts")),
+            Some(_) => {
+                return Err(ErrorResponse::bad_request(
+                    "The Host header and :authority have different hosts",
+                ));
+            }
             None => {
                 let host = HeaderValue::try_from(authority.as_str());
-                let host = host.map_err(|_| Fault::bad_request("The :authority is not valid"))?;
+                let host = host.map_err(|_| ErrorResponse::bad_request("The :authority is not valid"))?;
                 head.headers.insert(header::HOST, host);
             }
         }
@@ -22,13 +26,13 @@ pub(crate) fn to_http1(head: &mut Parts) -> Result<(), Fault> {
     if let Some(scheme) = head.uri.scheme()
         && !matches!(scheme.as_str(), "http" | "https")
     {
-        return Err(Fault::bad_request("The scheme of the request is not http or https"));
+        return Err(ErrorResponse::bad_request("The scheme of the request is not http or https"));
     }
     let mut parts = std::mem::take(&mut head.uri).into_parts();
     (parts.scheme, parts.authority) = (None, None);
     let has_path = |target: &PathAndQuery| target.as_str().starts_with(['/', '*']);
     let uri = Uri::from_parts(parts).ok().filter(|uri| uri.path_and_query().is_some_and(has_path));
-    head.uri = uri.ok_or(Fault::bad_request("The request has no path"))?;
+    head.uri = uri.ok_or(ErrorResponse::bad_request("The request has no path"))?;
     check_fields(&head.headers)?;
     if let Some(protocol) = head.extensions.remove::<hyper::ext::Protocol>() {
         websocket::to_http1(head, &protocol)?;
@@ -39,25 +43,25 @@ pub(crate) fn to_http1(head: &mut Parts) -> Result<(), Fault> {
 /// Rejects headers that HTTP/1.1 would change. White space around a value would be removed, so the
 /// target would see another value than routes and policies (RFC 9113, section 8.2.1). Names must be
 /// tokens, and only one `Content-Length` is allowed.
-fn check_fields(headers: &HeaderMap) -> Result<(), Fault> {
+fn check_fields(headers: &HeaderMap) -> Result<(), ErrorResponse> {
     let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     let has_outer_space = |value: &HeaderValue| {
         let bytes = value.as_bytes();
         is_space(bytes.first()) || is_space(bytes.last())
     };
     if headers.values().any(has_outer_space) {
-        return Err(Fault::bad_request("A header value begins or ends with white space"));
+        return Err(ErrorResponse::bad_request("A header value begins or ends with white space"));
     }
     if headers.keys().any(is_invalid_name) {
-        return Err(Fault::bad_request("A header name contains a quote"));
+        return Err(ErrorResponse::bad_request("A header name contains a quote"));
     }
     if headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_some() {
-        return Err(Fault::bad_request("The request has more than one Content-Length header"));
+        return Err(ErrorResponse::bad_request("The request has more than one Content-Length header"));
     }
     Ok(())
 }
 
-fn join_cookies(head: &mut Parts) -> Result<(), Fault> {
+fn join_cookies(head: &mut Parts) -> Result<(), ErrorResponse> {
     let mut cookies = head.headers.get_all(header::COOKIE).iter();
     let (Some(first), Some(second)) = (cookies.next(), cookies.next()) else { return Ok(()) };
     let mut joined = first.as_bytes().to_vec();
@@ -66,7 +70,7 @@ fn join_cookies(head: &mut Parts) -> Result<(), Fault> {
         joined.extend_from_slice(cookie.as_bytes());
     }
     let joined = HeaderValue::from_maybe_shared(bytes::Bytes::from(joined));
-    let mut joined = joined.map_err(|_| Fault::bad_request("The cookies are not valid"))?;
+    let mut joined = joined.map_err(|_| ErrorResponse::bad_request("The cookies are not valid"))?;
     joined.set_sensitive(first.is_sensitive());
     head.headers.insert(header::COOKIE, joined);
     Ok(())
@@ -78,7 +82,7 @@ mod tests {
 
     use super::*;
 
-    fn convert(uri: &str, lines: &[(&str, &str)]) -> Result<Parts, Fault> {
+    fn convert(uri: &str, lines: &[(&str, &str)]) -> Result<Parts, ErrorResponse> {
         let mut request = Request::builder().method(Method::GET).uri(uri).version(Version::HTTP_2);
         for (name, value) in lines {
             request = request.header(*name, *value);

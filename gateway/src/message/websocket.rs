@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, response};
 use http_body::Body;
 
-use crate::message::{error::Fault, reason::Reason};
+use crate::message::{error::ErrorResponse, reason::Reason};
 
 /// This text is appended to a key before it is hashed (RFC 6455, section 1.3).
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -25,14 +25,14 @@ pub(crate) struct Key(HeaderValue);
 pub(crate) struct OpensTunnel;
 
 /// Converts an extended CONNECT request to a GET request with an upgrade.
-pub(crate) fn to_http1(head: &mut Parts, protocol: &hyper::ext::Protocol) -> Result<(), Fault> {
+pub(crate) fn to_http1(head: &mut Parts, protocol: &hyper::ext::Protocol) -> Result<(), ErrorResponse> {
     if !protocol.as_str().eq_ignore_ascii_case("websocket") {
-        return Err(Fault::bad_request("The gateway does not support this :protocol"));
+        return Err(ErrorResponse::bad_request("The gateway does not support this :protocol"));
     }
     let mut random = [0; KEY_BYTES];
-    rand::fill(&mut random).map_err(|_| Fault::unavailable(Reason::Internal))?;
-    let key =
-        HeaderValue::try_from(STANDARD.encode(random)).map_err(|_| Fault::unavailable(Reason::Internal))?;
+    rand::fill(&mut random).map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
+    let key = HeaderValue::try_from(STANDARD.encode(random))
+        .map_err(|_| ErrorResponse::unavailable(Reason::Internal))?;
     head.method = Method::GET;
     head.headers.insert(header::UPGRADE, WEBSOCKET);
     head.headers.insert(header::CONNECTION, UPGRADE);
@@ -62,19 +62,19 @@ fn accept_value(key: &HeaderValue) -> String {
 /// Returns the `Sec-WebSocket-Accept` for an HTTP/1.1 client whose target speaks HTTP/2. Returns an
 /// error if the client requests another upgrade or has not sent exactly one valid key (RFC 6455,
 /// section 4.2.1).
-pub(crate) fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, Fault> {
+pub(crate) fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, ErrorResponse> {
     let headers = request.headers();
     let is_get = request.method() == Method::GET && request.body().is_end_stream();
     let protocol = headers.get(header::UPGRADE).filter(|_| is_get);
     if !protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
-        return Err(Fault::NO_UPGRADE);
+        return Err(ErrorResponse::NO_UPGRADE);
     }
     let mut keys = headers.get_all(header::SEC_WEBSOCKET_KEY).iter();
     let is_key = |key: &&HeaderValue| STANDARD.decode(key.as_bytes()).is_ok_and(|key| key.len() == KEY_BYTES);
     let accept_value = keys.next().filter(is_key).filter(|_| keys.next().is_none()).map(accept_value);
-    accept_value
-        .and_then(|accept_value| HeaderValue::try_from(accept_value).ok())
-        .ok_or_else(|| Fault::bad_request("A WebSocket needs one Sec-WebSocket-Key, of 16 bytes in base64"))
+    accept_value.and_then(|accept_value| HeaderValue::try_from(accept_value).ok()).ok_or_else(|| {
+        ErrorResponse::bad_request("A WebSocket needs one Sec-WebSocket-Key, of 16 bytes in base64")
+    })
 }
 
 /// Converts an HTTP/2 request for a WebSocket upgrade to an extended CONNECT request.
@@ -125,7 +125,7 @@ mod tests {
         let key = ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ==");
         assert_eq!(accept_value(&[("upgrade", "WebSocket"), key]).unwrap(), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         for other in [&[("upgrade", "other"), key][..], &[key]] {
-            assert_eq!(accept_value(other).unwrap_err(), Fault::NO_UPGRADE);
+            assert_eq!(accept_value(other).unwrap_err(), ErrorResponse::NO_UPGRADE);
         }
         for bad in [
             &[("upgrade", "websocket")][..],

@@ -22,7 +22,7 @@ use std::{
 
 use crate::{base::timer, observe::metrics::Metrics};
 
-pub(crate) use entry::{Entry, Note};
+pub(crate) use entry::{Entry, ExchangeRecord};
 pub(crate) use line::{Field, Fields, Line};
 pub(crate) use policy_fields::{LogField, PolicyFields};
 pub(crate) use rule::{Condition, LogRule, condition};

@@ -14,7 +14,7 @@ use crate::{
     base::Map,
     observe::metrics::Count,
     tls::certificates::{Certificates, EXACT, Specificity},
-    upstream::figures::ByWorker,
+    upstream::stats::ByWorker,
 };
 
 /// A compiled TCP route. It refers to its upstreams by name.
@@ -49,7 +49,7 @@ impl CompiledTcpRoute {
 pub(crate) struct TcpState {
     /// Open connections. Counted only if the route limits them.
     open: AtomicU32,
-    pub(crate) figures: ByWorker<TcpRouteCounts>,
+    pub(crate) stats: ByWorker<TcpRouteCounts>,
 }
 
 /// The counters of one worker for a TCP route.

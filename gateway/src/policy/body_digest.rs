@@ -18,7 +18,7 @@ use crate::{
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
-        rest::Effect,
+        remaining_chain::Effect,
     },
 };
 

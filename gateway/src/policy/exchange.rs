@@ -12,7 +12,7 @@ use super::{
     hooks::Hooks,
     known_keys::KnownKey,
     outbound::Outbound,
-    rest::{NoRest, Rest},
+    remaining_chain::{EmptyChain, RemainingChain},
 };
 use crate::{
     base::{lease::Lease, memory::Memory, rate_limits::RateLimits, timer},
@@ -72,7 +72,7 @@ pub(crate) struct Exchange<'a> {
     /// Sends requests of the gateway itself.
     pub(crate) outbound: &'a dyn Outbound,
     /// What happens to the request after the policies that have run.
-    pub(crate) rest: &'a dyn Rest,
+    pub(crate) remaining: &'a dyn RemainingChain,
     /// Who sends the request, once a policy has found out.
     pub(crate) caller: Option<Caller<'a>>,
     /// The response hooks, and guards that are held until the exchange ends.
@@ -133,7 +133,7 @@ impl<'a> Exchange<'a> {
             rates: environment.rates,
             memory: environment.memory,
             outbound: environment.outbound,
-            rest: &NoRest,
+            remaining: &EmptyChain,
             caller: None,
             hooks,
         }

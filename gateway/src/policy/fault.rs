@@ -130,7 +130,7 @@ fn all() -> f64 {
 }
 
 #[derive(Debug)]
-pub(crate) struct Fault {
+pub(crate) struct FaultInjection {
     name: Name,
     when: CompiledMatch,
     delay: Option<(f64, Duration)>,
@@ -150,7 +150,7 @@ enum Abort {
     Grpc(u8),
 }
 
-impl PolicyType for Fault {
+impl PolicyType for FaultInjection {
     const NAME: &'static str = "fault";
     const STAGE: Stage = Stage::Forward;
     const OVERRIDABLE: &'static [&'static str] = &["delay", "abort"];
@@ -181,7 +181,7 @@ impl PolicyType for Fault {
         }
         let abort = spec.abort.and_then(|abort| abort.compile(&format!("{path}.abort"), &mut violations));
         match when {
-            Some(when) if violations.len() == 0 => Ok(Arc::new(Fault {
+            Some(when) if violations.len() == 0 => Ok(Arc::new(FaultInjection {
                 name: name.clone(),
                 when,
                 delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
@@ -239,7 +239,7 @@ fn is_selected(percent: f64) -> bool {
     fraction * 100.0 < percent
 }
 
-impl Policy for Fault {
+impl Policy for FaultInjection {
     fn name(&self) -> &Name {
         &self.name
     }

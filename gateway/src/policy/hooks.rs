@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::csrf::OriginAccess;
 use crate::{
     base::{guard::Guard, memory::Memory, rate_limits::RateLimits},
-    message::{body::ResponseBody, error::Fault, headers},
+    message::{body::ResponseBody, error::ErrorResponse, headers},
     observe::access::PolicyFields,
 };
 
@@ -63,7 +63,7 @@ pub(crate) trait ResponseHook: std::fmt::Debug {
 
     /// Returns the error that the client gets in place of the response. Called after
     /// [`prepare`](Self::prepare).
-    fn failure(&self) -> Option<Fault> {
+    fn failure(&self) -> Option<ErrorResponse> {
         None
     }
 

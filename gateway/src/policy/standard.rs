@@ -36,7 +36,7 @@ pub fn standard_policies() -> Catalog {
         .with::<soap::Soap>()
         .with::<transcode::Transcode>()
         .with::<concurrency::Concurrency>()
-        .with::<fault::Fault>()
+        .with::<fault::FaultInjection>()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     base::{lease::Lease, memory::Memory, rate_limits::RateLimits, timer},
     message::{
-        body::ResponseBody, error::Fault, matcher::Arrival, pattern::PathPattern, reason::Reason,
+        body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern, reason::Reason,
         refusal::Refusal,
     },
     plan::Plan,
@@ -166,8 +166,8 @@ pub(crate) fn respond_to(
         Ok(Verdict::Respond(response)) => (*response, None),
         Ok(_) => (response, problem),
         Err(refusal) => {
-            let fault = Fault::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
-            (fault.response(&ID), fault.problem())
+            let error = ErrorResponse::refusal(refusal.code, refusal.reason, refusal.detail, refusal.form);
+            (error.response(&ID), error.problem())
         }
     };
     let facts = ResponseFacts {

@@ -15,7 +15,8 @@ use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, 
 
 use self::{addresses::Addresses, budget::Limits, reply::ToJson};
 use super::{
-    BuildContext, BuildResult, Policy, PolicyType, RequestUse, Stage, rest::Effect, stats::PolicyStats,
+    BuildContext, BuildResult, Policy, PolicyType, RequestUse, Stage, remaining_chain::Effect,
+    stats::PolicyStats,
 };
 use crate::{
     base::{

@@ -38,7 +38,7 @@ use crate::{
     policy::{
         exchange::{Exchange, Verdict},
         facts::{self, MessageFacts, RequestCopy},
-        rest::Effect,
+        remaining_chain::Effect,
         stats::PolicyStats,
     },
 };

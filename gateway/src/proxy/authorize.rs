@@ -5,7 +5,7 @@ use std::{borrow::Cow, future::poll_fn, time::Duration};
 use http::{Response, request::Parts};
 use model::{Code, Name};
 
-use super::{Flow, Rejection, Start, Target, background::RouteRest, client_address, services::Services};
+use super::{Flow, Rejection, Start, Target, background::RouteChain, client_address, services::Services};
 use crate::{
     message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
     plan::{Action, CompiledRoute, Matched, Plan},
@@ -48,7 +48,7 @@ impl Flow<'_> {
         let route = matched.route;
         let client = client_address(self.services, self.connection, &head.headers);
         self.client = client.single();
-        let rest = RouteRest {
+        let remaining = RouteChain {
             services: self.services,
             connection: self.connection,
             plan: self.plan,
@@ -71,16 +71,16 @@ impl Flow<'_> {
             certificate: self.connection.certificate(),
         };
         let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut self.hooks);
-        (exchange.rest, exchange.caller) = (&rest, start.caller);
+        (exchange.remaining, exchange.caller) = (&remaining, start.caller);
         let policies = policies_to_run(self.plan, route, start.after.as_ref(), &exchange);
         let outcome = self.services.run_policies(policies, &mut exchange).await;
         if let Err(Refused { policy: Some(policy), .. }) = &outcome {
-            self.ending.note.rejected_by(policy);
+            self.ending.record.rejected_by(policy);
         }
         if let Some(policy) = exchange.caller.as_ref().and_then(|caller| caller.found_by.as_ref()) {
-            self.ending.note.authenticated_by(policy);
+            self.ending.record.authenticated_by(policy);
         }
-        self.ending.note.take_policy_fields(&mut exchange.hooks.log_fields);
+        self.ending.record.take_policy_fields(&mut exchange.hooks.log_fields);
         if let Some(facts) = route.expression_facts() {
             self.request = Some(Box::new(RequestCopy::new(&exchange.view(), facts)));
         }

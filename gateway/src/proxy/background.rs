@@ -16,11 +16,11 @@ use crate::{
     client::connection::Connection,
     message::{matcher::Head, pattern::Address},
     plan::{Action, CompiledRoute, Matched},
-    policy::rest::{BackgroundRequest, Effect, Rest},
+    policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain},
 };
 
 /// The rest of the route that a request has taken.
-pub(super) struct RouteRest<'f> {
+pub(super) struct RouteChain<'f> {
     pub(super) services: &'f Rc<Services>,
     pub(super) connection: &'f Rc<Connection>,
     pub(super) plan: &'f Rc<PinnedPlan>,
@@ -30,7 +30,7 @@ pub(super) struct RouteRest<'f> {
     pub(super) version: Version,
 }
 
-impl Rest for RouteRest<'_> {
+impl RemainingChain for RouteChain<'_> {
     fn effect(&self, after: &Name) -> Effect {
         let Matched { route, index } = self.matched;
         let later = route.policies.iter().skip_while(|name| *name != after).skip(1);

@@ -19,10 +19,10 @@ use crate::{
     client::{connection::Connection, upload::Progress},
     message::{
         body::{BodyError, ResponseBody},
-        error::Fault,
+        error::ErrorResponse,
         reason::Reason,
     },
-    observe::{Outcome, access::Note, traffic::Labels},
+    observe::{Outcome, access::ExchangeRecord, traffic::Labels},
 };
 
 /// The body of a response as the client gets it. The exchange ends when this is dropped.
@@ -44,7 +44,7 @@ pub(crate) struct Ending {
     /// Why the gateway itself refused or failed the request, if it did.
     pub(crate) reason: Option<Reason>,
     /// The entry for the access log.
-    pub(crate) note: Note,
+    pub(crate) record: ExchangeRecord,
     pub(crate) labels: Labels,
     /// How much of the request's body has arrived.
     pub(crate) upload: Option<Rc<Progress>>,
@@ -72,7 +72,7 @@ impl Ending {
             stream,
             status: StatusCode::REQUEST_TIMEOUT,
             reason: Some(Reason::ClientGone),
-            note: Note::default(),
+            record: ExchangeRecord::default(),
             labels: Labels::default(),
             upload: None,
             guards: Vec::new(),
@@ -90,7 +90,7 @@ impl Ending {
             stream: None,
             status: StatusCode::REQUEST_TIMEOUT,
             reason: None,
-            note: Note::default(),
+            record: ExchangeRecord::default(),
             labels: Labels::default(),
             upload: None,
             guards: Vec::new(),
@@ -103,9 +103,9 @@ impl Ending {
     /// Reports a panic that has ended the request with this id before its response began. Returns the
     /// error for the client.
     #[cold]
-    pub(super) fn fail(&mut self, panic: Panic, id: &HeaderValue) -> Fault {
+    pub(super) fn fail(&mut self, panic: Panic, id: &HeaderValue) -> ErrorResponse {
         self.report(panic.label("request_id", id.to_str().unwrap_or_default()));
-        Fault::panic()
+        ErrorResponse::panic()
     }
 
     #[cold]
@@ -120,7 +120,7 @@ impl Ending {
     /// Records the consumer that sent the request.
     pub(super) fn record_consumer(&mut self, consumer: Option<&Name>) {
         if let Some(consumer) = consumer {
-            self.note.consumer(consumer);
+            self.record.consumer(consumer);
             self.services.client.traffic.consumer(&mut self.labels, consumer);
         }
     }
@@ -152,7 +152,7 @@ impl Drop for Ending {
             duration,
         };
         self.services.client.traffic.count(&self.labels, &outcome);
-        if let Some(entry) = self.note.take() {
+        if let Some(entry) = self.record.take() {
             self.services.record(&entry, &outcome);
         }
         self.connection.end_exchange();
@@ -222,7 +222,7 @@ impl Body for ClientBody {
                 None => {
                     let data = frame.data_ref().map_or(&[][..], |data| &data[..]);
                     exchange.bytes_out += data.len() as u64;
-                    exchange.note.send(data);
+                    exchange.record.send(data);
                 }
             },
             Some(Err(BodyError::Timeout)) => exchange.reason = Some(Reason::ResponseTimeout),

@@ -44,7 +44,7 @@ use crate::{
         body::ResponseBody,
         changed_body::{ContentKind, NotShared},
         decoding::{BodyEncoding, DecodeError},
-        error::Fault,
+        error::ErrorResponse,
         header_map::{self, AppendLine},
         headers,
         reason::Reason,
@@ -118,7 +118,7 @@ impl Flow<'_> {
             client_headers: &head.headers,
             client_body,
             budget,
-            note: &self.ending.note,
+            record: &self.ending.record,
         };
         let whole = route.timeout().request.filter(|limit| !limit.is_zero());
         let end_ms = whole.map(|limit| end_ms(self.ending.began, limit));
@@ -138,7 +138,7 @@ impl Flow<'_> {
     }
 
     /// Returns the headers that every target gets.
-    fn headers_for_targets(&self, head: &Parts, target: &Target<'_>) -> Result<HeaderMap, Fault> {
+    fn headers_for_targets(&self, head: &Parts, target: &Target<'_>) -> Result<HeaderMap, ErrorResponse> {
         let mut headers = header_map::with_capacity(16);
         for (name, value) in head.headers.iter().filter(|(name, _)| headers::is_for_every_target(name)) {
             headers.append_line(name, value.clone());
@@ -152,9 +152,9 @@ impl Flow<'_> {
     fn record(&mut self, composition: &Composition, composed: &Composed) {
         let Composed { response, steps } = composed;
         self.count(composition, steps, response.is_ok());
-        if !self.ending.note.is_off() {
+        if !self.ending.record.is_off() {
             let lines = composition.steps.iter().zip(steps).map(|(step, report)| log_line(step, report));
-            self.ending.note.steps(lines.collect());
+            self.ending.record.steps(lines.collect());
         }
         // As for other routes, the time measures the targets only if the client has sent no body.
         let shows_response_time = match response {

@@ -22,7 +22,7 @@ use crate::{
         body::ResponseBody,
         changed_body,
         changes::CompiledHeaders,
-        error::{Fault, X_REQUEST_ID},
+        error::{ErrorResponse, X_REQUEST_ID},
         forwarded, grpc, headers,
         reason::Reason,
         refusal::Refusal,
@@ -127,7 +127,7 @@ impl Flow<'_> {
         headers: &mut HeaderMap,
         target: &Target<'_>,
         version: Version,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ErrorResponse> {
         let connection = self.connection;
         let is_added = forwarded::add(
             headers,
@@ -138,7 +138,7 @@ impl Flow<'_> {
             connection.secure,
         );
         if !is_added {
-            return Err(Fault::LOOP);
+            return Err(ErrorResponse::LOOP);
         }
         if let Some(certificate) = connection.certificate() {
             certificate.add_headers(headers);
@@ -182,9 +182,9 @@ impl Flow<'_> {
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, address, version);
         let forwarded = {
-            let note = &mut self.ending.note;
+            let record = &mut self.ending.record;
             let forwarding =
-                std::pin::pin!(upstream::forward(client, upstream, times, &caller, request, note));
+                std::pin::pin!(upstream::forward(client, upstream, times, &caller, request, record));
             unless_revoked(uploader, forwarding).await
         };
         let Some(forwarded) = forwarded else {
@@ -244,7 +244,7 @@ impl Flow<'_> {
         let opened = accepted.and_then(|accepted| {
             upgrade::open(self.services, self.connection, accepted, response, (lease, guards, owned))
         });
-        let (response, tunnel) = opened.ok_or(Fault::from_target(Reason::InvalidResponse))?;
+        let (response, tunnel) = opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
         self.tunnel = tunnel;
         Ok(response)
     }
@@ -329,10 +329,10 @@ fn requested_upgrade(
 
 /// True if the time until this response says something about the speed of the target. The duration of an
 /// upload does not, nor does a failure, unless the target was too slow.
-fn shows_response_time(forwarded: &Result<TargetResponse, Fault>, has_body: bool) -> bool {
+fn shows_response_time(forwarded: &Result<TargetResponse, ErrorResponse>, has_body: bool) -> bool {
     match forwarded {
         Ok(answer) => !has_body && !answer.response.status().is_server_error(),
-        Err(fault) => fault.code == Code::Timeout,
+        Err(error) => error.code == Code::Timeout,
     }
 }
 
@@ -350,7 +350,7 @@ fn clean_head(head: &mut http::response::Parts, version: Version) {
 }
 
 /// The request target in origin form (RFC 9112, section 3.2.1).
-pub(super) fn origin_form(path: &str, query: Option<&str>) -> Result<Uri, Fault> {
+pub(super) fn origin_form(path: &str, query: Option<&str>) -> Result<Uri, ErrorResponse> {
     let mut text = String::with_capacity(path.len() + query.map_or(0, |query| query.len() + 1));
     text.push_str(path);
     if let Some(query) = query {
@@ -358,5 +358,5 @@ pub(super) fn origin_form(path: &str, query: Option<&str>) -> Result<Uri, Fault>
         text.push_str(query);
     }
     Uri::from_maybe_shared(Bytes::from(text))
-        .map_err(|_| Fault::bad_request("The path is not one that is safe to forward"))
+        .map_err(|_| ErrorResponse::bad_request("The path is not one that is safe to forward"))
 }

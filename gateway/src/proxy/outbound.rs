@@ -28,7 +28,7 @@ impl Outbound for Rc<Services> {
                 true => RequestBody::Empty,
                 false => RequestBody::Full(Some(bytes)),
             });
-            services.client.send(&found, request).await.map_err(|fault| fault.reason)
+            services.client.send(&found, request).await.map_err(|error| error.reason)
         })
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     message::path,
     observe::{
         Outcome,
-        access::{Entry, Line, Note},
+        access::{Entry, ExchangeRecord, Line},
         trace::Trace,
     },
     plan::{Plan, own_routes},
@@ -46,7 +46,7 @@ impl Services {
         connection: &Connection,
         (head, upload): (&mut Parts, Option<&Upload>),
         id: &HeaderValue,
-    ) -> Note {
+    ) -> ExchangeRecord {
         let mut entry = self.entry(plan, connection, head, id);
         if self.taps.is_active() {
             // The gateway's own routes get passwords and issue tokens.

@@ -7,7 +7,7 @@ use crate::{
     client::connection::Connection,
     message::{
         body::ResponseBody,
-        error::Fault,
+        error::ErrorResponse,
         redirect::{CompiledRedirect, RedirectedRequest},
     },
     plan::{Matched, new_path::join_queries},
@@ -26,7 +26,9 @@ pub(super) fn redirected(
     let authority = target.authority.as_ref();
     if authority.is_none() && !redirect.sets_host() {
         // HTTP/1.0 has requests without a Host.
-        return Err(Fault::bad_request("The request can't be redirected, since it names no host").into());
+        return Err(
+            ErrorResponse::bad_request("The request can't be redirected, since it names no host").into()
+        );
     }
     let request = RedirectedRequest {
         method: head.method.as_str(),
@@ -43,10 +45,10 @@ pub(super) fn redirected(
         }
     };
     if redirect.repeats(&request, &location) {
-        return Err(Fault::REDIRECT_LOOP.into());
+        return Err(ErrorResponse::REDIRECT_LOOP.into());
     }
-    let location =
-        HeaderValue::try_from(location).map_err(|_| Fault::bad_request("The request can't be redirected"))?;
+    let location = HeaderValue::try_from(location)
+        .map_err(|_| ErrorResponse::bad_request("The request can't be redirected"))?;
     let mut response = Response::new(ResponseBody::empty());
     *response.status_mut() = redirect.status;
     response.headers_mut().insert(header::LOCATION, location);

@@ -18,7 +18,7 @@ use crate::{
         timer::{self, Deadlines},
     },
     client::connection::Connection,
-    message::{body::ResponseBody, error::Fault, forwarded::RequestIds},
+    message::{body::ResponseBody, error::ErrorResponse, forwarded::RequestIds},
     observe::{access, metrics::Metrics, samples::Sampler, tap::Taps, traffic::Traffic},
     plan::Plan,
     policy::{
@@ -194,7 +194,7 @@ impl Services {
         response: &mut Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
         client: Option<IpAddr>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ErrorResponse> {
         if let Some(bytes_max) = hook.reads_body(response) {
             let body = std::mem::replace(response.body_mut(), ResponseBody::empty());
             let memory = self.response_memory.reserve(client);
@@ -205,7 +205,7 @@ impl Services {
         }
         match hook.failure() {
             None => hook.respond(response, facts),
-            Some(fault) => return Err(fault),
+            Some(error) => return Err(error),
         }
         Ok(())
     }

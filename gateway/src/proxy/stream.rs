@@ -8,7 +8,7 @@ use super::services::Services;
 use crate::{
     base::{limits::Limit, memory::Reservation, timer},
     client::{connection::Connection, streams::Stream},
-    message::error::Fault,
+    message::error::ErrorResponse,
 };
 
 /// The memory of a larger head counts towards `body_memory`.
@@ -45,7 +45,7 @@ impl OpenStream {
     ///
     /// # Errors
     /// If the budget, or the part of the client's network, is used up.
-    pub(super) fn reserve_head(&mut self, head: &Parts) -> Result<(), Fault> {
+    pub(super) fn reserve_head(&mut self, head: &Parts) -> Result<(), ErrorResponse> {
         let lines = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len() + LINE_BYTES);
         let bytes = lines.sum::<usize>();
         if bytes <= UNCOUNTED_HEAD_BYTES_MAX {
@@ -53,7 +53,7 @@ impl OpenStream {
         }
         let client = (!self.connection.trusted).then(|| self.connection.peer.ip().to_canonical());
         let memory = self.head_memory.insert(Box::new(self.services.body_memory.reserve(client)));
-        if memory.grow(bytes) { Ok(()) } else { Err(Fault::NO_HEAD_MEMORY) }
+        if memory.grow(bytes) { Ok(()) } else { Err(ErrorResponse::NO_HEAD_MEMORY) }
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     base::limits::Limit,
     client::{connection::Connection, watched::Watched},
-    message::{error::Fault, h1},
+    message::{error::ErrorResponse, h1},
     observe::{Outcome, access::Entry, traffic::Labels},
     proxy::services::Services,
 };
@@ -62,11 +62,11 @@ pub(crate) async fn serve_handshake(
 }
 
 /// Counts and logs a request head that can't be parsed, and returns the error response.
-pub(super) fn refuse_head(connection: &Connection, services: &Services, fault: h1::Fault) -> Bytes {
-    let fault = Fault::from_head(fault);
-    services.metrics.count_invalid_head(fault.status);
-    services.metrics.count_refusal(fault.reason);
-    let (status, reason) = (fault.status, Some(fault.reason));
+pub(super) fn refuse_head(connection: &Connection, services: &Services, error: h1::ParseError) -> Bytes {
+    let error = ErrorResponse::from_head(error);
+    services.metrics.count_invalid_head(error.status);
+    services.metrics.count_refusal(error.reason);
+    let (status, reason) = (error.status, Some(error.reason));
     let outcome = Outcome { status, reason, bytes_in: 0, bytes_out: 0, duration: Duration::ZERO };
     services.client.traffic.count(&Labels::default(), &outcome);
     let id = services.ids.create();
@@ -75,5 +75,5 @@ pub(super) fn refuse_head(connection: &Connection, services: &Services, fault: h
         let client = connection.peer.ip().to_canonical();
         services.record(&Entry::new(client, id.clone(), plan.revision(), services.logs_requests()), &outcome);
     }
-    fault.message(&id)
+    error.message(&id)
 }

@@ -18,7 +18,7 @@ use crate::{
     message::{
         body::ResponseBody,
         h1::{
-            Fault,
+            ParseError,
             encode::{self, Framing, Persistence},
             io::{Io, WithFirstBytes},
             outbox::Outbox,
@@ -59,9 +59,9 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
         let next_step = match next(services, &wire, connection).await {
             NextRequest::Valid(head) => exchange(services, &wire, connection, head).await,
             NextRequest::End => Some(NextStep::Close),
-            NextRequest::Invalid(fault) => {
-                let message = refuse_head(connection, services, fault);
-                send_error(services, &wire, connection, fault, &message).await;
+            NextRequest::Invalid(error) => {
+                let message = refuse_head(connection, services, error);
+                send_error(services, &wire, connection, error, &message).await;
                 Some(NextStep::Close)
             }
         };
@@ -81,7 +81,7 @@ pub(crate) async fn serve(services: &Rc<Services>, io: Io, connection: &Rc<Conne
             None => break,
         }
     }
-    match connection.watch.fault().map(Fault::limit) {
+    match connection.watch.parse_error().map(ParseError::limit) {
         Some(Some(limit)) => services.metrics.count_limit(limit),
         Some(None) => services.metrics.framing_refusals.add(1),
         None => {}
@@ -194,8 +194,9 @@ async fn respond(
         // request.
         body.replace_status(StatusCode::BAD_REQUEST, Reason::Invalid);
         let id = body.take_tunnel().and_then(|tunnel| tunnel.id).unwrap_or_else(|| services.ids.create());
-        let message = crate::message::error::Fault::from_head(Fault::DataBeforeUpgrade).message(&id);
-        send_error(services, wire, connection, Fault::DataBeforeUpgrade, &message).await;
+        let message =
+            crate::message::error::ErrorResponse::from_head(ParseError::DataBeforeUpgrade).message(&id);
+        send_error(services, wire, connection, ParseError::DataBeforeUpgrade, &message).await;
         return Some(NextStep::Close);
     }
     let status_has_no_body = head.status.is_informational()
@@ -253,7 +254,7 @@ async fn respond(
     let read =
         wire.is_body_read() || (is_forwarded && read_rest(services, wire, connection, &mut body).await);
     drop(body);
-    Some(if read && !closes && connection.watch.fault().is_none() {
+    Some(if read && !closes && connection.watch.parse_error().is_none() {
         NextStep::Request
     } else {
         NextStep::Close
@@ -288,9 +289,15 @@ async fn read_rest(services: &Services, wire: &Wire, connection: &Connection, bo
 
 /// Sends an error response to something that is not a valid request. It is the last response on the
 /// connection.
-async fn send_error(services: &Services, wire: &Wire, connection: &Connection, fault: Fault, message: &[u8]) {
-    if fault != Fault::Syntax {
-        connection.watch.set_fault(fault);
+async fn send_error(
+    services: &Services,
+    wire: &Wire,
+    connection: &Connection,
+    error: ParseError,
+    message: &[u8],
+) {
+    if error != ParseError::Syntax {
+        connection.watch.set_parse_error(error);
     }
     let mut outbox = Outbox::new(Framing::None, |out| {
         wire.begin_response(out);

@@ -200,7 +200,7 @@ async fn forward(mut session: TcpSession, client: TcpStream, route: Arc<Compiled
     };
     let upstream = if upstream.is_resolving { services.resolved(upstream).await } else { upstream };
     let target_stream =
-        Box::pin(stream::open(&services.client, upstream, &connection, &client, &mut session.note)).await;
+        Box::pin(stream::open(&services.client, upstream, &connection, &client, &mut session.record)).await;
     let target_stream = match target_stream {
         Ok(target_stream) => target_stream,
         Err(why) => {

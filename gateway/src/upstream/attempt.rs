@@ -27,7 +27,7 @@ use crate::{
         timer,
     },
     client::upload::{Progress, RequestBody},
-    message::{error::Fault, h1::response::Head, headers, reason::Reason, websocket},
+    message::{error::ErrorResponse, h1::response::Head, headers, reason::Reason, websocket},
     upstream::{
         Client,
         compiled::CompiledUpstream,
@@ -51,7 +51,7 @@ pub(super) struct Destination<'a> {
 
 /// A failed attempt.
 pub(super) struct FailedAttempt {
-    pub(super) fault: Fault,
+    pub(super) error: ErrorResponse,
     /// The request, if it may be sent again. Its body is missing unless `unsent` is true.
     pub(super) request: Option<Box<Request<RequestBody>>>,
     /// True if nothing of the request was sent, so that the request is complete.
@@ -67,13 +67,13 @@ pub(super) struct FailedAttempt {
 
 impl FailedAttempt {
     /// A failure after which the request must not be sent again.
-    pub(super) fn final_failure(fault: Fault, why: FailureKind) -> Self {
-        Self { fault, request: None, unsent: false, why, reused: false, needs_http1: false }
+    pub(super) fn final_failure(error: ErrorResponse, why: FailureKind) -> Self {
+        Self { error, request: None, unsent: false, why, reused: false, needs_http1: false }
     }
 
     /// The target's response is invalid and can't be forwarded.
     pub(super) fn invalid_response() -> Self {
-        Self::final_failure(Fault::from_target(Reason::InvalidResponse), FailureKind::InvalidResponse)
+        Self::final_failure(ErrorResponse::from_target(Reason::InvalidResponse), FailureKind::InvalidResponse)
     }
 
     /// A failure after which the request may be sent again, if `unsent` is true or its body was
@@ -85,7 +85,7 @@ impl FailedAttempt {
         unsent: bool,
     ) -> Self {
         Self {
-            fault: Fault::from_target(reason),
+            error: ErrorResponse::from_target(reason),
             request: Some(request),
             unsent,
             why,
@@ -118,7 +118,7 @@ pub(super) async fn attempt(
     let proof = if is_upgrade && upstream.transport.protocols == Protocols::Http2 {
         // WebSocket is the only upgrade that works over HTTP/2.
         let proof = websocket::accept_for_request(&request);
-        Some(proof.map_err(|fault| FailedAttempt::final_failure(fault, FailureKind::Client))?)
+        Some(proof.map_err(|error| FailedAttempt::final_failure(error, FailureKind::Client))?)
     } else {
         None
     };
@@ -230,7 +230,7 @@ async fn send_on_http1(
         Err(error) => {
             tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
             let (reason, why) = match error {
-                ExchangeError::InvalidResponse(fault) => match ConnectError::from_response(fault) {
+                ExchangeError::InvalidResponse(error) => match ConnectError::from_response(error) {
                     Some(error) => {
                         connect::report(to, &pool, &error);
                         (error.reason(), FailureKind::InvalidResponse)
@@ -353,11 +353,11 @@ fn body_failure(client: &Client, caller: &Caller<'_>, upload: Option<&Progress>)
     if exceeded.is_some() && exceeded == client.limits.body_bytes_max {
         client.metrics.count_limit(Limit::BodyBytes);
     }
-    let is_badly_framed = caller.connection.watch.fault().is_some();
+    let is_badly_framed = caller.connection.watch.parse_error().is_some();
     let detail =
         if is_badly_framed { "The framing of the body is invalid" } else { "The body is incomplete" };
-    let fault = exceeded.map_or_else(|| Fault::bad_request(detail), Fault::body_too_large);
-    FailedAttempt::final_failure(fault, FailureKind::Client)
+    let error = exceeded.map_or_else(|| ErrorResponse::bad_request(detail), ErrorResponse::body_too_large);
+    FailedAttempt::final_failure(error, FailureKind::Client)
 }
 
 /// The time limit that has run out: for the whole request or for the response.

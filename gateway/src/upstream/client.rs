@@ -20,8 +20,8 @@ use super::{
 use crate::{
     base::{limits::Limits, timer::Deadlines},
     client::{connection::Connection, replay::KeptBytes, upload::RequestBody},
-    message::{body::ResponseBody, error::Fault},
-    observe::{access::Note, metrics::Metrics, traffic::Traffic},
+    message::{body::ResponseBody, error::ErrorResponse},
+    observe::{access::ExchangeRecord, metrics::Metrics, traffic::Traffic},
     upstream::compiled::CompiledUpstream,
 };
 
@@ -87,26 +87,26 @@ impl Client {
         self: &Rc<Self>,
         upstream: &CompiledUpstream,
         request: Request<RequestBody>,
-    ) -> Result<Response<ResponseBody>, Fault> {
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let times = Timeouts::new(upstream, &RouteTimeout::default());
         let caller = Caller::gateway(&self.own_connection);
         let response =
-            self.request(upstream, times, &caller, Box::new(request), &mut Note::default()).await?;
+            self.request(upstream, times, &caller, Box::new(request), &mut ExchangeRecord::default()).await?;
         Ok(response.map(ResponseBody::stream))
     }
 
     /// Sends a request to an upstream. The request counts as in flight until its response ends.
-    /// `note` gets the target and its time.
+    /// `record` gets the target and its time.
     pub(crate) async fn request(
         self: &Rc<Self>,
         upstream: &CompiledUpstream,
         times: Timeouts,
         caller: &Caller<'_>,
         request: Box<Request<RequestBody>>,
-        note: &mut Note,
-    ) -> Result<Response<TargetBody>, Fault> {
+        record: &mut ExchangeRecord,
+    ) -> Result<Response<TargetBody>, ErrorResponse> {
         let in_flight = super::admit(self, upstream)?;
-        let answer = forward(self, upstream, times, caller, request, note).await?;
+        let answer = forward(self, upstream, times, caller, request, record).await?;
         let TargetResponse { response, lease, .. } = answer;
         let timeout = BodyTimeout::new(self.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);
         Ok(response.map(|body| TargetBody::new(body, timeout, (lease, in_flight))))

@@ -125,10 +125,10 @@ impl ConnectError {
 
     /// The error for a target that answers in another protocol than HTTP/1.1, if the upstream can
     /// be configured to use that protocol.
-    pub(super) fn from_response(fault: h1::Fault) -> Option<Self> {
-        match fault {
-            h1::Fault::Http2 => Some(Self::NoHttp1),
-            h1::Fault::Tls => Some(Self::ExpectsTls),
+    pub(super) fn from_response(error: h1::ParseError) -> Option<Self> {
+        match error {
+            h1::ParseError::Http2 => Some(Self::NoHttp1),
+            h1::ParseError::Tls => Some(Self::ExpectsTls),
             _ => None,
         }
     }

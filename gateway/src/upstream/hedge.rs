@@ -27,7 +27,7 @@ use super::{
 use crate::{
     base::timer,
     client::{connection_auth, upload::RequestBody},
-    observe::access::Note,
+    observe::access::ExchangeRecord,
     upstream::{NextTarget, compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight},
 };
 
@@ -57,7 +57,7 @@ pub(super) async fn race<'a>(
     choice: &mut Choice<'a>,
     first: NextTarget<'a>,
     request: Box<Request<RequestBody>>,
-    note: &mut Note,
+    record: &mut ExchangeRecord,
 ) -> (&'a Endpoint, Result<TargetResponse, FailedAttempt>) {
     let (response_times, delay) = match hedge.after {
         After::Time(time) => (None, Some(time)),
@@ -84,7 +84,7 @@ pub(super) async fn race<'a>(
             biased;
             (at, attempted) = first_finished(&mut race.attempts) => {
                 let running = race.attempts.remove(at);
-                if let Some(finished) = race.judge(running, attempted, note) {
+                if let Some(finished) = race.judge(running, attempted, record) {
                     return finished;
                 }
             }
@@ -92,7 +92,7 @@ pub(super) async fn race<'a>(
                 hedges_left = match race.hedge() {
                     HedgeOutcome::Sent => {
                         forwarding.retries.set(forwarding.retries.get() + 1);
-                        note.add_hedge();
+                        record.add_hedge();
                         hedges_left - 1
                     }
                     HedgeOutcome::NotYet => hedges_left,
@@ -172,10 +172,10 @@ impl<'r, 'a> Race<'r, 'a> {
             .and_then(|saved_body| saved_body.duplicate(retry::without_body(&self.head)));
         let Some(request) = request else { return HedgeOutcome::Impossible };
         if !forwarding.spend_budget() {
-            forwarding.figures.hedges_refused.add(1);
+            forwarding.stats.hedges_refused.add(1);
             return HedgeOutcome::Impossible;
         }
-        forwarding.figures.hedges.add(1);
+        forwarding.stats.hedges.add(1);
         let target = self.choice.take(index).endpoint;
         self.attempts.push(RunningAttempt {
             target,
@@ -198,7 +198,7 @@ impl<'r, 'a> Race<'r, 'a> {
         &mut self,
         mut running: RunningAttempt<'r, 'a>,
         attempted: Result<TargetResponse, FailedAttempt>,
-        note: &mut Note,
+        record: &mut ExchangeRecord,
     ) -> Option<(&'a Endpoint, Result<TargetResponse, FailedAttempt>)> {
         // The response has a status that the upstream retries.
         let is_retryable = attempted.as_ref().is_ok_and(|answer| answer.request.is_some());
@@ -224,9 +224,9 @@ impl<'r, 'a> Race<'r, 'a> {
         }
         let won = running.is_hedge && attempted.is_ok() && is_final;
         if won {
-            self.forwarding.figures.hedges_won.add(1);
+            self.forwarding.stats.hedges_won.add(1);
         }
-        note.end_hedged_attempts(&running.target.label, running.began.elapsed(), won);
+        record.end_hedged_attempts(&running.target.label, running.began.elapsed(), won);
         Some((running.target, attempted))
     }
 }

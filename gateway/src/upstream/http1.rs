@@ -15,7 +15,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::message::h1::{
-    Fault, buffers,
+    ParseError, buffers,
     decoder::{Decoded, Decoder},
     encode::{self, Framing},
     io::{Io, WithFirstBytes},
@@ -121,7 +121,7 @@ pub(crate) enum ExchangeError {
     Closed,
     /// The response is invalid.
     #[error("the response is invalid: {0}")]
-    InvalidResponse(Fault),
+    InvalidResponse(ParseError),
     /// The request body is incomplete or invalid.
     #[error("the request body is incomplete: {0}")]
     RequestBody(BodyError),
@@ -291,13 +291,13 @@ impl Exchange {
         }
     }
 
-    fn count_interim(&mut self, bytes: usize, bytes_max: usize) -> Result<(), Fault> {
+    fn count_interim(&mut self, bytes: usize, bytes_max: usize) -> Result<(), ParseError> {
         self.interims += 1;
         self.interim_bytes += bytes;
         if self.interims > INTERIM_MAX {
-            return Err(Fault::HeadersTooMany);
+            return Err(ParseError::HeadersTooMany);
         }
-        if self.interim_bytes > bytes_max { Err(Fault::HeadTooLarge) } else { Ok(()) }
+        if self.interim_bytes > bytes_max { Err(ParseError::HeadTooLarge) } else { Ok(()) }
     }
 
     /// Reads available data into a buffer with room for `room` bytes.

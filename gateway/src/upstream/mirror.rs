@@ -11,11 +11,11 @@ use model::{
 use panics::Operation;
 use smallvec::SmallVec;
 
-use super::{Timeouts, admit, caller::Caller, figures, forward, retry};
+use super::{Timeouts, admit, caller::Caller, forward, retry, stats};
 use crate::{
     base::{random, task},
     client::{connection::Connection, connection_auth, replay::Replay, upload::RequestBody},
-    observe::access::Note,
+    observe::access::ExchangeRecord,
     upstream::{Client, compiled::CompiledUpstream},
 };
 
@@ -107,19 +107,19 @@ impl Copies {
                 Some(None) => None,
             };
             let Some((body, permit)) = body.zip(client.mirrors.acquire()) else {
-                figures(client, &upstream).mirrors_dropped.add(1);
+                stats(client, &upstream).mirrors_dropped.add(1);
                 continue;
             };
             let mut request = retry::without_body(&self.request);
             *request.body_mut() = body;
-            figures(client, &upstream).mirrors.add(1);
+            stats(client, &upstream).mirrors.add(1);
             let (client, connection) = (client.clone(), connection.clone());
             task::spawn(Operation::Background, async move {
                 let _counted = permit;
                 let Ok(_in_flight) = admit(&client, &upstream) else { return };
                 let times = Timeouts::new(&upstream, &RouteTimeout::default());
-                let (caller, mut note) = (Caller::gateway(&connection), Note::default());
-                let forwarding = Box::pin(forward(&client, &upstream, times, &caller, request, &mut note));
+                let (caller, mut record) = (Caller::gateway(&connection), ExchangeRecord::default());
+                let forwarding = Box::pin(forward(&client, &upstream, times, &caller, request, &mut record));
                 if let Ok(answer) = forwarding.await {
                     answer.discard();
                 }

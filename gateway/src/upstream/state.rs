@@ -16,8 +16,8 @@ use crate::{
         timer,
     },
     upstream::{
-        balance::Latency, budget::Budget, figures::ByWorker, health::check_history::NodeResult,
-        hedge::ResponseTimes,
+        balance::Latency, budget::Budget, health::check_history::NodeResult, hedge::ResponseTimes,
+        stats::ByWorker,
     },
 };
 
@@ -33,7 +33,7 @@ pub struct UpstreamState {
     /// Its recent response times. Recorded only if hedging needs it.
     pub(crate) response_times: OnceLock<Box<ResponseTimes>>,
     /// The counts for its metrics.
-    pub(crate) figures: ByWorker,
+    pub(crate) stats: ByWorker,
     /// Notified when the first target of the upstream is resolved.
     pub resolved: Notify,
 }

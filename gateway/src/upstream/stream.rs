@@ -14,8 +14,9 @@ use tokio::net::TcpStream;
 use super::{
     balance::{Affinity, Choice, Load},
     breaker::{self, ConnectionPermit},
-    connect, count_failed_attempt, count_target_failure, figures, health, proxy_header,
+    connect, count_failed_attempt, count_target_failure, health, proxy_header,
     retry::{self, FailureKind},
+    stats,
 };
 use crate::{
     client::connection::Connection,
@@ -25,7 +26,7 @@ use crate::{
 
 /// The upstream, the target and the attempts of a connection, for the access log.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionNote {
+pub(crate) struct ConnectionRecord {
     pub(crate) upstream: Option<Name>,
     /// The last target that was tried.
     pub(crate) target: Option<Box<str>>,
@@ -51,11 +52,11 @@ pub(crate) async fn open(
     upstream: Arc<CompiledUpstream>,
     connection: &Connection,
     socket: &TcpStream,
-    note: &mut ConnectionNote,
+    record: &mut ConnectionRecord,
 ) -> Result<TargetStream, FailureKind> {
-    let figures = figures(client, &upstream);
-    figures.requests.add(1);
-    note.upstream = Some(upstream.name.clone());
+    let stats = stats(client, &upstream);
+    stats.requests.add(1);
+    record.upstream = Some(upstream.name.clone());
     // A TCP connection can only be hashed by the client's address.
     let address = || connection.peer.ip();
     let affinity = upstream.affinity.as_ref().map(|rules| rules.read(&HeaderMap::new(), None, address));
@@ -63,12 +64,12 @@ pub(crate) async fn open(
     let mut retries = 0;
     loop {
         let target = choice.next().ok_or(FailureKind::Connect)?.endpoint;
-        figures.attempts.add(1);
-        note.attempts += 1;
-        note.target = Some(target.label.clone());
+        stats.attempts.add(1);
+        record.attempts += 1;
+        record.target = Some(target.label.clone());
         let began = Instant::now();
         let connected = attempt(client, &upstream, target).await;
-        note.took = Some(began.elapsed());
+        record.took = Some(began.elapsed());
         let why = match connected {
             Ok((stream, load, permit)) => {
                 health::record_success(&target.state, &upstream.spec.health.passive);
@@ -76,7 +77,7 @@ pub(crate) async fn open(
                 return Ok(TargetStream { stream, proxy_header, load, permit });
             }
             Err(FailureKind::Overflow) => {
-                figures.overflows.add(1);
+                stats.overflows.add(1);
                 return Err(FailureKind::Overflow);
             }
             Err(why) => why,
@@ -90,7 +91,7 @@ pub(crate) async fn open(
             return Err(why);
         }
         client.counts.retries.add(1);
-        figures.retried(why);
+        stats.retried(why);
         // Another target can be tried at once. The same target needs a backoff.
         if !choice.has_untried() {
             tokio::time::sleep(retry::backoff(&upstream.spec.retry.backoff, retries)).await;
@@ -140,6 +141,6 @@ async fn attempt(
 /// Returns the header of the PROXY protocol, if the upstream uses it.
 fn encode_proxy_header(upstream: &CompiledUpstream, connection: &Connection, socket: &TcpStream) -> Vec<u8> {
     let local = connection.local.or_else(|| socket.local_addr().ok());
-    let note = upstream.transport.proxy_protocol.zip(local);
-    note.map(|(version, local)| proxy_header::header(version, connection.peer, local)).unwrap_or_default()
+    let wanted = upstream.transport.proxy_protocol.zip(local);
+    wanted.map(|(version, local)| proxy_header::header(version, connection.peer, local)).unwrap_or_default()
 }

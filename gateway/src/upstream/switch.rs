@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     client::upload::RequestBody,
-    message::{error::Fault, reason::Reason, websocket},
+    message::{error::ErrorResponse, reason::Reason, websocket},
     upstream::attempt::Destination,
 };
 
@@ -35,7 +35,7 @@ pub(super) async fn open_websocket(
     {
         Some(Some(true)) => {}
         Some(Some(false)) => {
-            return Err(FailedAttempt::final_failure(Fault::NO_UPGRADE, FailureKind::Client));
+            return Err(FailedAttempt::final_failure(ErrorResponse::NO_UPGRADE, FailureKind::Client));
         }
         Some(None) => {
             return Err(FailedAttempt::resendable(Reason::TargetClosed, FailureKind::Reset, request, true));

@@ -10,7 +10,7 @@ use super::compiled::{CompileContext, CompiledUpstream};
 use crate::{
     base::violations::Violations,
     message::{
-        error::Fault,
+        error::ErrorResponse,
         oauth::{encode_parameters, form_encoded, parse_url},
         reason::Reason,
     },
@@ -109,11 +109,11 @@ pub(crate) fn check(
 ///
 /// # Errors
 /// If the provider has not issued one yet.
-pub(super) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<(), Fault> {
+pub(super) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<(), ErrorResponse> {
     let current = token.header.borrow().clone();
     let value = match current {
         Some(value) => value,
-        None => Box::pin(wait(token)).await.ok_or(Fault::unavailable(Reason::KeysUnavailable))?,
+        None => Box::pin(wait(token)).await.ok_or(ErrorResponse::unavailable(Reason::KeysUnavailable))?,
     };
     request.headers_mut().insert(header::AUTHORIZATION, value);
     Ok(())

@@ -24,7 +24,7 @@ fn cx() -> Context<'static> {
 fn next(wire: &Wire) -> Head {
     match wire.poll_next(&LIMITS(), &mut cx()) {
         Poll::Ready(NextRequest::Valid(head)) => head,
-        Poll::Ready(NextRequest::Invalid(fault)) => panic!("{fault}"),
+        Poll::Ready(NextRequest::Invalid(error)) => panic!("{error}"),
         Poll::Ready(NextRequest::End) => panic!("the client has closed its side"),
         Poll::Pending => panic!("no complete request has arrived"),
     }
@@ -82,7 +82,10 @@ async fn an_idle_connection_has_no_buffer() {
 async fn nothing_is_read_after_an_invalid_request() {
     let (wire, mut far) = wire();
     far.write_all(b"nonsense\r\n\r\nGET / HTTP/1.1\r\n\r\n").await.unwrap();
-    assert!(matches!(wire.poll_next(&LIMITS(), &mut cx()), Poll::Ready(NextRequest::Invalid(Fault::Syntax))));
+    assert!(matches!(
+        wire.poll_next(&LIMITS(), &mut cx()),
+        Poll::Ready(NextRequest::Invalid(ParseError::Syntax))
+    ));
     assert!(wire.is_sending(), "the beginning of the next request is unknown");
 }
 
@@ -201,8 +204,8 @@ async fn incomplete_and_badly_framed_bodies_are_errors() {
     assert!(matches!(body.collect().await, Err(BodyError::Short)));
     let (wire, mut far) = self::wire();
     far.write_all(b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nx\r\n").await.unwrap();
-    assert!(matches!(begin(&wire).collect().await, Err(BodyError::Framing(Fault::Chunk))));
-    assert_eq!(wire.watch.fault(), Some(Fault::Chunk));
+    assert!(matches!(begin(&wire).collect().await, Err(BodyError::Framing(ParseError::Chunk))));
+    assert_eq!(wire.watch.parse_error(), Some(ParseError::Chunk));
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 
 use super::{
-    Fault,
+    ParseError,
     chunk::{Chunks, Step},
     fields,
     lines::Lines,
@@ -99,7 +99,7 @@ impl Decoder {
     }
 
     /// Removes the next part of the body from `buf`.
-    pub(crate) fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, Fault> {
+    pub(crate) fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
         match self {
             Self::Length(0) => Ok(Decoded::End),
             Self::Length(_) | Self::Close if buf.is_empty() => Ok(Decoded::More),
@@ -118,7 +118,7 @@ fn take(buf: &mut BytesMut, left: &mut u64) -> Bytes {
 }
 
 impl Chunked {
-    fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, Fault> {
+    fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
         loop {
             match &mut self.part {
                 Part::End => return Ok(Decoded::End),
@@ -137,7 +137,7 @@ impl Chunked {
                         Some(Step::Line) => Part::Line,
                         Some(Step::Data(size)) => Part::Data(size),
                         Some(Step::Last) => Part::Trailers,
-                        None => return Err(Fault::Chunk),
+                        None => return Err(ParseError::Chunk),
                     };
                     buf.advance(1);
                 }
@@ -145,7 +145,7 @@ impl Chunked {
         }
     }
 
-    fn trailers(&mut self, buf: &mut BytesMut) -> Result<Decoded, Fault> {
+    fn trailers(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
         let end = self.trailers.scan(buf, self.trailer_bytes_max, TRAILERS_MAX)?;
         let Some(end) = end else { return Ok(Decoded::More) };
         self.part = Part::End;
@@ -171,7 +171,11 @@ mod tests {
 
     /// Returns the body, the number of trailers, and the data after the body. The data arrives in
     /// pieces of `step` bytes.
-    fn decode(mut decoder: Decoder, text: &[u8], step: usize) -> Result<(Vec<u8>, usize, Vec<u8>), Fault> {
+    fn decode(
+        mut decoder: Decoder,
+        text: &[u8],
+        step: usize,
+    ) -> Result<(Vec<u8>, usize, Vec<u8>), ParseError> {
         let (mut body, mut trailers, mut buf) = (Vec::new(), 0, BytesMut::new());
         let mut pieces = text.chunks(step.max(1));
         loop {

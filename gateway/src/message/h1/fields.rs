@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use memchr::memchr;
 
-use super::{Fault, lines::Lines};
+use super::{ParseError, lines::Lines};
 use crate::message::header_map::{self, AppendLine};
 
 /// The maximum number of digits of `Content-Length`. Real lengths have far fewer, and this many
@@ -35,7 +35,7 @@ pub(crate) fn read(
     lines: &Lines,
     skip: usize,
     more: usize,
-) -> Result<(HeaderMap, Framing), Fault> {
+) -> Result<(HeaderMap, Framing), ParseError> {
     let mut headers = header_map::with_capacity(lines.count().saturating_sub(skip) + more);
     let mut framing = Framing::default();
     for bounds in lines.bounds().skip(skip) {
@@ -44,13 +44,13 @@ pub(crate) fn read(
         headers.append_line(name, value);
     }
     if framing.chunked && framing.length.is_some() {
-        return Err(Fault::LengthAndEncoding);
+        return Err(ParseError::LengthAndEncoding);
     }
     Ok((headers, framing))
 }
 
 /// Parses trailers. They do not change the framing of the message.
-pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap, Fault> {
+pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap, ParseError> {
     let mut map = header_map::with_capacity(lines.count());
     for bounds in lines.bounds() {
         let (name, value) = line(trailers, bounds)?;
@@ -60,20 +60,20 @@ pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap
 }
 
 /// Parses the name and the value of a line.
-fn line(head: &Bytes, (begin, end): (usize, usize)) -> Result<(HeaderName, HeaderValue), Fault> {
+fn line(head: &Bytes, (begin, end): (usize, usize)) -> Result<(HeaderName, HeaderValue), ParseError> {
     let line = &head[begin..end];
     let colon = memchr(b':', line).ok_or_else(|| bad_name(line))?;
     let name = HeaderName::from_bytes(&line[..colon]).map_err(|_| bad_name(&line[..colon]))?;
     let (from, to) = trimmed(line, colon + 1);
-    let value =
-        HeaderValue::from_maybe_shared(head.slice(begin + from..begin + to)).map_err(|_| Fault::Syntax)?;
+    let value = HeaderValue::from_maybe_shared(head.slice(begin + from..begin + to))
+        .map_err(|_| ParseError::Syntax)?;
     Ok((name, value))
 }
 
 /// Returns the error for an invalid header name.
-fn bad_name(name: &[u8]) -> Fault {
+fn bad_name(name: &[u8]) -> ParseError {
     let space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
-    if space(name.first()) || space(name.last()) { Fault::WhiteSpace } else { Fault::Syntax }
+    if space(name.first()) || space(name.last()) { ParseError::WhiteSpace } else { ParseError::Syntax }
 }
 
 /// Returns the bounds of a value without the optional white space at both ends: spaces and tabs
@@ -90,17 +90,17 @@ fn trimmed(line: &[u8], mut from: usize) -> (usize, usize) {
 }
 
 /// Evaluates a header that controls the message itself.
-fn apply(name: &HeaderName, value: &HeaderValue, framing: &mut Framing) -> Result<(), Fault> {
+fn apply(name: &HeaderName, value: &HeaderValue, framing: &mut Framing) -> Result<(), ParseError> {
     match *name {
         header::CONTENT_LENGTH => {
-            let length = content_length(value.as_bytes()).ok_or(Fault::ContentLength)?;
+            let length = content_length(value.as_bytes()).ok_or(ParseError::ContentLength)?;
             if framing.length.replace(length).is_some() {
-                return Err(Fault::ContentLength);
+                return Err(ParseError::ContentLength);
             }
         }
         header::TRANSFER_ENCODING => {
             if framing.chunked || !value.as_bytes().eq_ignore_ascii_case(b"chunked") {
-                return Err(Fault::TransferEncoding);
+                return Err(ParseError::TransferEncoding);
             }
             framing.chunked = true;
         }
@@ -134,7 +134,7 @@ fn content_length(value: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn fields(text: &'static str) -> Result<(HeaderMap, Framing), Fault> {
+    fn fields(text: &'static str) -> Result<(HeaderMap, Framing), ParseError> {
         let mut lines = Lines::default();
         lines.scan(text.as_bytes(), usize::MAX, usize::MAX).unwrap().unwrap();
         read(&Bytes::from_static(text.as_bytes()), &lines, 0, 0)
@@ -154,33 +154,33 @@ mod tests {
         assert_eq!(length("content-length: 007 \r\n\r\n"), Ok(Some(7)));
         for bad in ["+1", "-1", "1,1", "1 1", "", "0x1", "1234567890123456789"] {
             let text = format!("content-length: {bad}\r\n\r\n").leak();
-            assert_eq!(length(text), Err(Fault::ContentLength), "{bad}");
+            assert_eq!(length(text), Err(ParseError::ContentLength), "{bad}");
         }
-        assert_eq!(length("content-length: 1\r\ncontent-length: 1\r\n\r\n"), Err(Fault::ContentLength));
+        assert_eq!(length("content-length: 1\r\ncontent-length: 1\r\n\r\n"), Err(ParseError::ContentLength));
         assert!(fields("transfer-encoding: Chunked\r\n\r\n").unwrap().1.chunked);
         for bad in
             ["gzip, chunked", "chunked, chunked", "chunked;q=1", "identity", "", "xchunked", "\"chunked\""]
         {
             let text = format!("transfer-encoding: {bad}\r\n\r\n").leak();
-            assert_eq!(fields(text).map(drop), Err(Fault::TransferEncoding), "{bad}");
+            assert_eq!(fields(text).map(drop), Err(ParseError::TransferEncoding), "{bad}");
         }
         let both = "content-length: 1\r\ntransfer-encoding: chunked\r\n\r\n";
-        assert_eq!(fields(both).map(drop), Err(Fault::LengthAndEncoding));
+        assert_eq!(fields(both).map(drop), Err(ParseError::LengthAndEncoding));
     }
 
     #[test]
     fn invalid_header_lines_are_rejected() {
-        for (bad, fault) in [
-            (" folded: 1\r\n\r\n", Fault::WhiteSpace),
-            ("a: 1\r\n\t2\r\n\r\n", Fault::WhiteSpace),
-            ("a : 1\r\n\r\n", Fault::WhiteSpace),
-            ("a\r\n\r\n", Fault::Syntax),
-            (": 1\r\n\r\n", Fault::Syntax),
-            ("a(: 1\r\n\r\n", Fault::Syntax),
-            ("a: \0\r\n\r\n", Fault::Syntax),
-            ("a: \x7f\r\n\r\n", Fault::Syntax),
+        for (bad, error) in [
+            (" folded: 1\r\n\r\n", ParseError::WhiteSpace),
+            ("a: 1\r\n\t2\r\n\r\n", ParseError::WhiteSpace),
+            ("a : 1\r\n\r\n", ParseError::WhiteSpace),
+            ("a\r\n\r\n", ParseError::Syntax),
+            (": 1\r\n\r\n", ParseError::Syntax),
+            ("a(: 1\r\n\r\n", ParseError::Syntax),
+            ("a: \0\r\n\r\n", ParseError::Syntax),
+            ("a: \x7f\r\n\r\n", ParseError::Syntax),
         ] {
-            assert_eq!(fields(bad).map(drop), Err(fault), "{bad:?}");
+            assert_eq!(fields(bad).map(drop), Err(error), "{bad:?}");
         }
     }
 

@@ -7,7 +7,7 @@
 use memchr::memchr2;
 use smallvec::SmallVec;
 
-use super::Fault;
+use super::ParseError;
 
 /// The lines found until now.
 #[derive(Debug, Default)]
@@ -31,17 +31,17 @@ impl Lines {
         head: &[u8],
         bytes_max: usize,
         lines_max: usize,
-    ) -> Result<Option<usize>, Fault> {
+    ) -> Result<Option<usize>, ParseError> {
         let head = &head[..head.len().min(bytes_max.saturating_add(1))];
         let end = self.find_end(head, lines_max)?;
-        if end.unwrap_or(head.len()) > bytes_max { Err(Fault::HeadTooLarge) } else { Ok(end) }
+        if end.unwrap_or(head.len()) > bytes_max { Err(ParseError::HeadTooLarge) } else { Ok(end) }
     }
 
-    fn find_end(&mut self, head: &[u8], lines_max: usize) -> Result<Option<usize>, Fault> {
+    fn find_end(&mut self, head: &[u8], lines_max: usize) -> Result<Option<usize>, ParseError> {
         while let Some(found) = head.get(self.at..).and_then(|rest| memchr2(b'\r', b'\n', rest)) {
             let cr = self.at + found;
             if head[cr] == b'\n' {
-                return Err(Fault::LineEnd);
+                return Err(ParseError::LineEnd);
             }
             match head.get(cr + 1) {
                 None => {
@@ -49,16 +49,16 @@ impl Lines {
                     return Ok(None);
                 }
                 Some(b'\n') => {}
-                Some(_) => return Err(Fault::LineEnd),
+                Some(_) => return Err(ParseError::LineEnd),
             }
             self.at = cr + 2;
             if cr == self.begin {
                 return Ok(Some(self.at));
             }
             if self.ends.len() >= lines_max {
-                return Err(Fault::HeadersTooMany);
+                return Err(ParseError::HeadersTooMany);
             }
-            self.ends.push(u32::try_from(cr).map_err(|_| Fault::HeadTooLarge)?);
+            self.ends.push(u32::try_from(cr).map_err(|_| ParseError::HeadTooLarge)?);
             self.begin = self.at;
         }
         self.at = head.len();
@@ -96,7 +96,7 @@ mod tests {
 
     type Parsed<'a> = Option<(usize, Vec<&'a [u8]>)>;
 
-    fn lines(text: &[u8]) -> Result<Parsed<'_>, Fault> {
+    fn lines(text: &[u8]) -> Result<Parsed<'_>, ParseError> {
         let mut lines = Lines::default();
         let end = lines.scan(text, 100, 10)?;
         Ok(end.map(|end| (end, lines.bounds().map(|(begin, end)| &text[begin..end]).collect())))
@@ -114,17 +114,17 @@ mod tests {
     #[test]
     fn other_line_ends_are_rejected() {
         for bad in [&b"a\n\r\n"[..], b"a\rb\r\n", b"a\r\r\n", b"\n", b"a\r\n\n"] {
-            assert_eq!(lines(bad), Err(Fault::LineEnd), "{bad:?}");
+            assert_eq!(lines(bad), Err(ParseError::LineEnd), "{bad:?}");
         }
     }
 
     #[test]
     fn the_first_of_several_faults_counts() {
         let scan = |text: &[u8]| Lines::default().scan(text, 12, 2);
-        assert_eq!(scan(b"a\r\nb\r\nc\r\nd\n"), Err(Fault::HeadersTooMany));
-        assert_eq!(scan(b"a\r\nb\r\nc\nd\r\ne\r\n"), Err(Fault::LineEnd));
-        assert_eq!(scan(b"a long first line\n"), Err(Fault::HeadTooLarge));
-        assert_eq!(scan(b"a long line\r\nb\r\nc\r\n"), Err(Fault::HeadTooLarge));
+        assert_eq!(scan(b"a\r\nb\r\nc\r\nd\n"), Err(ParseError::HeadersTooMany));
+        assert_eq!(scan(b"a\r\nb\r\nc\nd\r\ne\r\n"), Err(ParseError::LineEnd));
+        assert_eq!(scan(b"a long first line\n"), Err(ParseError::HeadTooLarge));
+        assert_eq!(scan(b"a long line\r\nb\r\nc\r\n"), Err(ParseError::HeadTooLarge));
     }
 
     proptest! {

@@ -6,7 +6,7 @@
 
 use memchr::{memchr, memchr2, memmem};
 
-use super::Fault;
+use super::ParseError;
 
 /// Returns the length of a head in which all header lines end with LF alone (RFC 9112, section 2.2),
 /// including its empty line. Returns `None` if it is incomplete.
@@ -14,12 +14,12 @@ use super::Fault;
 /// The status line may end with CR LF, because small servers write it themselves and then copy the output
 /// of a script. Any other mixture of line ends is refused, because an attacker may have added lines to a
 /// header value.
-pub(super) fn end(head: &[u8]) -> Result<Option<usize>, Fault> {
+pub(super) fn end(head: &[u8]) -> Result<Option<usize>, ParseError> {
     let status_end = memchr2(b'\r', b'\n', head).filter(|at| head[*at..].starts_with(b"\r\n"));
     let begin = status_end.map_or(0, |at| at + 1);
     let end = memmem::find(&head[begin..], b"\n\n").map(|at| begin + at + 2);
     let is_mixed = memchr(b'\r', &head[begin..end.unwrap_or(head.len())]).is_some();
-    if is_mixed { Err(Fault::LineEnd) } else { Ok(end) }
+    if is_mixed { Err(ParseError::LineEnd) } else { Ok(end) }
 }
 
 /// Returns a complete head in which each line ends with CR LF. Also joins lines that were continued (RFC
@@ -63,9 +63,9 @@ mod tests {
             ("a\n\nb\r\n", Ok(Some(3))),
             ("a\nb\n", Ok(None)),
             ("a\r\nb\n\nc", Ok(Some(6))),
-            ("a\r\nb\r\nc\n\n", Err(Fault::LineEnd)),
-            ("a\rb\n\n", Err(Fault::LineEnd)),
-            ("a\nb\r\n", Err(Fault::LineEnd)),
+            ("a\r\nb\r\nc\n\n", Err(ParseError::LineEnd)),
+            ("a\rb\n\n", Err(ParseError::LineEnd)),
+            ("a\nb\r\n", Err(ParseError::LineEnd)),
         ] {
             assert_eq!(end(head.as_bytes()), length, "{head:?}");
         }

@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{Method, Request, Uri, Version, request::Parts};
 use memchr::{memchr, memrchr};
 
-use super::{Fault, decoder::Decoder, fields, lines::Lines};
+use super::{ParseError, decoder::Decoder, fields, lines::Lines};
 use crate::base::limits::Limits;
 
 /// The maximum number of empty lines before a request line. Some buggy clients send them (RFC 9112,
@@ -38,11 +38,11 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Removes a head from `buf`, or returns `None` if it is incomplete.
-    pub(crate) fn read(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Head>, Fault> {
+    pub(crate) fn read(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Head>, ParseError> {
         while self.lines.count() == 0 && buf.starts_with(b"\r\n") {
             self.empty_lines += 1;
             if self.empty_lines > EMPTY_LINES_MAX {
-                return Err(Fault::HeadTooLarge);
+                return Err(ParseError::HeadTooLarge);
             }
             buf.advance(2);
             self.lines.clear();
@@ -51,7 +51,7 @@ impl Reader {
             return Ok(None);
         }
         let end = match self.lines.scan(buf, limits.head_bytes_max, limits.headers_max + 1) {
-            Err(Fault::HeadTooLarge) => return Err(self.too_large(buf, limits)),
+            Err(ParseError::HeadTooLarge) => return Err(self.too_large(buf, limits)),
             end => end?,
         };
         let Some(end) = end else { return Ok(None) };
@@ -62,49 +62,49 @@ impl Reader {
     }
 
     /// Returns the error for a head that exceeds the size limit.
-    fn too_large(&self, head: &[u8], limits: &Limits) -> Fault {
+    fn too_large(&self, head: &[u8], limits: &Limits) -> ParseError {
         let first = self.lines.bounds().next().map_or(limits.head_bytes_max + 1, |(_, end)| end);
         if first > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none() {
-            Fault::MethodTooLong
+            ParseError::MethodTooLong
         } else if first > limits.head_bytes_max {
-            Fault::TargetTooLong
+            ParseError::TargetTooLong
         } else {
-            Fault::HeadTooLarge
+            ParseError::HeadTooLarge
         }
     }
 }
 
-fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, Fault> {
-    let (_, end) = lines.bounds().next().ok_or(Fault::Syntax)?;
+fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseError> {
+    let (_, end) = lines.bounds().next().ok_or(ParseError::Syntax)?;
     let line = &head[..end];
     if !line.is_ascii() {
-        return Err(Fault::NotAscii);
+        return Err(ParseError::NotAscii);
     }
     // There is exactly one space before and after the target. The URI parser rejects spaces in the
     // target.
-    let (method_end, target_end) = memchr(b' ', line).zip(memrchr(b' ', line)).ok_or(Fault::Syntax)?;
+    let (method_end, target_end) = memchr(b' ', line).zip(memrchr(b' ', line)).ok_or(ParseError::Syntax)?;
     if target_end <= method_end + 1 {
-        return Err(Fault::Syntax);
+        return Err(ParseError::Syntax);
     }
     if method_end > METHOD_BYTES_MAX {
-        return Err(Fault::MethodTooLong);
+        return Err(ParseError::MethodTooLong);
     }
     let target = method_end + 1..target_end;
     if target.len() > limits.target_bytes_max {
-        return Err(Fault::TargetTooLong);
+        return Err(ParseError::TargetTooLong);
     }
     if memchr(b'#', &line[target.clone()]).is_some() {
-        return Err(Fault::Fragment);
+        return Err(ParseError::Fragment);
     }
     let version = version(&line[target_end + 1..])?;
-    let method = Method::from_bytes(&line[..method_end]).map_err(|_| Fault::Syntax)?;
+    let method = Method::from_bytes(&line[..method_end]).map_err(|_| ParseError::Syntax)?;
     let uri = match Uri::from_maybe_shared(head.slice(target.clone())) {
         Ok(uri) => uri,
-        Err(_) => encode_target(&line[target]).ok_or(Fault::Syntax)?,
+        Err(_) => encode_target(&line[target]).ok_or(ParseError::Syntax)?,
     };
     let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
     let decoder = match (framing.chunked, framing.length) {
-        (true, _) if version == Version::HTTP_10 => return Err(Fault::TransferEncoding),
+        (true, _) if version == Version::HTTP_10 => return Err(ParseError::TransferEncoding),
         (true, _) => Decoder::chunked(limits.head_bytes_max),
         (false, length) => Decoder::length(length.unwrap_or(0)),
     };
@@ -130,16 +130,16 @@ fn encode_target(target: &[u8]) -> Option<Uri> {
     Uri::from_maybe_shared(Bytes::from(encoded)).ok()
 }
 
-fn version(text: &[u8]) -> Result<Version, Fault> {
+fn version(text: &[u8]) -> Result<Version, ParseError> {
     match text {
         b"HTTP/1.1" => Ok(Version::HTTP_11),
         b"HTTP/1.0" => Ok(Version::HTTP_10),
         [b'H', b'T', b'T', b'P', b'/', major, b'.', minor]
             if major.is_ascii_digit() && minor.is_ascii_digit() =>
         {
-            Err(Fault::Version)
+            Err(ParseError::Version)
         }
-        _ => Err(Fault::Syntax),
+        _ => Err(ParseError::Syntax),
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &[u8]) -> Result<Option<Head>, Fault> {
+    fn read(text: &[u8]) -> Result<Option<Head>, ParseError> {
         let limits =
             Limits { head_bytes_max: 8192, target_bytes_max: 64, headers_max: 4, ..Limits::default() };
         Reader::default().read(&mut BytesMut::from(text), &limits)
@@ -190,25 +190,25 @@ mod tests {
 
     #[test]
     fn invalid_request_lines_are_rejected() {
-        for (bad, fault) in [
-            ("GET /\r\n\r\n", Fault::Syntax),
-            ("GET  / HTTP/1.1\r\n\r\n", Fault::Syntax),
-            ("GET / /b HTTP/1.1\r\n\r\n", Fault::Syntax),
-            ("GET / HTTP/1.1 \r\n\r\n", Fault::Syntax),
-            (" GET / HTTP/1.1\r\n\r\n", Fault::Syntax),
-            ("GET\t/ HTTP/1.1\r\n\r\n", Fault::Syntax),
-            ("GET / http/1.1\r\n\r\n", Fault::Syntax),
-            ("GET / HTTP/1.10\r\n\r\n", Fault::Syntax),
-            ("G(T / HTTP/1.1\r\n\r\n", Fault::Syntax),
-            ("GET / HTTP/2.0\r\n\r\n", Fault::Version),
-            ("GET / HTTP/1.2\r\n\r\n", Fault::Version),
-            ("GET /\u{e9} HTTP/1.1\r\n\r\n", Fault::NotAscii),
-            ("PRI * HTTP/2.0\r\n\r\n", Fault::Version),
-            ("GET /a#b HTTP/1.1\r\n\r\n", Fault::Fragment),
-            ("GET / HTTP/1.1\n\r\n", Fault::LineEnd),
-            ("POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", Fault::TransferEncoding),
+        for (bad, error) in [
+            ("GET /\r\n\r\n", ParseError::Syntax),
+            ("GET  / HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET / /b HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET / HTTP/1.1 \r\n\r\n", ParseError::Syntax),
+            (" GET / HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET\t/ HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET / http/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET / HTTP/1.10\r\n\r\n", ParseError::Syntax),
+            ("G(T / HTTP/1.1\r\n\r\n", ParseError::Syntax),
+            ("GET / HTTP/2.0\r\n\r\n", ParseError::Version),
+            ("GET / HTTP/1.2\r\n\r\n", ParseError::Version),
+            ("GET /\u{e9} HTTP/1.1\r\n\r\n", ParseError::NotAscii),
+            ("PRI * HTTP/2.0\r\n\r\n", ParseError::Version),
+            ("GET /a#b HTTP/1.1\r\n\r\n", ParseError::Fragment),
+            ("GET / HTTP/1.1\n\r\n", ParseError::LineEnd),
+            ("POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", ParseError::TransferEncoding),
         ] {
-            assert_eq!(read(bad.as_bytes()).map(drop), Err(fault), "{bad:?}");
+            assert_eq!(read(bad.as_bytes()).map(drop), Err(error), "{bad:?}");
         }
     }
 
@@ -216,27 +216,27 @@ mod tests {
     fn each_exceeded_limit_has_its_own_error() {
         let long = |target: usize| format!("GET /{} HTTP/1.1\r\n\r\n", "a".repeat(target));
         assert!(read(long(63).as_bytes()).is_ok());
-        assert_eq!(read(long(64).as_bytes()).map(drop), Err(Fault::TargetTooLong));
-        assert_eq!(read(&[b'a'; 8193]).map(drop), Err(Fault::MethodTooLong));
+        assert_eq!(read(long(64).as_bytes()).map(drop), Err(ParseError::TargetTooLong));
+        assert_eq!(read(&[b'a'; 8193]).map(drop), Err(ParseError::MethodTooLong));
         assert_eq!(
             read(format!("GET /{}", "a".repeat(8192)).as_bytes()).map(drop),
-            Err(Fault::TargetTooLong)
+            Err(ParseError::TargetTooLong)
         );
         // The error does not depend on how much of the head has arrived.
-        assert_eq!(read(long(8192).as_bytes()).map(drop), Err(Fault::TargetTooLong));
+        assert_eq!(read(long(8192).as_bytes()).map(drop), Err(ParseError::TargetTooLong));
         let method = format!("{} / HTTP/1.1\r\nHost: a\r\n\r\n", "A".repeat(8192));
-        assert_eq!(read(method.as_bytes()).map(drop), Err(Fault::MethodTooLong));
+        assert_eq!(read(method.as_bytes()).map(drop), Err(ParseError::MethodTooLong));
         let lines = |count| format!("GET / HTTP/1.1\r\n{}\r\n", "a: 1\r\n".repeat(count));
         assert!(read(lines(4).as_bytes()).is_ok());
-        assert_eq!(read(lines(5).as_bytes()).map(drop), Err(Fault::HeadersTooMany));
+        assert_eq!(read(lines(5).as_bytes()).map(drop), Err(ParseError::HeadersTooMany));
         let large = format!("GET / HTTP/1.1\r\na: {}", "b".repeat(8192));
-        assert_eq!(read(large.as_bytes()).map(drop), Err(Fault::HeadTooLarge));
+        assert_eq!(read(large.as_bytes()).map(drop), Err(ParseError::HeadTooLarge));
     }
 
     #[test]
     fn a_few_empty_lines_before_a_request_are_ignored() {
         assert!(read(b"\r\n\r\nGET / HTTP/1.1\r\n\r\n").unwrap().is_some());
-        assert_eq!(read(&b"\r\n".repeat(5)).map(drop), Err(Fault::HeadTooLarge));
+        assert_eq!(read(&b"\r\n".repeat(5)).map(drop), Err(ParseError::HeadTooLarge));
     }
 
     proptest! {

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use http::{Method, Response, StatusCode, Version, response::Parts};
 
-use super::{Fault, decoder::Decoder, fields, lines::Lines, repair};
+use super::{ParseError, decoder::Decoder, fields, lines::Lines, repair};
 
 /// The maximum number of header lines of a response.
 pub(crate) const HEADERS_MAX: usize = 200;
@@ -34,23 +34,23 @@ pub(crate) fn read(
     buf: &mut BytesMut,
     method: &Method,
     bytes_max: usize,
-) -> Result<Option<Head>, Fault> {
+) -> Result<Option<Head>, ParseError> {
     if buf.first().is_some_and(|first| *first != b'H') {
         other_protocol(buf)?;
     }
     let (end, is_valid) = match lines.scan(buf, bytes_max, HEADERS_MAX + 1) {
-        Err(Fault::LineEnd) => (repair::end(&buf[..buf.len().min(bytes_max.saturating_add(1))])?, false),
+        Err(ParseError::LineEnd) => (repair::end(&buf[..buf.len().min(bytes_max.saturating_add(1))])?, false),
         end => (end?, true),
     };
     if end.unwrap_or(buf.len()) > bytes_max {
-        return Err(Fault::HeadTooLarge);
+        return Err(ParseError::HeadTooLarge);
     }
     let Some(end) = end else { return Ok(None) };
     let head = buf.split_to(end).freeze();
-    let parsed = if is_valid { parse(&head, lines, method, bytes_max) } else { Err(Fault::LineEnd) };
+    let parsed = if is_valid { parse(&head, lines, method, bytes_max) } else { Err(ParseError::LineEnd) };
     lines.clear();
     match parsed {
-        Err(Fault::LineEnd | Fault::WhiteSpace | Fault::ContentLength) => {
+        Err(ParseError::LineEnd | ParseError::WhiteSpace | ParseError::ContentLength) => {
             let head = Bytes::from(repair::repair(&head));
             let mut lines = Lines::default();
             // The repair may have added a CR to each line.
@@ -67,19 +67,19 @@ pub(crate) fn read(
 /// Recognises targets that speak another protocol than HTTP/1: an HTTP/2 server begins with a
 /// SETTINGS or GOAWAY frame (RFC 9113, section 4.1), and a TLS server responds with an alert (RFC
 /// 8446, section 5.1).
-fn other_protocol(bytes: &[u8]) -> Result<(), Fault> {
+fn other_protocol(bytes: &[u8]) -> Result<(), ParseError> {
     const ALERT: u8 = 21;
     const SETTINGS: u8 = 4;
     const GOAWAY: u8 = 7;
     match *bytes {
-        [ALERT, 3, ..] => Err(Fault::Tls),
-        [0, 0, _, SETTINGS | GOAWAY, ..] => Err(Fault::Http2),
+        [ALERT, 3, ..] => Err(ParseError::Tls),
+        [0, 0, _, SETTINGS | GOAWAY, ..] => Err(ParseError::Http2),
         _ => Ok(()),
     }
 }
 
-fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Result<Head, Fault> {
-    let (_, end) = lines.bounds().next().ok_or(Fault::Syntax)?;
+fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Result<Head, ParseError> {
+    let (_, end) = lines.bounds().next().ok_or(ParseError::Syntax)?;
     let (version, status) = status_line(&head[..end])?;
     let (headers, framing) = fields::read(head, lines, 1, ADDED_LINES)?;
     // These responses have no body (RFC 9112, section 6.3).
@@ -87,7 +87,7 @@ fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Resu
         || status.is_informational()
         || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
     let decoder = match (framing.chunked, framing.length) {
-        (true, _) if version == Version::HTTP_10 => return Err(Fault::TransferEncoding),
+        (true, _) if version == Version::HTTP_10 => return Err(ParseError::TransferEncoding),
         // The other protocol follows.
         _ if status == StatusCode::SWITCHING_PROTOCOLS => Decoder::Close,
         _ if has_no_body => Decoder::length(0),
@@ -110,19 +110,19 @@ fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Resu
 
 /// Parses version and status. The reason phrase is ignored (RFC 9112, section 4). It may be
 /// missing, together with the space before it.
-fn status_line(line: &[u8]) -> Result<(Version, StatusCode), Fault> {
-    let (version, rest) = line.split_at_checked(9).ok_or(Fault::Syntax)?;
+fn status_line(line: &[u8]) -> Result<(Version, StatusCode), ParseError> {
+    let (version, rest) = line.split_at_checked(9).ok_or(ParseError::Syntax)?;
     let version = match version {
         b"HTTP/1.1 " => Version::HTTP_11,
         b"HTTP/1.0 " => Version::HTTP_10,
-        _ => return Err(Fault::Version),
+        _ => return Err(ParseError::Version),
     };
-    let (status, reason) = rest.split_at_checked(3).ok_or(Fault::Syntax)?;
+    let (status, reason) = rest.split_at_checked(3).ok_or(ParseError::Syntax)?;
     let is_valid = |byte: &u8| matches!(byte, b'\t' | b' '..=b'~' | 0x80..);
     if !matches!(reason.first(), None | Some(b' ')) || !reason.iter().all(is_valid) {
-        return Err(Fault::Syntax);
+        return Err(ParseError::Syntax);
     }
-    let status = StatusCode::from_bytes(status).map_err(|_| Fault::Syntax)?;
+    let status = StatusCode::from_bytes(status).map_err(|_| ParseError::Syntax)?;
     Ok((version, status))
 }
 
@@ -130,7 +130,7 @@ fn status_line(line: &[u8]) -> Result<(Version, StatusCode), Fault> {
 mod tests {
     use super::*;
 
-    fn read_to(method: Method, text: &str) -> Result<Option<Head>, Fault> {
+    fn read_to(method: Method, text: &str) -> Result<Option<Head>, ParseError> {
         read(&mut Lines::default(), &mut BytesMut::from(text), &method, 8192)
     }
 
@@ -141,8 +141,8 @@ mod tests {
     #[test]
     fn targets_that_speak_another_protocol_are_recognised() {
         let read = |bytes: &[u8]| read(&mut Lines::default(), &mut BytesMut::from(bytes), &Method::GET, 8192);
-        assert_eq!(read(b"\0\0\x12\x04\0\0\0\0\0").unwrap_err(), Fault::Http2);
-        assert_eq!(read(b"\x15\x03\x01\0\x02\x02\x46").unwrap_err(), Fault::Tls);
+        assert_eq!(read(b"\0\0\x12\x04\0\0\0\0\0").unwrap_err(), ParseError::Http2);
+        assert_eq!(read(b"\x15\x03\x01\0\x02\x02\x46").unwrap_err(), ParseError::Tls);
         assert!(read(b"\0\0").unwrap().is_none());
     }
 
@@ -154,9 +154,9 @@ mod tests {
                 read(&mut Lines::default(), &mut BytesMut::from(&*text), &Method::GET, 1 << 20)
             };
             assert_eq!(read("a: 1", HEADERS_MAX).unwrap().unwrap().parts.headers.len(), HEADERS_MAX);
-            assert_eq!(read("a: 1", HEADERS_MAX + 1).unwrap_err(), Fault::HeadersTooMany);
+            assert_eq!(read("a: 1", HEADERS_MAX + 1).unwrap_err(), ParseError::HeadersTooMany);
             // A `HeaderMap` with room for 30,000 headers would panic.
-            assert_eq!(read("a", 30_000).unwrap_err(), Fault::HeadersTooMany);
+            assert_eq!(read("a", 30_000).unwrap_err(), ParseError::HeadersTooMany);
         }
     }
 

@@ -169,17 +169,17 @@ impl Entry {
     }
 }
 
-/// The entry of a request, or nothing if no log, sink or tap wants the request.
+/// Collects the [`Entry`] of a request. It is empty if no log, sink or tap wants the request.
 #[derive(Debug, Default)]
-pub(crate) struct Note(pub(super) Option<Box<Entry>>);
+pub(crate) struct ExchangeRecord(pub(super) Option<Box<Entry>>);
 
-impl From<Box<Entry>> for Note {
+impl From<Box<Entry>> for ExchangeRecord {
     fn from(entry: Box<Entry>) -> Self {
         Self(Some(entry))
     }
 }
 
-impl Note {
+impl ExchangeRecord {
     /// True if nobody wants to know about the request.
     pub(crate) fn is_off(&self) -> bool {
         self.0.is_none()

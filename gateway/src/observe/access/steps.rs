@@ -8,7 +8,7 @@ use model::Name;
 use serde::Serialize;
 use traffic::otlp::SpanId;
 
-use super::{Entry, Note};
+use super::{Entry, ExchangeRecord};
 
 /// The maximum number of requests of a step that have spans of their own.
 const SPANS_MAX: usize = 20;
@@ -69,7 +69,7 @@ pub(super) struct RequestEnd {
     pub(super) retries: u32,
 }
 
-impl Note {
+impl ExchangeRecord {
     /// Records the steps of a composition.
     pub(crate) fn steps(&mut self, steps: Vec<StepLine>) {
         if let Some(entry) = &mut self.0 {

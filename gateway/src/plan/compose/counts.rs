@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     observe::metrics::{Count, responses::BOUNDS_US},
-    upstream::figures::ByWorker,
+    upstream::stats::ByWorker,
 };
 
 /// The counts of a composition.

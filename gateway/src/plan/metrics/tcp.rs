@@ -50,15 +50,15 @@ impl Collector for TcpRouteMetrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let plan = self.plan.load();
-        let used = plan.tcp.all().filter(|route| route.state.figures.is_used()).take(ROUTES_MAX);
+        let used = plan.tcp.all().filter(|route| route.state.stats.is_used()).take(ROUTES_MAX);
         let (mut open, mut connections, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
         for route in used {
-            let sum = |read: fn(&TcpRouteCounts) -> u64| route.state.figures.sum(read);
+            let sum = |read: fn(&TcpRouteCounts) -> u64| route.state.stats.sum(read);
             let name = ("tcp_route", route.name.as_str());
-            open.push(gauge(&[name], sum(|figures| figures.open.get()) as f64));
-            connections.push(counter(&[name], sum(|figures| figures.connections.get())));
-            bytes.push(counter(&[name, ("direction", "in")], sum(|figures| figures.bytes_in.get())));
-            bytes.push(counter(&[name, ("direction", "out")], sum(|figures| figures.bytes_out.get())));
+            open.push(gauge(&[name], sum(|stats| stats.open.get()) as f64));
+            connections.push(counter(&[name], sum(|stats| stats.connections.get())));
+            bytes.push(counter(&[name, ("direction", "in")], sum(|stats| stats.bytes_in.get())));
+            bytes.push(counter(&[name, ("direction", "out")], sum(|stats| stats.bytes_out.get())));
         }
         vec![
             family(ROUTE_OPEN, MetricType::GAUGE, open),

@@ -20,8 +20,8 @@ use crate::{
     plan::Plan,
     upstream::{
         compiled::CompiledUpstream,
-        figures::{Figures, REASONS},
         health,
+        stats::{REASONS, UpstreamStats},
     },
 };
 
@@ -41,7 +41,7 @@ const RESPONSES: Families = Families {
     ),
 };
 
-type Read = fn(&Figures) -> u64;
+type Read = fn(&UpstreamStats) -> u64;
 
 const COUNTERS: [(&str, &str, Read); 13] = [
     ("phalanx_upstream_requests_total", "Requests to forward.", |f| f.requests.get()),
@@ -117,7 +117,7 @@ impl UpstreamMetrics {
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
 fn used(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
     let all = plan.config().upstreams.keys().filter_map(|name| plan.upstream(name));
-    let is_used = |one: &&CompiledUpstream| one.state.figures.is_used() || one.spec.health.active.is_some();
+    let is_used = |one: &&CompiledUpstream| one.state.stats.is_used() || one.spec.health.active.is_some();
     let mut used = all.map(|upstream| &**upstream).filter(is_used);
     let mut named: Vec<_> =
         used.by_ref().take(UPSTREAMS_MAX).map(|upstream| (upstream.name.as_str(), vec![upstream])).collect();
@@ -128,8 +128,8 @@ fn used(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
     named
 }
 
-fn sum(upstreams: &[&CompiledUpstream], read: impl Fn(&Figures) -> u64) -> u64 {
-    upstreams.iter().fold(0, |sum, upstream| sum.wrapping_add(upstream.state.figures.sum(&read)))
+fn sum(upstreams: &[&CompiledUpstream], read: impl Fn(&UpstreamStats) -> u64) -> u64 {
+    upstreams.iter().fold(0, |sum, upstream| sum.wrapping_add(upstream.state.stats.sum(&read)))
 }
 
 /// Returns how many targets this node checks, and how many only other nodes check.
@@ -174,7 +174,7 @@ impl Collector for UpstreamMetrics {
         families.push(family(TARGETS, MetricType::GAUGE, targets.collect()));
         let responses = used.iter().map(|(name, of)| {
             let mut sum = Responses::default();
-            of.iter().for_each(|upstream| upstream.state.figures.each(|figures| sum.add(&figures.responses)));
+            of.iter().for_each(|upstream| upstream.state.stats.each(|stats| sum.add(&stats.responses)));
             (*name, sum)
         });
         families.extend(RESPONSES.collect(&responses.collect::<Vec<_>>()));

@@ -44,7 +44,7 @@ pub(super) struct Fetches {
 
 /// The role of a request when several requests need the same response.
 #[derive(Debug)]
-pub(super) enum Place {
+pub(super) enum FetchRole {
     /// This request fetches the response.
     First(Fetch),
     /// Another request fetches it, and this request can wait for the result.
@@ -76,14 +76,14 @@ impl Fetches {
     }
 
     /// Begins a fetch, or joins one.
-    pub(super) fn place(self: &Arc<Self>, key: &[u8]) -> Place {
+    pub(super) fn join(self: &Arc<Self>, key: &[u8]) -> FetchRole {
         let mut shard = self.shard(key);
         if let Some(fetch) = shard.get(key) {
-            return Place::Later(fetch.clone());
+            return FetchRole::Later(fetch.clone());
         }
         let (progress, receiver) = watch::channel(Progress::Waiting);
         shard.insert(key.into(), receiver);
-        Place::First(Fetch { fetches: self.clone(), key: key.into(), progress })
+        FetchRole::First(Fetch { fetches: self.clone(), key: key.into(), progress })
     }
 
     /// Returns a fetch that another request has begun.

@@ -77,7 +77,7 @@ pub(super) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Op
     write(exchange.query.as_deref().unwrap_or_default().as_bytes(), &mut key);
     write_headers(headers, is_addressed, &mut key);
     write_forwarded(headers, &mut key);
-    for name in exchange.rest.chosen_headers() {
+    for name in exchange.remaining.chosen_headers() {
         write_headers(headers, |sent| is_same_for_some(sent, name), &mut key);
     }
     for owner in owners {

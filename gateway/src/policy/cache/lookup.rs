@@ -15,7 +15,7 @@ use panics::Operation;
 use super::{
     Cache, CacheOutcome,
     entry::{Entry, Page},
-    fetch::{Fetch, Place},
+    fetch::{Fetch, FetchRole},
     hook::StoreResponse,
     purges::Purged,
     repeat::Repeat,
@@ -27,7 +27,7 @@ use crate::{
     policy::{
         caller::Caller,
         exchange::{Exchange, Verdict},
-        rest::BackgroundRequest,
+        remaining_chain::BackgroundRequest,
     },
 };
 
@@ -90,13 +90,13 @@ impl Cache {
             let key = request.fetch_key(page.as_deref(), exchange.headers);
             let fetches = &self.node.fetches;
             let place = match can_be_shared(exchange, stale.as_deref()) {
-                true => Some(fetches.place(&key)),
-                false => fetches.find(&key).map(Place::Later),
+                true => Some(fetches.join(&key)),
+                false => fetches.find(&key).map(FetchRole::Later),
             };
             match place {
                 // The response may have arrived since the look into the store.
-                Some(Place::First(first)) => fetch = Some(first),
-                Some(Place::Later(other)) if request.may_wait(now_ms) => {
+                Some(FetchRole::First(first)) => fetch = Some(first),
+                Some(FetchRole::Later(other)) if request.may_wait(now_ms) => {
                     return Ok(self.wait(&self.node, request, other, now_ms));
                 }
                 _ => break (page, stale, why),
@@ -205,7 +205,7 @@ impl Cache {
     /// if the node has too many such requests.
     fn refresh(self: &Arc<Self>, exchange: &Exchange<'_>, request: &Request, entry: &Arc<Entry>) -> bool {
         let key = [&request.key[..], &entry.selected_by].concat();
-        let Place::First(fetch) = self.node.fetches.place(&key) else { return true };
+        let FetchRole::First(fetch) = self.node.fetches.join(&key) else { return true };
         let Some(permit) = self.node.fetches.start_refresh() else { return false };
         let mut headers = exchange.headers.clone();
         update::add_validators(&mut headers, &entry.headers);
@@ -227,7 +227,7 @@ impl Cache {
             repeated: None,
             is_in_background: true,
         };
-        let running = exchange.rest.run(BackgroundRequest {
+        let running = exchange.remaining.run(BackgroundRequest {
             after: self.name.clone(),
             headers,
             query: exchange.query.as_deref().map(str::to_owned),
@@ -288,7 +288,7 @@ impl Cache {
         let mut headers = exchange.headers.clone();
         update::remove_conditions(&mut headers);
         Repeat::prepare(
-            exchange.rest,
+            exchange.remaining,
             self.name.clone(),
             headers,
             exchange.query.as_deref().map(str::to_owned),

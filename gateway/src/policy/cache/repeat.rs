@@ -13,7 +13,7 @@ use crate::{
     policy::{
         caller::Caller,
         hooks::{ResponseFacts, ResponseHook},
-        rest::{BackgroundRequest, Rest},
+        remaining_chain::{BackgroundRequest, RemainingChain},
     },
 };
 
@@ -45,7 +45,7 @@ impl fmt::Debug for Repeated {
 impl Repeat {
     /// Prepares a request that begins after this policy.
     pub(super) fn prepare(
-        rest: &dyn Rest,
+        remaining: &dyn RemainingChain,
         after: Name,
         headers: HeaderMap,
         query: Option<String>,
@@ -53,7 +53,7 @@ impl Repeat {
     ) -> Self {
         let response = Rc::default();
         let hook = Box::new(TakeResponse(Rc::clone(&response)));
-        Self { request: rest.run(BackgroundRequest { after, headers, query, caller, hook }), response }
+        Self { request: remaining.run(BackgroundRequest { after, headers, query, caller, hook }), response }
     }
 
     /// Sends the request. Returns `None` if there is no response.

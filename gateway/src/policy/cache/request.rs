@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     message::{headers, reading},
-    policy::{exchange::Exchange, login, rest::Effect},
+    policy::{exchange::Exchange, login, remaining_chain::Effect},
 };
 
 /// A request that the cache handles.
@@ -39,7 +39,7 @@ impl Cache {
     /// Returns how this policy and the rest of the route change messages. The settings of the policy count
     /// too: after someone has removed `public`, the pages that it has allowed must not be used.
     pub(super) fn effect(&self, exchange: &Exchange<'_>) -> Effect {
-        exchange.rest.effect(&self.name).and(Effect { version: self.version, is_personal: false })
+        exchange.remaining.effect(&self.name).and(Effect { version: self.version, is_personal: false })
     }
 
     /// Prepares a request for the cache.
@@ -61,7 +61,7 @@ impl Cache {
         {
             return Err(Unstorable::Request);
         }
-        if exchange.rest.has_sessions() {
+        if exchange.remaining.has_sessions() {
             // The policy `login` has read them, and the target does not get them.
             login::cookies::hide(exchange.headers);
         }
@@ -97,7 +97,7 @@ impl Cache {
     /// True if the request says who sends it, and its response could be stored for others.
     fn needs_consent(&self, exchange: &Exchange<'_>) -> bool {
         let has = |name| exchange.headers.contains_key(name);
-        if exchange.rest.has_login() || has(header::COOKIE) {
+        if exchange.remaining.has_login() || has(header::COOKIE) {
             return true;
         }
         let is_own_copy = self.settings.owners.iter().any(key::Owner::is_caller);

@@ -52,7 +52,9 @@ impl Transcode {
             arrival: exchange.arrival,
         };
         match self.addresses.get(exchange.path) {
-            Some(addresses) if addresses.iter().all(|address| exchange.rest.owns(address, &head)) => Ok(()),
+            Some(addresses) if addresses.iter().all(|address| exchange.remaining.owns(address, &head)) => {
+                Ok(())
+            }
             Some(_) => denied(
                 "The JSON path of this method belongs to another route, so it accepts no gRPC calls here.",
             ),

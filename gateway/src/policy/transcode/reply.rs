@@ -24,7 +24,7 @@ use crate::{
     message::{
         body::{BodyError, BodyStream, ResponseBody},
         buffered::Missing,
-        error::Fault,
+        error::ErrorResponse,
         grpc::{GRPC_MESSAGE, GRPC_STATUS, decode_message},
         reason::Reason,
         refusal::Form,
@@ -56,7 +56,7 @@ pub(super) struct ToJson {
     reply: Option<Reply>,
     /// The converted response, unless it is a stream.
     json: Vec<u8>,
-    fault: Option<Fault>,
+    error: Option<ErrorResponse>,
 }
 
 impl ToJson {
@@ -68,7 +68,7 @@ impl ToJson {
             is_stream: call.streams_reply(),
             reply: Some(reply),
             json: Vec::new(),
-            fault: None,
+            error: None,
         }
     }
 
@@ -79,11 +79,11 @@ impl ToJson {
     }
 
     /// Returns the messages of a response that is complete, or `None` for a stream.
-    fn messages(&self, response: &Response<ResponseBody>) -> Result<Option<Bytes>, Fault> {
+    fn messages(&self, response: &Response<ResponseBody>) -> Result<Option<Bytes>, ErrorResponse> {
         let body = response.body();
         let mut statuses = [Some(response.headers()), body.trailers()].into_iter().flatten();
-        if let Some(fault) = statuses.find_map(|headers| error(&self.schema, headers)) {
-            return Err(fault);
+        if let Some(error) = statuses.find_map(|headers| grpc_error(&self.schema, headers)) {
+            return Err(error);
         }
         match body.content() {
             _ if self.is_stream => Ok(None),
@@ -101,20 +101,20 @@ impl ToJson {
                 json.extend_from_slice(end);
                 (self.reply, self.json) = (Some(reply), json);
             }
-            Err(InvalidReply::Exceeded(Exceeded::Meter)) => self.fault = Some(no_memory()),
-            Err(problem) => self.fault = Some(self.unreadable(&problem)),
+            Err(InvalidReply::Exceeded(Exceeded::Meter)) => self.error = Some(no_memory()),
+            Err(problem) => self.error = Some(self.unreadable(&problem)),
         }
     }
 
-    fn unreadable(&self, reason: &dyn Display) -> Fault {
+    fn unreadable(&self, reason: &dyn Display) -> ErrorResponse {
         tracing::debug!(policy = %self.policy, %reason, "the response of a gRPC service can't be converted");
-        Fault::from_target(Reason::InvalidResponse)
+        ErrorResponse::from_target(Reason::InvalidResponse)
     }
 }
 
-fn no_memory() -> Fault {
+fn no_memory() -> ErrorResponse {
     let text = "The gateway has no memory left to convert the response. Try again later.";
-    Fault::refusal(Code::Unavailable, Reason::Overloaded, text, None)
+    ErrorResponse::refusal(Code::Unavailable, Reason::Overloaded, text, None)
 }
 
 /// Converts the next messages on this thread. Returns `None` if that takes too long.
@@ -136,7 +136,7 @@ fn convert_on_helper(mut reply: Reply, part: Bytes, limits: Limits) -> Convertin
 }
 
 /// The error in the headers or trailers of a gRPC response, if they have one.
-fn error(schema: &Schema, headers: &HeaderMap) -> Option<Fault> {
+fn grpc_error(schema: &Schema, headers: &HeaderMap) -> Option<ErrorResponse> {
     let code = headers.get(GRPC_STATUS)?.to_str().ok()?.parse().unwrap_or(u32::MAX);
     if code == 0 {
         return None;
@@ -162,7 +162,7 @@ fn error(schema: &Schema, headers: &HeaderMap) -> Option<Fault> {
         400..500 => Code::Invalid,
         _ => Code::Unavailable,
     };
-    Some(Fault::refusal(code, Reason::GrpcError, status.message, Some(Box::new(form))))
+    Some(ErrorResponse::refusal(code, Reason::GrpcError, status.message, Some(Box::new(form))))
 }
 
 fn is_grpc(response: &Response<ResponseBody>) -> bool {
@@ -188,7 +188,7 @@ impl ResponseHook for ToJson {
             return None;
         }
         self.is_stream = self.streams(response);
-        let messages = self.messages(response).map_err(|fault| self.fault = Some(fault)).ok()??;
+        let messages = self.messages(response).map_err(|error| self.error = Some(error)).ok()??;
         let (mut reply, mut messages) = (self.reply.take()?, messages);
         let limits = Limits::for_response(self.bytes_max, facts.memory);
         if messages.len() <= helper::DOCUMENT_BYTES_MAX {
@@ -201,13 +201,13 @@ impl ResponseHook for ToJson {
         Some(Box::pin(async move {
             match convert_on_helper(reply, messages, limits).await {
                 Some((reply, json)) => self.keep(reply, json),
-                None => self.fault = Some(self.unreadable(&"the worker stops")),
+                None => self.error = Some(self.unreadable(&"the worker stops")),
             }
         }))
     }
 
-    fn failure(&self) -> Option<Fault> {
-        self.fault.clone()
+    fn failure(&self) -> Option<ErrorResponse> {
+        self.error.clone()
     }
 
     fn respond(mut self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
@@ -298,8 +298,8 @@ impl JsonStream {
                 convert_here(reply, &self.limits).unwrap_or(Ok(Vec::new()))
             }
             Err(frame) => {
-                if let Some(fault) = error(&self.schema, &frame.into_trailers().unwrap_or_default()) {
-                    return Poll::Ready(Err(failed(&fault.text())));
+                if let Some(error) = grpc_error(&self.schema, &frame.into_trailers().unwrap_or_default()) {
+                    return Poll::Ready(Err(failed(&error.text())));
                 }
                 self.is_over = true;
                 reply.finish().map(<[u8]>::to_vec)

@@ -20,7 +20,7 @@ use crate::{
         body::ResponseBody,
         buffered::Missing,
         changed_body::{self, ChangeVersion},
-        error::Fault,
+        error::ErrorResponse,
         reason::Reason,
         vary,
     },
@@ -140,20 +140,20 @@ impl ResponseHook for TransformResponse {
         }))
     }
 
-    fn failure(&self) -> Option<Fault> {
+    fn failure(&self) -> Option<ErrorResponse> {
         let Some(Err(error)) = &self.outcome else { return None };
         tracing::debug!(policy = %self.policy, %error, "a response can't be transformed");
         self.stats.refuse();
         Some(match error {
             MappingError::NoMemory => {
                 let text = "The gateway has no memory left to transform the response. Try again later.";
-                Fault::refusal(Code::Unavailable, Reason::Overloaded, text, None)
+                ErrorResponse::refusal(Code::Unavailable, Reason::Overloaded, text, None)
             }
             MappingError::Ambiguous(why) => {
-                Fault::refusal(Code::Invalid, Reason::Invalid, why.refusal().detail, None)
+                ErrorResponse::refusal(Code::Invalid, Reason::Invalid, why.refusal().detail, None)
             }
             MappingError::SoapFault(fault) => soap::problem(fault),
-            _ => Fault::from_target(Reason::TransformFailed),
+            _ => ErrorResponse::from_target(Reason::TransformFailed),
         })
     }
 

@@ -6,7 +6,7 @@ use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use model::Code;
 
 use crate::{
-    message::{error::Fault, reason::Reason, refusal::Form},
+    message::{error::ErrorResponse, reason::Reason, refusal::Form},
     policy::exchange::Exchange,
 };
 
@@ -48,9 +48,9 @@ impl SoapRequest {
 
 /// Returns the error that the client gets for the fault of a service. If the service blames the
 /// client, the client learns why.
-pub(super) fn problem(fault: &formats::Fault) -> Fault {
+pub(super) fn problem(fault: &formats::Fault) -> ErrorResponse {
     if !fault.blames_client {
-        return Fault::from_target(Reason::SoapFault);
+        return ErrorResponse::from_target(Reason::SoapFault);
     }
     let mut form = Form { status: Some(StatusCode::BAD_REQUEST), ..Form::default() };
     form.members.insert("fault".to_owned(), fault.code.clone().into());
@@ -58,5 +58,5 @@ pub(super) fn problem(fault: &formats::Fault) -> Fault {
     if let Some(detail) = detail.and_then(|detail| serde_json::from_slice(detail).ok()) {
         form.members.insert("fault_detail".to_owned(), detail);
     }
-    Fault::refusal(Code::Invalid, Reason::SoapFault, fault.reason.clone(), Some(Box::new(form)))
+    ErrorResponse::refusal(Code::Invalid, Reason::SoapFault, fault.reason.clone(), Some(Box::new(form)))
 }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     message::{
-        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::Fault,
+        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
         reason::Reason,
     },
     policy::{
@@ -106,7 +106,7 @@ impl ResponseHook for CheckResponse {
         Some(Box::pin(async { self.problem = checking.await.unwrap_or_else(overloaded) }))
     }
 
-    fn failure(&self) -> Option<Fault> {
+    fn failure(&self) -> Option<ErrorResponse> {
         let problem = self.problem.as_ref()?;
         tracing::debug!(policy = %self.policy, problem, "a response does not match the description of its API");
         if self.is_shadow {
@@ -114,7 +114,7 @@ impl ResponseHook for CheckResponse {
             return None;
         }
         self.stats.refuse();
-        Some(Fault::from_target(Reason::ContractBrokenByTarget))
+        Some(ErrorResponse::from_target(Reason::ContractBrokenByTarget))
     }
 
     fn respond(self: Box<Self>, _: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {}

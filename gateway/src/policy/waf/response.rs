@@ -20,7 +20,7 @@ use super::{
 use crate::{
     base::memory::{Memory, Reservation},
     message::{
-        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::Fault,
+        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
         reason::Reason,
     },
     policy::{
@@ -264,12 +264,12 @@ impl ResponseHook for InspectResponse {
         }))
     }
 
-    fn failure(&self) -> Option<Fault> {
+    fn failure(&self) -> Option<ErrorResponse> {
         Some(match self.failure? {
-            Failure::Leak => Fault::from_target(Reason::LeakFound),
+            Failure::Leak => ErrorResponse::from_target(Reason::LeakFound),
             Failure::NoMemory => {
                 let text = "The gateway has no memory left to inspect the response. Try again later.";
-                Fault::refusal(Code::Unavailable, Reason::Overloaded, text, None)
+                ErrorResponse::refusal(Code::Unavailable, Reason::Overloaded, text, None)
             }
         })
     }

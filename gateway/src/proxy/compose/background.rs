@@ -14,9 +14,9 @@ use crate::{
     base::timer,
     client::{client_address::ClientAddress, connection::Connection, upload::RequestBody},
     message::error::X_REQUEST_ID,
-    observe::access::Note,
+    observe::access::ExchangeRecord,
     plan::{Action, CompiledRoute},
-    policy::rest::{BackgroundRequest, Effect, Rest},
+    policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain},
     proxy::{
         forward::origin_form,
         services::{PinnedPlan, Services},
@@ -24,14 +24,14 @@ use crate::{
 };
 
 /// The rest of a step: its later policies, and then its upstream.
-pub(super) struct StepRest<'f> {
+pub(super) struct StepChain<'f> {
     pub(super) upstreams: &'f Upstreams<'f>,
     pub(super) step: usize,
     /// The path of the step's request.
     pub(super) path: &'f str,
 }
 
-impl Rest for StepRest<'_> {
+impl RemainingChain for StepChain<'_> {
     fn effect(&self, after: &Name) -> Effect {
         let step = &self.upstreams.composition.steps[self.step];
         let later = step.policies_after(Some(after)).iter();
@@ -90,7 +90,7 @@ impl Detached {
         let Some(budget) = Budget::reserve(services.body_memory.reserve(None), composition.bytes_max) else {
             return;
         };
-        let (id, no_headers, note) = (services.ids.create(), HeaderMap::new(), Note::default());
+        let (id, no_headers, record) = (services.ids.create(), HeaderMap::new(), ExchangeRecord::default());
         headers.insert(X_REQUEST_ID, id.clone());
         let mut request = Box::new(Request::new(RequestBody::Empty));
         *request.uri_mut() = uri;
@@ -109,14 +109,14 @@ impl Detached {
             client_headers: &no_headers,
             client_body: None,
             budget,
-            note: &note,
+            record: &record,
         };
         let mut start = Start { after: Some(after), ..Start::default() };
         start.hooks.on_boxed_response(hook);
         // Nobody waits for the response, so only the time limits of the route and the upstream apply.
         let limit = route.timeout().request.filter(|limit| !limit.is_zero());
         let end_ms = limit.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
-        let mut sending = Sending { step, end_ms, note: Note::default(), span: None };
+        let mut sending = Sending { step, end_ms, record: ExchangeRecord::default(), span: None };
         let Ok(upstream) = upstreams.upstream(step).await else { return };
         // The hook has seen the response or the failure.
         let _ = Box::pin(upstreams.pass_policies(&upstream, request, start, &mut sending)).await;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use model::Code;
 
-use crate::message::{error::Fault, reason::Reason};
+use crate::message::{error::ErrorResponse, reason::Reason};
 
 /// Why a step has no value.
 #[derive(Debug, Clone)]
@@ -53,9 +53,9 @@ impl From<Cause> for StepFailure {
     }
 }
 
-impl From<Fault> for StepFailure {
-    fn from(fault: Fault) -> Self {
-        Cause::Gateway(fault.reason).into()
+impl From<ErrorResponse> for StepFailure {
+    fn from(error: ErrorResponse) -> Self {
+        Cause::Gateway(error.reason).into()
     }
 }
 

@@ -8,7 +8,7 @@ use http::{Request, Response, header};
 use model::Name;
 
 use super::{
-    background::StepRest,
+    background::StepChain,
     failure::{Cause, StepFailure},
     send::{Sending, Upstreams},
 };
@@ -121,7 +121,7 @@ impl Upstreams<'_> {
         };
         let host = head.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         let host = host.and_then(host::canonical).map(Cow::into_owned);
-        let rest = StepRest { upstreams: self, step, path: head.uri.path() };
+        let remaining = StepChain { upstreams: self, step, path: head.uri.path() };
         let request = RoutedRequest {
             route: &self.route.name,
             method: &head.method,
@@ -138,7 +138,7 @@ impl Upstreams<'_> {
             certificate: self.connection.certificate(),
         };
         let mut exchange = Exchange::new(self.services.environment(self.plan), request, &mut start.hooks);
-        (exchange.rest, exchange.caller) = (&rest, self.caller.cloned());
+        (exchange.remaining, exchange.caller) = (&remaining, self.caller.cloned());
         let names = self.composition.steps[step].policies_after(start.after.as_ref());
         let policies = names.iter().map(|name| self.plan.policies.get(name).map(|policy| &**policy));
         let answered = self.services.run_policies(policies, &mut exchange).await;
@@ -168,11 +168,11 @@ impl Upstreams<'_> {
                 Ok(()) if facts.has_recovered.get() => (failure, problem) = (None, None),
                 Ok(()) => {}
                 // The service itself reports an error, which counts as a response with this status.
-                Err(fault) if matches!(fault.reason, Reason::GrpcError | Reason::SoapFault) => {
-                    (response, problem) = (fault.response(self.id), fault.problem());
+                Err(error) if matches!(error.reason, Reason::GrpcError | Reason::SoapFault) => {
+                    (response, problem) = (error.response(self.id), error.problem());
                 }
-                Err(fault) => {
-                    (response, failure, problem) = as_response(Err(Cause::Policy(fault.reason).into()))
+                Err(error) => {
+                    (response, failure, problem) = as_response(Err(Cause::Policy(error.reason).into()))
                 }
             }
         }

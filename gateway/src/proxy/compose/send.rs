@@ -18,7 +18,7 @@ use crate::{
     base::{memory::Memory, timer},
     client::{client_address::ClientAddress, connection::Connection, upload},
     message::{header_map::AppendLine, headers, reason::Reason},
-    observe::access::Note,
+    observe::access::ExchangeRecord,
     plan::{CompiledRoute, compose::Composition},
     policy,
     proxy::{
@@ -54,7 +54,7 @@ pub(super) struct Upstreams<'f> {
     pub(super) client_body: Option<Bytes>,
     pub(super) budget: Budget,
     /// The entry of the request in the access log.
-    pub(super) note: &'f Note,
+    pub(super) record: &'f ExchangeRecord,
 }
 
 /// One request of a step.
@@ -64,21 +64,21 @@ pub(super) struct Sending {
     /// When the response must be complete, on the clock of [`timer::now_ms`].
     pub(super) end_ms: Option<u64>,
     /// Gets the attempts.
-    pub(super) note: Note,
+    pub(super) record: ExchangeRecord,
     /// The number of the request's span, once the request is sent.
     pub(super) span: Option<usize>,
 }
 
 impl Targets for Upstreams<'_> {
     async fn send(&self, step: usize, call: Call, end_ms: Option<u64>) -> Received {
-        let mut sending = Sending { step, end_ms, note: self.note.for_step(), span: None };
+        let mut sending = Sending { step, end_ms, record: self.record.for_step(), span: None };
         let response = Box::pin(self.exchange(call, &mut sending)).await;
-        let Sending { note, span, .. } = sending;
+        let Sending { record, span, .. } = sending;
         if let Some(span) = span {
             let status = response.as_ref().map(|response| response.status().as_u16());
-            self.note.end_step_request(span, &note, status.map_err(StepFailure::logged_reason));
+            self.record.end_step_request(span, &record, status.map_err(StepFailure::logged_reason));
         }
-        Received { response, retries: note.retries() }
+        Received { response, retries: record.retries() }
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), StepFailure> {
@@ -138,14 +138,14 @@ impl Upstreams<'_> {
             request.extensions_mut().insert(affinity);
         }
         let method = request.method().clone();
-        sending.span = self.note.begin_step_request(sending.step, &method, request.headers_mut());
+        sending.span = self.record.begin_step_request(sending.step, &method, request.headers_mut());
         let until = |end_ms: u64| Duration::from_millis(end_ms.saturating_sub(timer::now_ms()).max(1));
         let of_route = self.route.timeout();
         let request_timeout = sending.end_ms.map(until).or(of_route.request);
         let times =
             Timeouts::new(upstream, &RouteTimeout { request: request_timeout, attempt: of_route.attempt });
         let (client, caller) = (&self.services.client, Caller::gateway(self.connection));
-        let mut response = client.request(upstream, times, &caller, request, &mut sending.note).await?;
+        let mut response = client.request(upstream, times, &caller, request, &mut sending.record).await?;
         headers::clean_response(response.headers_mut(), false);
         Ok(response)
     }

@@ -10,7 +10,7 @@ use crate::{
     observe::metrics::End,
     plan::tcp::{CompiledTcpRoute, TcpRouteCounts},
     proxy::services::Services,
-    upstream::stream::ConnectionNote,
+    upstream::stream::ConnectionRecord,
 };
 
 impl From<RelayEnd> for End {
@@ -32,7 +32,7 @@ pub(crate) struct TcpSession {
     began: Instant,
     /// The server name that the client requested.
     pub(crate) sni: Option<String>,
-    pub(crate) note: ConnectionNote,
+    pub(crate) record: ConnectionRecord,
     pub(crate) end: End,
     route: Option<Arc<CompiledTcpRoute>>,
     bytes_in: u64,
@@ -49,7 +49,7 @@ impl TcpSession {
             listener,
             began: Instant::now(),
             sni: None,
-            note: ConnectionNote::default(),
+            record: ConnectionRecord::default(),
             end: End::Cut,
             route: None,
             bytes_in: 0,
@@ -57,17 +57,17 @@ impl TcpSession {
         }
     }
 
-    fn figures(&self) -> Option<&TcpRouteCounts> {
+    fn stats(&self) -> Option<&TcpRouteCounts> {
         let workers = || self.services.client.worker_count;
-        self.route.as_ref().map(|route| route.state.figures.worker(self.services.client.number, workers))
+        self.route.as_ref().map(|route| route.state.stats.worker(self.services.client.number, workers))
     }
 
     /// Records the route that takes the connection.
     pub(crate) fn set_route(&mut self, route: &Arc<CompiledTcpRoute>) {
         self.route = Some(route.clone());
-        if let Some(figures) = self.figures() {
-            figures.connections.add(1);
-            figures.open.add(1);
+        if let Some(stats) = self.stats() {
+            stats.connections.add(1);
+            stats.open.add(1);
         }
     }
 
@@ -80,9 +80,9 @@ impl TcpSession {
             (bytes_in.wrapping_sub(self.bytes_in), bytes_out.wrapping_sub(self.bytes_out));
         (self.bytes_in, self.bytes_out) = (bytes_in, bytes_out);
         self.services.metrics.tcp.add_bytes(more_in, more_out);
-        if let Some(figures) = self.figures() {
-            figures.bytes_in.add(more_in);
-            figures.bytes_out.add(more_out);
+        if let Some(stats) = self.stats() {
+            stats.bytes_in.add(more_in);
+            stats.bytes_out.add(more_out);
         }
     }
 }
@@ -93,8 +93,8 @@ impl Drop for TcpSession {
         let metrics = &self.services.metrics.tcp;
         metrics.open.sub(1);
         metrics.count_end(self.end, took);
-        if let Some(figures) = self.figures() {
-            figures.open.sub(1);
+        if let Some(stats) = self.stats() {
+            stats.open.sub(1);
         }
         if !self.services.logs_requests() {
             return;
@@ -108,10 +108,10 @@ impl Drop for TcpSession {
             bytes_out: self.bytes_out,
             took,
             route: self.route.as_ref().map(|route| route.name.as_str()),
-            upstream: self.note.upstream.as_ref().map(Name::as_str),
-            target: self.note.target.as_deref(),
-            target_took: self.note.took,
-            attempts: self.note.attempts,
+            upstream: self.record.upstream.as_ref().map(Name::as_str),
+            target: self.record.target.as_deref(),
+            target_took: self.record.took,
+            attempts: self.record.attempts,
         };
         self.services.access.write_tcp(&line);
     }

@@ -116,10 +116,10 @@ async fn check(client: &Rc<Client>, checked: &CheckedTarget) -> Option<Result<()
     let result = probe::run(client, &client.own_connection, &upstream, target, active).await;
     timer::refresh();
     let result = result?;
-    let figures = super::super::figures(client, &upstream);
-    figures.checks.add(1);
+    let stats = super::super::stats(client, &upstream);
+    stats.checks.add(1);
     if result.is_err() {
-        figures.checks_failed.add(1);
+        stats.checks_failed.add(1);
     }
     // The upstream may have left the config in the meantime.
     checked.is_current(&upstream).then_some(result)

@@ -87,23 +87,23 @@ mod tests {
     use model::{Name, hexadecimal::format as hex};
 
     use super::*;
-    use crate::observe::access::Note;
+    use crate::observe::access::ExchangeRecord;
 
     /// Sends 25 requests of a step. Returns the number of spans, their bytes as hexadecimal digits, and
     /// the span in the `traceparent` of each request.
     fn traced(steps: Vec<StepLine>) -> (usize, String, Vec<String>) {
         let trace = Some(Trace::begin(&mut HeaderMap::new(), false, 100.0));
-        let mut note = Note::from(Box::new(Entry { trace, ..Entry::example() }));
+        let mut record = ExchangeRecord::from(Box::new(Entry { trace, ..Entry::example() }));
         let send = |_| {
             let mut headers = HeaderMap::new();
-            if let Some(span) = note.begin_step_request(0, &Method::GET, &mut headers) {
-                note.end_step_request(span, &Note::default(), Ok(500));
+            if let Some(span) = record.begin_step_request(0, &Method::GET, &mut headers) {
+                record.end_step_request(span, &ExchangeRecord::default(), Ok(500));
             }
             headers["traceparent"].to_str().unwrap().split('-').nth(2).unwrap().to_owned()
         };
         let parents = (0..25).map(send).collect();
-        note.steps(steps);
-        let (entry, mut spans) = (note.take().unwrap(), Vec::new());
+        record.steps(steps);
+        let (entry, mut spans) = (record.take().unwrap(), Vec::new());
         let now = Now { instant: Instant::now(), unix_ns: 1 << 60 };
         let count = write_spans(&entry, entry.trace.as_ref().unwrap(), &now, &mut spans);
         (count, hex(&spans), parents)

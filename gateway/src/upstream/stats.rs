@@ -13,7 +13,7 @@ pub(crate) const REASONS: [&str; 4] = ["connect", "reset", "timeout", "status"];
 /// The counts of one upstream on one worker.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct Figures {
+pub(crate) struct UpstreamStats {
     /// Requests to forward.
     pub(crate) requests: Count,
     /// Responses, including the gateway's own errors.
@@ -46,7 +46,7 @@ pub(crate) struct Figures {
     pub(crate) checks_failed: Count,
 }
 
-impl Figures {
+impl UpstreamStats {
     /// Counts a retry after a failure of this kind.
     pub(crate) fn retried(&self, why: FailureKind) {
         let at = match why {
@@ -64,7 +64,7 @@ impl Figures {
 
 /// A set of counts for each worker. Takes no memory until the first use.
 #[derive(Debug)]
-pub(crate) struct ByWorker<T = Figures>(OnceLock<Box<[T]>>);
+pub(crate) struct ByWorker<T = UpstreamStats>(OnceLock<Box<[T]>>);
 
 impl<T> Default for ByWorker<T> {
     fn default() -> Self {
@@ -86,7 +86,7 @@ impl<T: Default> ByWorker<T> {
 
     /// Returns the sum over all workers.
     pub(crate) fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
-        self.0.get().into_iter().flatten().fold(0, |sum, figures| sum.wrapping_add(read(figures)))
+        self.0.get().into_iter().flatten().fold(0, |sum, stats| sum.wrapping_add(read(stats)))
     }
 
     /// True if anything was ever counted.

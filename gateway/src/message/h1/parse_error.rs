@@ -4,7 +4,7 @@ use crate::base::limits::Limit;
 
 /// An error in an HTTP/1.1 message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub(crate) enum ParseError {
     /// A line ends with LF alone, or contains a CR.
     LineEnd,
     /// A header line begins with white space, or has white space before its colon.
@@ -44,7 +44,7 @@ pub(crate) enum Fault {
     DataBeforeUpgrade,
 }
 
-impl Fault {
+impl ParseError {
     /// Returns the limit that the message exceeds, or `None` if it violates a rule of HTTP.
     pub(crate) fn limit(self) -> Option<Limit> {
         match self {
@@ -79,10 +79,10 @@ impl Fault {
     }
 }
 
-impl std::fmt::Display for Fault {
+impl std::fmt::Display for ParseError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.detail())
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for ParseError {}

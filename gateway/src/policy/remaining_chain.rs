@@ -8,7 +8,7 @@ use model::Name;
 use super::{caller::Caller, hooks::ResponseHook};
 use crate::message::{matcher::Head, pattern::Address};
 
-/// How the rest of a route changes messages.
+/// How a policy or a chain changes messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Effect {
     /// Another number if the config changes what clients get.
@@ -39,9 +39,9 @@ pub(crate) struct BackgroundRequest {
     pub(crate) hook: Box<dyn ResponseHook>,
 }
 
-/// The rest of a route.
-pub(crate) trait Rest {
-    /// Returns how the rest changes messages after this policy.
+/// The policies that run after a policy, and the action of the route.
+pub(crate) trait RemainingChain {
+    /// Returns how the chain changes messages after this policy.
     fn effect(&self, after: &Name) -> Effect;
 
     /// Returns the request headers that the config sends on purpose, with values that differ between
@@ -63,15 +63,15 @@ pub(crate) trait Rest {
     /// True if requests can have sessions of `login` policies, whose cookies no target gets.
     fn has_sessions(&self) -> bool;
 
-    /// Runs the rest once more with another request, and reads the response to its end. The client may
+    /// Runs the chain once more with another request, and reads the response to its end. The client may
     /// leave in the meantime.
     fn run(&self, request: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>>;
 }
 
-/// Stands for the rest of a route where nothing can run.
-pub(crate) struct NoRest;
+/// A chain that changes nothing and runs nothing.
+pub(crate) struct EmptyChain;
 
-impl Rest for NoRest {
+impl RemainingChain for EmptyChain {
     fn effect(&self, _: &Name) -> Effect {
         Effect::default()
     }
