@@ -1,10 +1,19 @@
-//! The JSON types of the admin API. The paths are in the OpenAPI document.
+//! The admin API: its operations, and the JSON of their requests and responses.
+//!
+//! Each [`Operation`] is declared once, with [`crate::operations`]. The dispatch in a node, the
+//! OpenAPI document, the requests of `gwctl` and the types of the console follow from that.
 
 mod cache;
 mod cluster;
 mod doctor;
 mod explain;
 mod history;
+mod keys;
+mod node;
+mod objects;
+mod openapi;
+mod operation;
+mod parameters;
 mod report;
 mod session;
 mod tap;
@@ -18,50 +27,22 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+pub use self::{
+    cache::*, cluster::*, doctor::*, explain::*, history::*, keys::*, node::*, objects::*, openapi::*,
+    operation::*, parameters::*, report::*, session::*, tap::*, traffic::*, trial::*, waf::*,
+};
 use crate::{Kind, Name, NodeId, Revision, Violation, revocation::RevokedTokens};
-
-pub use cache::{
-    CacheReport, CacheUsage, NotStored, PurgeRequest, PurgeResult, STORED_PAGES_MAX, StoredPage, StoredPages,
-    StoredVariant,
-};
-pub use cluster::{
-    AdminTokenRequest, CaCertificate, ClusterStatus, FreezeRequest, InitRequest, JoinRequest, JoinResult,
-    JoinTokenRequest, MemberStatus, NewAdminToken, NewCluster, NewJoinToken, ReconnectRequest,
-    ReconnectResult, RotateSecretsResult, TokenInfo, TransferRequest,
-};
-pub use doctor::{FoundProblem, ProblemKind, ProblemReport};
-pub use explain::{
-    Candidate, ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation, PolicyResult,
-    TcpCandidate, TcpExplainRequest, TcpExplanation,
-};
-pub use history::{
-    AuditReport, ChangeReport, ConfirmRequest, Confirmed, DiffReport, HistoryReport, RefusalReport,
-    RefusedAttempt, Reroute, UnconfirmedChange, UndoRequest,
-};
-pub use report::{
-    ConcurrencyReportItem, LimitReport, LimitReportItem, NodeCount, QuotaReport, QuotaReportItem,
-    TargetCheckResult, TargetHealth, TargetHealthReport,
-};
-pub use session::{ROLE_HEADER, Session};
-pub use tap::{TapFilter, TapLine, TapNotice, TappedMessage, TappedRequest};
-pub use traffic::{
-    BusiestConsumer, ComparedRoute, ComparedSide, Quantiles, TrafficComparison, TrafficPoint, TrafficReport,
-    TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse, WorseRoute,
-};
-pub use trial::{Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource};
-pub use waf::{
-    AttackReport, AttackReports, ReportedFinding, SuggestedException, SuggestedExceptions, WafOutcome,
-};
 
 /// A list without further information.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "{T}List")]
 pub struct Items<T> {
     /// The items of the list.
     pub items: Vec<T>,
 }
 
 /// An object of the configuration.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Object {
     /// The kind of the object.
     pub kind: Kind,
@@ -80,7 +61,7 @@ pub struct Object {
 }
 
 /// A page of objects, ordered by name unless the parameter `sort` names another field.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Objects {
     /// The revision of the configuration that the page belongs to.
     pub revision: Revision,
@@ -111,7 +92,7 @@ pub struct ApplyRequest {
 }
 
 /// The result of a write request.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WriteResult {
     /// The revision that contains the change.
     pub revision: Revision,
@@ -136,7 +117,7 @@ pub struct WriteResult {
 }
 
 /// How many objects a write creates, updates and deletes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Counts {
     /// Objects that did not exist before.
     pub create: usize,
@@ -168,7 +149,8 @@ impl FromIterator<Verb> for Counts {
 }
 
 /// The change of one object.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ObjectChange")]
 pub struct Step {
     /// What happens to the object.
     pub verb: Verb,
@@ -185,7 +167,7 @@ pub struct Step {
 }
 
 /// What happens to an object.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verb {
     /// The object is created.
@@ -241,7 +223,7 @@ pub struct FilesRequest {
 }
 
 /// The id of an object that was created.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Created {
     /// The id of the object.
     pub id: Name,
@@ -262,7 +244,7 @@ pub struct RotateIssuerRequest {
 }
 
 /// A new API key. The credential is only shown in this response.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NewKey {
     /// The id of the key.
     pub id: Name,

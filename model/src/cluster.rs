@@ -68,7 +68,7 @@ pub struct Cluster {
 }
 
 /// A freeze of the configuration: only changes that take access away are possible.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfigFreeze {
     /// The reason, which is shown to users.
     pub reason: String,

@@ -1,5 +1,6 @@
 //! Actions of admins, for the history of the config and the audit log.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -13,7 +14,7 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 10;
 pub const OBJECTS_MAX: usize = 100;
 
 /// The program that has sent a request to the admin API.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Tool {
     /// The command line client.
@@ -27,7 +28,7 @@ pub enum Tool {
 }
 
 /// A request to the admin API, as the node saw it that has received it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Action {
     /// The method and path, for example `POST /v1/apply`.
     pub request: String,
@@ -67,7 +68,7 @@ impl Action {
 }
 
 /// The name of an object that an action has changed. Its content is never in an [`Event`].
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Subject {
     /// The kind: the singular of a [`Kind`], or for example `admin_token`.
     pub kind: String,
@@ -107,7 +108,7 @@ impl ClusterChange {
 }
 
 /// An action of an admin that was done.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
     /// The number of the event. Numbers have no gaps.
     pub number: u64,

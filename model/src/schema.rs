@@ -8,22 +8,20 @@
 mod tidy;
 
 use schemars::{
-    JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings, json_schema, transform::RecursiveTransform,
+    JsonSchema, Schema, SchemaGenerator,
+    generate::SchemaSettings,
+    json_schema,
+    transform::{RecursiveTransform, Transform},
 };
 use serde_json::{Map, Value, json};
 
 use crate::{
     Certificate, Consumer, FileSet, Group, Key, Kind, Name, NamedSecret, Revocation, RotatingKey, Route,
-    Sink, TcpRoute, Upstream,
-    api::{
-        AdminTokenRequest, ApplyRequest, ConfirmRequest, ExplainRequest, FilesRequest, FreezeRequest,
-        InitRequest, JoinRequest, JoinTokenRequest, KeyRequest, Problem, PurgeRequest, ReconnectRequest,
-        RevocationRequest, RotateIssuerRequest, RotateKeyRequest, TcpExplainRequest, TransferRequest,
-        TrialRequest, UndoRequest,
-    },
-    document,
-    kind::DOCUMENT_KINDS,
+    Sink, TcpRoute, Upstream, document, kind::DOCUMENT_KINDS,
 };
+
+/// The location of named schemas in an OpenAPI document.
+const COMPONENTS: &str = "/components/schemas";
 
 /// A type of policy.
 #[derive(Debug, Clone, Copy)]
@@ -46,38 +44,13 @@ pub fn document(policies: &[PolicyType]) -> Value {
     schema.to_value()
 }
 
-/// The schemas of a config's objects, of the document and of requests to the admin API, by name,
-/// for the `components` of an OpenAPI document.
+/// The schemas of a config's objects and of the document, by name, for the `components` of an
+/// OpenAPI document.
 pub fn components(policies: &[PolicyType]) -> Map<String, Value> {
-    let mut generator = generator("/components/schemas");
+    let mut generator = request_generator();
     let document = document_schema(&mut generator, policies);
     for kind in Kind::ALL {
         object(kind, &mut generator, policies);
-    }
-    let of_api = [
-        SchemaGenerator::subschema_for::<AdminTokenRequest>,
-        SchemaGenerator::subschema_for::<ApplyRequest>,
-        SchemaGenerator::subschema_for::<ExplainRequest>,
-        SchemaGenerator::subschema_for::<ConfirmRequest>,
-        SchemaGenerator::subschema_for::<FilesRequest>,
-        SchemaGenerator::subschema_for::<FreezeRequest>,
-        SchemaGenerator::subschema_for::<InitRequest>,
-        SchemaGenerator::subschema_for::<JoinRequest>,
-        SchemaGenerator::subschema_for::<JoinTokenRequest>,
-        SchemaGenerator::subschema_for::<KeyRequest>,
-        SchemaGenerator::subschema_for::<Problem>,
-        SchemaGenerator::subschema_for::<PurgeRequest>,
-        SchemaGenerator::subschema_for::<ReconnectRequest>,
-        SchemaGenerator::subschema_for::<RevocationRequest>,
-        SchemaGenerator::subschema_for::<RotateIssuerRequest>,
-        SchemaGenerator::subschema_for::<RotateKeyRequest>,
-        SchemaGenerator::subschema_for::<TcpExplainRequest>,
-        SchemaGenerator::subschema_for::<TrialRequest>,
-        SchemaGenerator::subschema_for::<TransferRequest>,
-        SchemaGenerator::subschema_for::<UndoRequest>,
-    ];
-    for add in of_api {
-        add(&mut generator);
     }
     let mut components = generator.take_definitions(true);
     components.insert("Document".to_owned(), document.into());
@@ -107,6 +80,26 @@ fn generator(definitions_path: &'static str) -> SchemaGenerator {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = definitions_path.into());
     settings.with_transform(RecursiveTransform(tidy::tidy as fn(&mut Schema))).into_generator()
+}
+
+/// Returns a generator for the bodies of requests in an OpenAPI document.
+pub(crate) fn request_generator() -> SchemaGenerator {
+    generator(COMPONENTS)
+}
+
+/// Returns a generator for the bodies of responses in an OpenAPI document.
+pub(crate) fn response_generator() -> SchemaGenerator {
+    let settings = SchemaSettings::draft2020_12().for_serialize();
+    let settings = settings.with(|settings| settings.definitions_path = COMPONENTS.into());
+    settings.with_transform(RecursiveTransform(tidy::tidy_response as fn(&mut Schema))).into_generator()
+}
+
+/// Returns a schema without references.
+pub(crate) fn inline(generate: fn(&mut SchemaGenerator) -> Schema) -> Value {
+    let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
+    let mut schema = generate(&mut settings.into_generator());
+    RecursiveTransform(tidy::tidy as fn(&mut Schema)).transform(&mut schema);
+    schema.to_value()
 }
 
 /// Describes a kind of object in an editor's hint.

@@ -5,6 +5,7 @@ mod uses;
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -19,7 +20,7 @@ const CREDENTIALS: &str = "credentials in the config";
 const ADMIN_TOKENS: &str = "admin tokens, as digests";
 
 /// The stored secrets of one kind.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredSecrets {
     /// The kind of the secrets, for example `private keys of certificates`.
     pub kind: String,

@@ -2,6 +2,7 @@
 //! that only administrators of the machine can open.
 
 mod access;
+mod api;
 mod audit;
 mod backup;
 mod cache;
@@ -11,6 +12,7 @@ pub(crate) mod console;
 mod content;
 #[doc(hidden)]
 pub mod credentials;
+mod endpoint;
 mod files;
 mod health;
 mod history;
@@ -20,7 +22,6 @@ mod listen;
 mod memory;
 mod metrics;
 mod objects;
-mod openapi;
 mod outage;
 mod places;
 mod problems;
@@ -48,23 +49,31 @@ mod write;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Limited, combinators::UnsyncBoxBody};
+use http::{Method, Request, Response, StatusCode, header, request::Parts};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Incoming};
 use model::{
-    Code, Violation, document,
+    Code,
+    api::CommonParameters,
     event::{Action, Tool},
 };
 
 pub(crate) use self::{
     access::Caller,
+    api::openapi_document,
     listen::{serve_socket, serve_tls},
     metrics::{computed_metrics, register_build_info},
     outage::Outage,
     public_certificate::with_public_certificate,
 };
 use crate::{
-    admin::{access::check_access, openapi::OPERATIONS, places::Place, reply::Refusal},
+    admin::{
+        access::check_access,
+        api::ENDPOINTS,
+        endpoint::{Call, Context, Endpoint},
+        places::Place,
+        reply::{Answer, Body, Refusal},
+    },
     node::Node,
 };
 
@@ -101,46 +110,6 @@ impl Origin {
     }
 }
 
-/// A request to the admin API with its complete body.
-pub(crate) struct Call {
-    pub(crate) caller: Caller,
-    /// The values of the path's placeholders, in order.
-    pub(crate) arguments: Vec<String>,
-    pub(crate) query: Vec<(String, String)>,
-    pub(crate) headers: http::HeaderMap,
-    pub(crate) body: Bytes,
-    /// The request for the history, with the message that it has by default.
-    pub(crate) action: Action,
-}
-
-impl Call {
-    /// The first query parameter with this name.
-    pub(crate) fn query(&self, name: &str) -> Option<&str> {
-        self.query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
-    }
-
-    /// Parses the body as JSON.
-    pub(crate) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, Refusal> {
-        let body = if self.body.is_empty() { &b"{}"[..] } else { &self.body };
-        serde_json::from_slice(body).map_err(|error| {
-            // Parses the body a second time, for a better error message.
-            let text = std::str::from_utf8(body).unwrap_or_default();
-            let read = document::parse(text).map_err(|violation| vec![violation]);
-            let violations =
-                read.and_then(|value| document::read_as::<T>("", &value)).err().unwrap_or_default();
-            let mistakes: Vec<String> = violations.iter().map(Violation::to_string).collect();
-            match mistakes.is_empty() {
-                true => Refusal::invalid(format!("the body can't be read: {error}")),
-                false => Refusal::invalid(format!("the body can't be read: {}", mistakes.join("; "))),
-            }
-        })
-    }
-}
-
-/// The body of a response, complete or streamed.
-type Body = UnsyncBoxBody<Bytes, std::io::Error>;
-type Answer = Result<Response<Body>, Refusal>;
-
 async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
     let request_id = crate::tokens::hex(&crate::tokens::random::<8>());
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
@@ -176,20 +145,26 @@ async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -
     response
 }
 
-async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, request_id: &str) -> Answer {
+async fn route(
+    node: &Arc<Node>,
+    request: Request<Incoming>,
+    origin: &Origin,
+    request_id: &str,
+) -> Result<Response<Body>, Refusal> {
     let path = request.uri().path().to_owned();
     let mut allowed = Vec::new();
-    let found = OPERATIONS.iter().find_map(|operation| {
-        let arguments = operation.arguments(&path)?;
+    let found = ENDPOINTS.iter().find_map(|endpoint| {
+        let operation = &endpoint.signature.declaration;
+        let path_values = operation.match_path(&path)?;
         if operation.method == request.method()
             || (operation.method == Method::GET && request.method() == Method::HEAD)
         {
-            return Some((operation, arguments));
+            return Some((endpoint, operation, path_values));
         }
         allowed.push(operation.method.as_str());
         None
     });
-    let Some((operation, arguments)) = found else {
+    let Some((endpoint, operation, path_values)) = found else {
         origin.set_has_token(false);
         return Err(match allowed.is_empty() {
             true => Refusal::not_found(format!(
@@ -210,10 +185,9 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
     action.token_id.clone_from(&caller.token_id);
     // Operations without a token need neither query nor body, so strangers get neither parsed nor stored.
     let is_open = operation.role.is_none();
-    let query = request.uri().query().filter(|_| !is_open).unwrap_or_default();
     // A body without a length may reach the size limit.
     let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
-    let bytes_max = operation.body_bytes_max();
+    let bytes_max = operation.body_bytes_max;
     let _memory = match length {
         _ if is_open => None,
         Some(0) => None,
@@ -224,13 +198,14 @@ async fn route(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin, re
     if !is_open && length != Some(0) {
         check_access(node, &request, operation, origin, &action).await?;
     }
-    let (query, headers) = (read_query(query), request.into_parts().0.headers);
+    let Parts { uri, headers, .. } = request.into_parts().0;
+    let query = uri.query().filter(|_| !is_open).unwrap_or_default();
     let known = match operation.method == Method::GET {
         true => headers.get(header::IF_NONE_MATCH).cloned(),
         false => None,
     };
-    let call = Call { caller, arguments, query, headers, body, action };
-    let mut response = (operation.handle)(node.clone(), call).await?;
+    let context = Context { caller, common: CommonParameters::default(), headers, action };
+    let mut response = endpoint.handle(node.clone(), context, (path_values, query), body).await?;
     if operation.method == Method::GET {
         add_age_headers(node, &mut response).await;
     }
@@ -292,44 +267,4 @@ async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes, Refusa
     let _ = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
     let detail = format!("the body has more than {bytes_max} bytes, or the connection broke");
     Err(Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
-}
-
-fn read_query(query: &str) -> Vec<(String, String)> {
-    let decode = |text: &str| {
-        let mut bytes = Vec::with_capacity(text.len());
-        let mut rest = text.as_bytes();
-        while let [byte, after @ ..] = rest {
-            let hex = after.get(..2).and_then(|hex| std::str::from_utf8(hex).ok());
-            let hex = hex.and_then(|hex| u8::from_str_radix(hex, 16).ok());
-            (bytes, rest) = match (byte, hex) {
-                (b'%', Some(decoded)) => (push(bytes, decoded), &after[2..]),
-                (b'+', _) => (push(bytes, b' '), after),
-                _ => (push(bytes, *byte), after),
-            };
-        }
-        String::from_utf8_lossy(&bytes).into_owned()
-    };
-    let pairs = query.split('&').filter(|pair| !pair.is_empty()).take(64);
-    pairs
-        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-        .map(|(name, value)| (decode(name), decode(value)))
-        .collect()
-}
-
-fn push(mut bytes: Vec<u8>, byte: u8) -> Vec<u8> {
-    bytes.push(byte);
-    bytes
-}
-
-/// `GET /healthz`: the process runs.
-async fn healthz(_: Arc<Node>, _: Call) -> Answer {
-    reply::json(StatusCode::OK, &serde_json::json!({"status": "ok"}))
-}
-
-/// `GET /readyz`: load balancers may send clients to this node.
-async fn readyz(node: Arc<Node>, _: Call) -> Answer {
-    match node.ready().await {
-        Ok(()) => reply::json(StatusCode::OK, &serde_json::json!({"status": "ready"})),
-        Err(why) => Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why)),
-    }
 }

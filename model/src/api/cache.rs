@@ -7,6 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, NodeId};
 
+crate::operations! {
+    /// Show how the nodes use their caches.
+    GetCacheReport: GET "/v1/cache", Viewer => 200 CacheReport;
+
+    /// Show what the nodes have cached for a URL, or why nothing is cached.
+    GetStoredPages {
+        /// The URL, such as `https://api.example/products/42`.
+        pub url: String,
+    }: GET "/v1/cache/pages", Viewer => 200 StoredPages;
+
+    /// Purge cached responses on all nodes.
+    PurgeCache: POST "/v1/cache/purge", Operator, PurgeRequest => 200 PurgeResult,
+        common = &["timeout", "message", "wait"];
+}
+
 /// `POST /v1/cache/purge`: no node serves these cached responses any more.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -29,7 +44,7 @@ pub struct PurgeRequest {
 }
 
 /// The result of a purge.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgeResult {
     /// How many purges the cluster has had. A node that has applied this number serves nothing that was
     /// purged.
@@ -40,7 +55,7 @@ pub struct PurgeResult {
 }
 
 /// `GET /v1/cache`: how all nodes use their caches.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CacheReport {
     /// The nodes, by their ids.
     pub nodes: BTreeMap<NodeId, CacheUsage>,
@@ -50,7 +65,7 @@ pub struct CacheReport {
 }
 
 /// How a node uses its cache.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CacheUsage {
     /// The memory of stored responses, in bytes.
     pub bytes: u64,
@@ -68,7 +83,7 @@ pub struct CacheUsage {
 pub const STORED_PAGES_MAX: usize = 100;
 
 /// `GET /v1/cache/pages?url=URL`: what all nodes have stored for a URL.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredPages {
     /// What each node has stored: a page for each query, and for each caller with its own copy. If there
     /// are too many, the pages with the shortest URLs.
@@ -79,7 +94,7 @@ pub struct StoredPages {
 }
 
 /// What a node knows of a page.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredPage {
     /// The route. Empty if no route takes the URL.
     pub route: String,
@@ -93,7 +108,7 @@ pub struct StoredPage {
 }
 
 /// Why a response was not stored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NotStored {
     /// The word in `Cache-Status`, or `no-route` or `no-policy`.
     pub reason: String,
@@ -102,7 +117,7 @@ pub struct NotStored {
 }
 
 /// A stored response.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredVariant {
     /// The status.
     pub status: u16,

@@ -5,11 +5,70 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::{CLUSTER_WRITE, Items};
 use crate::{
     NodeId, Revision,
     cluster::{ConfigFreeze, Role},
     secrets::StoredSecrets,
 };
+
+crate::operations! {
+    /// Show the cluster as this node sees it.
+    GetCluster: GET "/v1/cluster", Viewer => 200 ClusterStatus, works_when_removed = true;
+    /// Form a new cluster with this node.
+    InitCluster: POST "/v1/cluster/init", Admin, InitRequest => 201 NewCluster, is_socket_only = true;
+    /// Make this node a member of a cluster.
+    JoinCluster: POST "/v1/cluster/join", Admin, JoinRequest => 201 JoinResult, is_socket_only = true;
+    /// Remove this node from its cluster.
+    LeaveCluster: POST "/v1/cluster/leave", Admin => 204, common = CLUSTER_WRITE;
+    /// Remove a member permanently.
+    RemoveMember {
+        /// The id of the member.
+        pub id: NodeId,
+    }: DELETE "/v1/cluster/members/{id}", Admin => 204, common = CLUSTER_WRITE;
+    /// Look for the other members at new addresses.
+    Reconnect: POST "/v1/cluster/reconnect", Admin, ReconnectRequest => 200 ReconnectResult;
+    /// Transfer the leadership to another node.
+    TransferLeadership: POST "/v1/cluster/transfer", Admin, TransferRequest => 200 TransferResult;
+
+    /// Freeze the config. Only changes that take access away are still possible.
+    FreezeConfig: PUT "/v1/cluster/freeze", Admin, FreezeRequest => 204, common = CLUSTER_WRITE;
+    /// Allow changes to the config again.
+    UnfreezeConfig: DELETE "/v1/cluster/freeze", Admin => 204, common = CLUSTER_WRITE;
+
+    /// Download the whole state of the cluster, including its secrets, for `gwnode restore`.
+    GetBackup {
+        /// Back up the state of this node, which works without a quorum but may lack recent changes.
+        pub stale: Option<bool>,
+    }: GET "/v1/cluster/backup", Admin => 200, media_type = "application/octet-stream", common = &["timeout"];
+    /// Get the certificate of the cluster's CA.
+    GetCa: GET "/v1/cluster/ca", Viewer => 200 CaCertificate;
+    /// Rotate the secrets that the cluster has created.
+    RotateSecrets: POST "/v1/cluster/rotate-secrets", Admin => 200 RotateSecretsResult,
+        common = CLUSTER_WRITE, creates_secret = true;
+
+    /// List the join tokens, without their secrets.
+    ListJoinTokens: GET "/v1/cluster/tokens", Admin => 200 Items<TokenInfo>;
+    /// Create a join token.
+    CreateJoinToken: POST "/v1/cluster/tokens", Admin, JoinTokenRequest => 201 NewJoinToken,
+        common = CLUSTER_WRITE, creates_secret = true;
+    /// Delete a join token.
+    DeleteJoinToken {
+        /// The id of the token.
+        pub id: String,
+    }: DELETE "/v1/cluster/tokens/{id}", Admin => 204, common = CLUSTER_WRITE;
+
+    /// List the admin tokens, without their secrets.
+    ListAdminTokens: GET "/v1/tokens", Admin => 200 Items<TokenInfo>;
+    /// Create an admin token.
+    CreateAdminToken: POST "/v1/tokens", Admin, AdminTokenRequest => 201 NewAdminToken,
+        common = CLUSTER_WRITE, creates_secret = true;
+    /// Delete an admin token.
+    DeleteAdminToken {
+        /// The id of the token.
+        pub id: String,
+    }: DELETE "/v1/tokens/{id}", Admin => 204, common = CLUSTER_WRITE;
+}
 
 /// `POST /v1/cluster/init`: forms a new cluster with this node. Only available on the local socket.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -20,7 +79,7 @@ pub struct InitRequest {
 }
 
 /// A new cluster. The tokens are only shown in this response.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NewCluster {
     /// The id of the cluster: 32 hexadecimal digits.
     pub cluster_id: String,
@@ -51,7 +110,7 @@ pub struct JoinRequest {
 }
 
 /// The response after a node has joined a cluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinResult {
     /// The id of the cluster: 32 hexadecimal digits.
     pub cluster_id: String,
@@ -74,7 +133,7 @@ pub struct JoinTokenRequest {
 }
 
 /// A new join token. It is only shown in this response.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NewJoinToken {
     /// The id of the token, which is needed to delete it.
     pub id: String,
@@ -101,7 +160,7 @@ pub struct AdminTokenRequest {
 }
 
 /// A new admin token. It is only shown in this response.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NewAdminToken {
     /// The id of the token, which is needed to delete it.
     pub id: String,
@@ -110,7 +169,7 @@ pub struct NewAdminToken {
 }
 
 /// An admin token or join token, without its secret.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TokenInfo {
     /// The id of the token, which is needed to delete it.
     pub id: String,
@@ -136,15 +195,22 @@ pub struct TransferRequest {
     pub to: Option<NodeId>,
 }
 
+/// The response to a [`TransferRequest`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct TransferResult {
+    /// The new leader.
+    pub leader: NodeId,
+}
+
 /// `GET /v1/cluster/ca`: returns the certificate of the cluster's CA.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CaCertificate {
     /// The certificate in PEM format.
     pub pem: String,
 }
 
 /// `POST /v1/cluster/rotate-secrets`: the response after the cluster has replaced its own secrets.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RotateSecretsResult {
     /// The certificate of the new CA in PEM format. Clients of the admin API must trust it from now
     /// on.
@@ -171,14 +237,14 @@ pub struct ReconnectRequest {
 }
 
 /// The response to a [`ReconnectRequest`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReconnectResult {
     /// The members that responded.
     pub reached: Vec<NodeId>,
 }
 
 /// `GET /v1/cluster`: the state of the cluster as this node sees it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// The id of the cluster: 32 hexadecimal digits. Missing if the node is not in a cluster.
     #[serde(default)]
@@ -244,7 +310,7 @@ pub struct FreezeRequest {
 }
 
 /// The state of a member as the responding node sees it.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
     /// The id of the member.
     pub id: NodeId,

@@ -1,13 +1,19 @@
 //! The JSON of the problems that nodes find in themselves and in the cluster.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
+crate::operations! {
+    /// List the problems of the cluster, each with the next step.
+    ListProblems: GET "/v1/problems", Viewer => 200 ProblemReport;
+}
+
 macro_rules! problems {
     ($($problem:ident $description:literal;)*) => {
         /// The kinds of problems that a node looks for.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
         pub enum ProblemKind {
             $(#[doc = $description] $problem,)*
         }
@@ -41,7 +47,7 @@ problems! {
 }
 
 /// A problem, and what to do about it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FoundProblem {
     /// The kind of problem.
     pub problem: ProblemKind,
@@ -62,7 +68,7 @@ pub struct FoundProblem {
 }
 
 /// `GET /v1/problems`: the problems that the nodes have found.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemReport {
     /// The problems, the most urgent first.
     pub problems: Vec<FoundProblem>,

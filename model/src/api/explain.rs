@@ -3,7 +3,15 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::CONFIG_READ;
 use crate::{Name, Revision};
+
+crate::operations! {
+    /// Explain which route would take a request, why the others don't, and what its policies decide.
+    Explain: POST "/v1/explain", Viewer, ExplainRequest => 200 Explanation, common = CONFIG_READ;
+    /// Explain which TCP route would take a connection, and why the others don't.
+    ExplainTcp: POST "/v1/explain/tcp", Viewer, TcpExplainRequest => 200 TcpExplanation;
+}
 
 /// `POST /v1/explain`: finds the route that would take a request, explains why the others do not, and
 /// what the policies of the route decide.
@@ -26,7 +34,7 @@ pub struct ExplainRequest {
 }
 
 /// The response to an [`ExplainRequest`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
     /// The revision of the config that was used.
     pub revision: Revision,
@@ -69,7 +77,7 @@ pub struct Explanation {
 }
 
 /// A policy of a route, and what it decides about a request.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedPolicy {
     /// The name of the policy.
     pub name: Name,
@@ -93,7 +101,7 @@ pub struct ExplainedPolicy {
 }
 
 /// What a policy decides about a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicyResult {
     /// The request continues.
@@ -111,7 +119,7 @@ pub enum PolicyResult {
 }
 
 /// Who sends a request, as far as the policies have found out.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedCaller {
     /// The consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -131,7 +139,7 @@ pub struct ExplainedCaller {
 }
 
 /// A step of a route with `compose`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedStep {
     /// The name of the step.
     pub name: String,
@@ -156,7 +164,7 @@ pub struct ExplainedStep {
 }
 
 /// A match of a route that was considered.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Candidate {
     /// The name of the route.
     pub route: Name,
@@ -184,7 +192,7 @@ pub struct TcpExplainRequest {
 }
 
 /// The response to a [`TcpExplainRequest`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TcpExplanation {
     /// The revision of the config that was used.
     pub revision: Revision,
@@ -212,7 +220,7 @@ pub struct TcpExplanation {
 }
 
 /// A host of a TCP route that was considered.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TcpCandidate {
     /// The name of the TCP route.
     pub route: Name,

@@ -1,16 +1,93 @@
 //! The JSON of the history of the config and of the audit log.
 
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Counts, Step};
+use super::{CLUSTER_WRITE, CONFIG_READ, CONFIG_WRITE, Counts, Step, WriteResult};
 use crate::{
     Name, NodeId, Revision,
+    duration::OptionalText,
     event::{Action, Event},
 };
 
+crate::operations! {
+    /// List the changes of the config that can be undone, the newest first.
+    #[derive(Default)]
+    ListChanges {
+        /// Which changes are listed.
+        #[serde(flatten)]
+        pub filter: EventFilter,
+        /// Only changes of this upstream.
+        pub upstream: Option<Name>,
+        /// Only changes of this policy.
+        pub policy: Option<Name>,
+        /// Only changes of this group.
+        pub group: Option<Name>,
+        /// Only changes of this consumer.
+        pub consumer: Option<Name>,
+        /// Only changes of this route.
+        pub route: Option<Name>,
+        /// Only changes of this TCP route.
+        pub tcp_route: Option<Name>,
+        /// Only changes of this sink.
+        pub sink: Option<Name>,
+    }: GET "/v1/history", Viewer => 200 HistoryReport, common = CONFIG_READ;
+
+    /// Show the author and the objects of a change.
+    GetChange {
+        /// The revision that the change has made.
+        pub revision: Revision,
+    }: GET "/v1/history/{revision}", Viewer => 200 ChangeReport, common = CONFIG_READ;
+
+    /// List the objects that differ between two revisions.
+    GetDiff {
+        /// The first revision.
+        pub from: Revision,
+        /// The second revision. The default is the current one.
+        pub to: Option<Revision>,
+    }: GET "/v1/diff", Viewer => 200 DiffReport, common = CONFIG_READ;
+
+    /// Undo one change of the config, and keep the later ones.
+    Revert: POST "/v1/revert", Operator, UndoRequest => 200 WriteResult,
+        common = CONFIG_WRITE, takes_if_match = true;
+    /// Restore the whole config of a revision.
+    Rollback: POST "/v1/rollback", Operator, UndoRequest => 200 WriteResult,
+        common = CONFIG_WRITE, takes_if_match = true;
+    /// Keep a change that would otherwise be reverted.
+    ConfirmChange: POST "/v1/confirm", Operator, ConfirmRequest => 200 Confirmed, common = CLUSTER_WRITE;
+
+    /// List the actions of admins, the newest first.
+    ListAuditEvents {
+        /// Which actions are listed.
+        #[serde(flatten)]
+        pub filter: EventFilter,
+    }: GET "/v1/audit", Viewer => 200 AuditReport, common = CONFIG_READ;
+
+    /// List the requests to the admin API that the nodes have refused.
+    ListRefusals {
+        /// Which requests are listed.
+        #[serde(flatten)]
+        pub filter: EventFilter,
+    }: GET "/v1/audit/refused", Viewer => 200 RefusalReport;
+}
+
+/// The parameters that select events.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct EventFilter {
+    /// Only events of this recent period, such as `1d`.
+    #[serde(default, with = "OptionalText")]
+    pub since: Option<Duration>,
+    /// Only events by the admin token with this label.
+    pub by: Option<String>,
+    /// The maximum number of events. The default is 100.
+    #[schemars(range(min = 1))]
+    pub limit: Option<usize>,
+}
+
 /// `GET /v1/history`: the changes of the config that can be undone, the newest first.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HistoryReport {
     /// The present revision.
     pub revision: Revision,
@@ -24,7 +101,7 @@ pub struct HistoryReport {
 }
 
 /// A change that is reverted unless somebody confirms it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnconfirmedChange {
     /// The revision that the change has made.
     pub revision: Revision,
@@ -35,7 +112,7 @@ pub struct UnconfirmedChange {
 }
 
 /// `GET /v1/history/{revision}`: one change.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeReport {
     /// Who has made the change.
     pub event: Event,
@@ -46,7 +123,7 @@ pub struct ChangeReport {
 }
 
 /// `GET /v1/diff`: the objects that differ between two revisions.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiffReport {
     /// The first revision.
     pub from: Revision,
@@ -80,14 +157,14 @@ pub struct ConfirmRequest {
 }
 
 /// The response to a [`ConfirmRequest`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Confirmed {
     /// The revision that stays.
     pub revision: Revision,
 }
 
 /// `GET /v1/audit`: the actions of admins, the newest first.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditReport {
     /// The actions.
     pub items: Vec<Event>,
@@ -95,7 +172,7 @@ pub struct AuditReport {
 
 /// `GET /v1/audit/refused`: the last requests to the admin API that the nodes have refused, the newest
 /// first.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefusalReport {
     /// The requests.
     pub items: Vec<RefusedAttempt>,
@@ -105,7 +182,7 @@ pub struct RefusalReport {
 }
 
 /// A request to the admin API that a node has refused.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefusedAttempt {
     /// When it arrived, in milliseconds since the Unix epoch.
     pub at_ms: u64,
@@ -123,7 +200,7 @@ pub struct RefusedAttempt {
 }
 
 /// Recent requests that one route takes now, and that another one would take after a change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Reroute {
     /// The route that takes the requests now. `null` if no route does.
     pub from: Option<Name>,

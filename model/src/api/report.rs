@@ -1,12 +1,39 @@
 //! The JSON for the reports on quotas, limits and the health of targets.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Name, NodeId};
 
+crate::operations! {
+    /// Show which targets this node uses, and why it does not use the others.
+    GetTargetHealth {
+        /// Only the targets of this upstream.
+        pub upstream: Option<Name>,
+    }: GET "/v1/health/targets", Viewer => 200 TargetHealthReport;
+
+    /// Show the rate limits that are used most, by node.
+    GetLimits {
+        /// The maximum number of keys. The default is 20.
+        #[schemars(range(min = 1, max = 1_000))]
+        pub limit: Option<usize>,
+        /// Only the keys of this policy.
+        pub policy: Option<Name>,
+    }: GET "/v1/limits", Viewer => 200 LimitReport;
+
+    /// Show how much of each quota is used, by node.
+    GetQuotas {
+        /// The maximum number of keys. The default is 20.
+        #[schemars(range(min = 1, max = 1_000))]
+        pub limit: Option<usize>,
+        /// Only the keys of this policy.
+        pub policy: Option<Name>,
+    }: GET "/v1/usage", Viewer => 200 QuotaReport;
+}
+
 /// `GET /v1/usage`: the usage of quotas. Each key is shown with the current period, or with its
 /// last period if it was not used since.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaReport {
     /// The total number of keys, for all quotas or for the requested policy.
     pub keys: usize,
@@ -15,7 +42,7 @@ pub struct QuotaReport {
 }
 
 /// The usage of a quota by one key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaReportItem {
     /// The digest of the key: 16 hexadecimal digits.
     pub key: String,
@@ -44,7 +71,7 @@ pub struct QuotaReportItem {
 }
 
 /// `GET /v1/health/targets`: the health of targets as this node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetHealthReport {
     /// The total number of targets, of all upstreams or of the requested one.
     pub targets: usize,
@@ -55,7 +82,7 @@ pub struct TargetHealthReport {
 }
 
 /// The health of a target as one node sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetHealth {
     /// The name of the upstream.
     pub upstream: Name,
@@ -79,7 +106,7 @@ pub struct TargetHealth {
 }
 
 /// The result of one node's health checks for a target.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetCheckResult {
     /// The id of the node. 0 if the responding node is not in a cluster.
     pub node_id: NodeId,
@@ -90,7 +117,7 @@ pub struct TargetCheckResult {
 }
 
 /// `GET /v1/limits`: the usage of rate limits, as far as this node knows.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LimitReport {
     /// The id of the responding node.
     pub node_id: NodeId,
@@ -109,7 +136,7 @@ pub struct LimitReport {
 }
 
 /// The number of concurrent requests for one key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConcurrencyReportItem {
     /// The digest of the key: 16 hexadecimal digits.
     pub key: String,
@@ -134,7 +161,7 @@ pub struct ConcurrencyReportItem {
 }
 
 /// The usage of a rate limit by one key.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LimitReportItem {
     /// The digest of the key: 16 hexadecimal digits.
     pub key: String,
@@ -168,7 +195,7 @@ pub struct LimitReportItem {
 }
 
 /// The number of requests that one node admitted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeCount {
     /// The id of the node.
     pub node_id: NodeId,

@@ -1,14 +1,46 @@
-//! The JSON of the session of a web browser.
+//! The web console: its files, and the sessions of browsers.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Role;
+
+crate::operations! {
+    /// Show the name and the role of the caller. If the caller is unknown, the status is 204.
+    GetSession: GET "/v1/session", Public => 200 | 204 Session;
+    /// Exchange an admin token for a session of 8 hours. The session consists of a cookie, and a key
+    /// in the header `X-Phalanx-Session-Key`.
+    BeginSession: POST "/v1/session", Viewer => 200 Session;
+    /// Remove the session cookie from the browser.
+    EndSession: DELETE "/v1/session", Public => 204;
+
+    /// Redirect to the web console.
+    RedirectToConsole: GET "/console", Public => 307;
+    /// Get the page of the web console.
+    GetConsole: GET "/console/", Public => 200 String, media_type = "text/html";
+    /// Get a file of the web console.
+    GetConsoleFile {
+        /// The digest of all files, which the page names.
+        pub version: String,
+        /// The name of the file.
+        pub file: String,
+    }: GET "/console/{version}/{file}", Public => 200 String, media_type = "*/*";
+    /// Get a file in a folder of the web console.
+    GetConsoleModule {
+        /// The digest of all files, which the page names.
+        pub version: String,
+        /// The name of the folder.
+        pub folder: String,
+        /// The name of the file.
+        pub file: String,
+    }: GET "/console/{version}/{folder}/{file}", Public => 200 String, media_type = "text/javascript";
+}
 
 /// A request header that lowers the role of the caller to `viewer`, if it has this value.
 pub const ROLE_HEADER: &str = "x-phalanx-role";
 
 /// `GET /v1/session`: who the caller is.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Session {
     /// The label of the admin token, or `socket`.
     pub name: String,

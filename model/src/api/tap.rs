@@ -2,10 +2,28 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::NodeId;
+use crate::{NodeId, duration::OptionalText, size};
+
+crate::operations! {
+    /// Stream the requests of all nodes as they end, as one JSON object per line.
+    StartTap {
+        /// Only requests for which this expression is true. It can use the fields of a log line.
+        pub when: Option<String>,
+        /// How long the tap runs. The default is 1m, and the maximum is 10m.
+        #[serde(rename = "for", default, with = "OptionalText")]
+        pub duration: Option<Duration>,
+        /// Show headers. This needs the role operator.
+        #[serde(default)]
+        pub headers: bool,
+        /// Show this much of each body, at most 64KiB. This needs the role operator.
+        #[serde(default, with = "size::Text")]
+        pub body: u64,
+    }: GET "/v1/tap", Viewer => 200 TapLine, media_type = "application/x-ndjson";
+}
 
 /// What a tap shows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +51,7 @@ impl TapFilter {
 }
 
 /// A line in the response to `GET /v1/tap`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum TapLine {
     /// Requests are missing.
@@ -43,7 +61,7 @@ pub enum TapLine {
 }
 
 /// Says that requests of a node are missing, and why.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TapNotice {
     /// A sentence for people.
     pub notice: String,
@@ -55,7 +73,7 @@ pub struct TapNotice {
 }
 
 /// A request that a tap has seen.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TappedRequest {
     /// The node that has served it.
     pub node_id: NodeId,
@@ -71,7 +89,7 @@ pub struct TappedRequest {
 }
 
 /// The headers and the body of a request or response.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TappedMessage {
     /// The values of each header. Credentials are hidden.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -1,11 +1,70 @@
 //! Types for the traffic of the cluster. Times are in seconds since 1970, durations in milliseconds.
 
+use std::time::Duration;
+
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, NodeId, Revision};
+use crate::{Name, NodeId, Revision, duration::OptionalText};
+
+crate::operations! {
+    /// Show who calls what, and what fails.
+    #[derive(Default)]
+    GetTraffic {
+        /// The period of the report.
+        #[serde(flatten)]
+        pub period: TrafficPeriod,
+        /// How the rows are grouped: `route` (the default), `consumer`, `route,consumer`, `target`,
+        /// `node`, `status`, `code`, `address`, `path`, `label:NAME` or `label:NAME,consumer`.
+        pub by: Option<String>,
+        /// The maximum number of rows. The default is 20.
+        #[schemars(range(min = 1, max = 1_000))]
+        pub limit: Option<usize>,
+        /// Only the requests of this route.
+        pub route: Option<String>,
+        /// Only the requests of this consumer.
+        pub consumer: Option<String>,
+        /// Only the requests that this node has served.
+        pub node: Option<NodeId>,
+    }: GET "/v1/traffic", Viewer => 200 TrafficReport;
+
+    /// Show the traffic over time, for a chart.
+    GetTrafficSeries {
+        /// The period of the chart.
+        #[serde(flatten)]
+        pub period: TrafficPeriod,
+        /// Only the requests of this route.
+        pub route: Option<String>,
+    }: GET "/v1/traffic/series", Viewer => 200 TrafficSeries;
+
+    /// Compare the traffic before and after a change of the config.
+    CompareTraffic {
+        /// The revision that the change has made.
+        pub revision: Revision,
+    }: GET "/v1/traffic/compare", Viewer => 200 TrafficComparison;
+
+    /// List the routes without requests.
+    ListUnusedRoutes {
+        /// The length of the period until now. The default is 90d.
+        #[serde(default, with = "OptionalText")]
+        pub since: Option<Duration>,
+    }: GET "/v1/traffic/unused", Viewer => 200 UnusedRoutes;
+}
+
+/// The parameters that select a period of time.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct TrafficPeriod {
+    /// The length of the period, if `from_s` is missing. The default is 5m.
+    #[serde(default, with = "OptionalText")]
+    pub since: Option<Duration>,
+    /// The start of the period, in seconds since the Unix epoch.
+    pub from_s: Option<u64>,
+    /// The end of the period, in seconds since the Unix epoch. The default is now.
+    pub to_s: Option<u64>,
+}
 
 /// `GET /v1/traffic`: who calls what, and what fails.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficReport {
     /// The beginning of the numbers. It is later than asked for if no node has older numbers, and earlier
     /// if the time begins within a step: 10 s in the last 5 minutes, and a minute before.
@@ -41,7 +100,7 @@ fn is_zero(number: &usize) -> bool {
 }
 
 /// Sums over requests.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficTotal {
     /// The number of requests.
     pub requests: u64,
@@ -58,7 +117,7 @@ pub struct TrafficTotal {
 
 /// Durations that 50, 95 and 99 % of the requests did not exceed, in milliseconds. They are at most 5 %
 /// off.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Quantiles {
     /// 50 %.
     pub p50: f64,
@@ -69,7 +128,7 @@ pub struct Quantiles {
 }
 
 /// A route that has become worse.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WorseRoute {
     /// The route.
     pub route: String,
@@ -93,7 +152,7 @@ pub struct WorseRoute {
 }
 
 /// How a route has become worse.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Worse {
     /// The share of errors has risen.
@@ -113,7 +172,7 @@ pub enum Worse {
 }
 
 /// Requests with something in common. Which fields a row has depends on how the rows are grouped.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficRow {
     /// A value for each word in `by`, such as the names of a route and a consumer.
     pub keys: Vec<String>,
@@ -144,7 +203,7 @@ pub struct TrafficRow {
 }
 
 /// The consumer with the most requests on a route.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct BusiestConsumer {
     /// The name of the consumer.
     pub consumer: String,
@@ -153,7 +212,7 @@ pub struct BusiestConsumer {
 }
 
 /// `GET /v1/traffic/series?since=1h&route=NAME`: the traffic over time.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficSeries {
     /// The beginning of the time.
     pub from_s: u64,
@@ -171,7 +230,7 @@ pub struct TrafficSeries {
 }
 
 /// The traffic of one step.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficPoint {
     /// The beginning of the step.
     pub from_s: u64,
@@ -187,7 +246,7 @@ pub struct TrafficPoint {
 }
 
 /// `GET /v1/traffic/compare?revision=42`: the traffic of 10 minutes before and after a revision.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficComparison {
     /// The revision.
     pub revision: Revision,
@@ -201,7 +260,7 @@ pub struct TrafficComparison {
 }
 
 /// A route before and after a revision.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ComparedRoute {
     /// The route.
     pub route: String,
@@ -215,7 +274,7 @@ pub struct ComparedRoute {
 }
 
 /// One side of a [`ComparedRoute`].
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ComparedSide {
     /// The number of requests.
     pub requests: u64,
@@ -227,7 +286,7 @@ pub struct ComparedSide {
 }
 
 /// `GET /v1/traffic/unused?since=90d`: routes without requests.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UnusedRoutes {
     /// The beginning of the numbers. It can be later than asked for, because no node has older numbers.
     pub from_s: u64,

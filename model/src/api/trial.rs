@@ -5,7 +5,13 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::CONFIG_READ;
 use crate::Name;
+
+crate::operations! {
+    /// Show what a route does with a request and its response.
+    TryRequest: POST "/v1/try", Operator, TrialRequest => 200 Trial, common = CONFIG_READ, has_document = true;
+}
 
 /// A request for a trial. The node runs all of its checks and changes on it, but counts nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -53,7 +59,7 @@ fn status_default() -> u16 {
 }
 
 /// The outcome of a trial.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Trial {
     /// The route that takes the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,7 +74,7 @@ pub struct Trial {
 }
 
 /// A request to a target.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrialCall {
     /// The step of the composition, or an empty text for other routes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -89,7 +95,7 @@ pub struct TrialCall {
 }
 
 /// Where the response to a request of a trial comes from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TrialSource {
     /// The target.
@@ -101,7 +107,7 @@ pub enum TrialSource {
 }
 
 /// A request or response in a trial. Credentials are hidden.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TrialMessage {
     /// The status of a response.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,12 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{Name, NodeId};
 
+crate::operations! {
+    /// Explain why the firewall has refused a request, or would have.
+    ExplainAttack {
+        /// The id of the request.
+        pub id: String,
+    }: GET "/v1/waf/requests/{id}", Viewer => 200 AttackReports;
+
+    /// Suggest exceptions that would let recent requests pass the firewall.
+    ListWafExceptions {
+        /// Only exceptions for this policy.
+        pub policy: Option<Name>,
+    }: GET "/v1/waf/exceptions", Viewer => 200 SuggestedExceptions;
+}
+
 /// `GET /v1/waf/requests/{id}`: what firewalls have found in a request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttackReports {
     /// The reports of each node that has some.
     pub nodes: BTreeMap<NodeId, Vec<AttackReport>>,
@@ -17,7 +32,7 @@ pub struct AttackReports {
 }
 
 /// `GET /v1/waf/exceptions`: the exceptions that would let recent requests pass.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SuggestedExceptions {
     /// The exceptions, those for the most requests first.
     pub items: Vec<SuggestedException>,
@@ -27,7 +42,7 @@ pub struct SuggestedExceptions {
 }
 
 /// An exception that would keep rules from looking at a value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SuggestedException {
     /// The policy.
     pub policy: Name,
@@ -40,7 +55,7 @@ pub struct SuggestedException {
 }
 
 /// What a policy of the type `waf` has found in a request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttackReport {
     /// The id of the request.
     pub request_id: String,
@@ -61,7 +76,7 @@ pub struct AttackReport {
 }
 
 /// What a policy of the type `waf` has decided about a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WafOutcome {
     /// The score was below the threshold.
@@ -73,7 +88,7 @@ pub enum WafOutcome {
 }
 
 /// A rule that has matched a value of a request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReportedFinding {
     /// The id of the rule.
     pub rule: u32,

@@ -10,6 +10,27 @@ type Fields = Map<String, Value>;
 pub(super) fn tidy(schema: &mut Schema) {
     let Some(fields) = schema.as_object_mut() else { return };
     remove_null(fields);
+    shorten(fields);
+    // The types read stored configs, which may have fields of newer versions. Documents must not
+    // have unknown fields.
+    if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties") {
+        fields.entry("additionalProperties").or_insert(false.into());
+    }
+}
+
+/// Like [`tidy`], for a response. Newer nodes may add fields, and only required fields can be `null`.
+pub(super) fn tidy_response(schema: &mut Schema) {
+    let Some(fields) = schema.as_object_mut() else { return };
+    let required = fields.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
+    for (name, field) in fields.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
+        if let Some(field) = field.as_object_mut().filter(|_| !required.contains(&json!(name))) {
+            remove_null(field);
+        }
+    }
+    shorten(fields);
+}
+
+fn shorten(fields: &mut Fields) {
     merge_variants(fields);
     if let Some(Value::String(text)) = fields.get_mut("description") {
         *text = unwrap(text);
@@ -20,11 +41,6 @@ pub(super) fn tidy(schema: &mut Schema) {
     // in the way.
     if fields.get("default").is_some_and(|value| value.is_null() || value.is_object()) {
         fields.remove("default");
-    }
-    // The types read stored configs, which may have fields of newer versions. Documents must not
-    // have unknown fields.
-    if fields.get("type").is_some_and(|kind| kind == "object") && fields.contains_key("properties") {
-        fields.entry("additionalProperties").or_insert(false.into());
     }
 }
 

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 
 use http::Request;
 use model::{
-    api::ROLE_HEADER,
+    api::{Declaration, GetSession, Operation, ROLE_HEADER},
     cluster::{Cluster, Role, Secret},
     event::Action,
 };
 
-use super::{Origin, credentials, openapi::Operation, reply::Refusal, session};
+use super::{Origin, credentials, reply::Refusal};
 use crate::{
     auth_failures::ADMIN_PORT,
     cluster::member::Member,
@@ -80,7 +80,7 @@ fn is_read_only<B>(request: &Request<B>) -> bool {
 pub(super) async fn check_access(
     node: &Node,
     request: &Request<()>,
-    operation: &Operation,
+    operation: &Declaration,
     origin: &Origin,
     action: &Action,
 ) -> Result<Caller, Refusal> {
@@ -98,9 +98,8 @@ pub(super) async fn check_access(
 
 /// Fails if this node was removed, because its data and its list of tokens are out of date. It
 /// still reports its own state, and answers all requests on the local socket.
-async fn check_membership(node: &Node, operation: &Operation, origin: &Origin) -> Result<(), Refusal> {
-    let is_about_itself = ["/v1/cluster", "/metrics"].contains(&operation.path);
-    if matches!(origin, Origin::Socket) || operation.role.is_none() || is_about_itself {
+async fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), Refusal> {
+    if matches!(origin, Origin::Socket) || operation.role.is_none() || operation.works_when_removed {
         return Ok(());
     }
     match &*node.member.read().await {
@@ -125,19 +124,19 @@ impl From<Refusal> for AccessError {
 async fn authorize(
     node: &Node,
     request: &Request<()>,
-    operation: &Operation,
+    operation: &Declaration,
     origin: &Origin,
 ) -> Result<Caller, AccessError> {
     let mut caller = match origin {
         Origin::Socket => Caller::new("socket", Role::Admin),
         Origin::Network { address, .. } => {
             let identified = match operation {
-                Operation { local: true, .. } => {
+                Declaration { is_socket_only: true, .. } => {
                     let detail =
                         "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
                     Err(Refusal::denied(detail).into())
                 }
-                Operation { role: None, path, .. } if *path != session::PATH => Ok(None),
+                Declaration { role: None, path, .. } if *path != GetSession::declaration().path => Ok(None),
                 _ => identify(node, request, *address, operation.role.is_some()).await,
             };
             origin.set_has_token(matches!(identified, Ok(Some(_))));

@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use http::StatusCode;
 use model::{
     Code,
-    api::{AuditReport, RefusalReport, RefusedAttempt},
+    api::{AuditReport, ListAuditEvents, ListRefusals, RefusalReport, RefusedAttempt},
     cluster::ClusterChange,
     event::{Action, Event},
 };
@@ -13,7 +12,7 @@ use raft::EVENTS_MAX;
 
 use crate::{
     admin::{
-        Answer, Call,
+        Answer, Call, Context,
         history::{self, Filter},
         reply::{self, Refusal},
     },
@@ -24,18 +23,17 @@ use crate::{
 /// How long an action that changes nothing waits until the audit log has it.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `GET /v1/audit`
-pub(super) async fn list(node: Arc<Node>, call: Call) -> Answer {
-    let filter = Filter::read(&call, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
+pub(super) async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
+    let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
     let past = history::past(&node, &call).await?;
     let events = past.history.events().filter(|event| filter.has(event.at_ms, &event.author));
     let items = events.take(filter.limit).map(|event| Event::clone(event)).collect();
-    reply::json(StatusCode::OK, &AuditReport { items })
+    reply::json(&AuditReport { items })
 }
 
-/// `GET /v1/audit/refused`: asks all nodes for the attempts that they have refused.
-pub(super) async fn refused(node: Arc<Node>, call: Call) -> Answer {
-    let filter = Filter::read(&call, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
+/// Asks all nodes for the attempts that they have refused.
+pub(super) async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
+    let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;
@@ -46,13 +44,13 @@ pub(super) async fn refused(node: Arc<Node>, call: Call) -> Answer {
         attempts.filter(|attempt| filter.has(attempt.at_ms, &attempt.author)).collect();
     items.sort_by_key(|attempt| std::cmp::Reverse(attempt.at_ms));
     items.truncate(filter.limit);
-    reply::json(StatusCode::OK, &RefusalReport { items, silent })
+    reply::json(&RefusalReport { items, silent })
 }
 
 /// Adds an action to the audit log that changes nothing in the cluster, such as a backup. Returns `false`
 /// if only the log of this node has it, as without a quorum. Fails if the leader refuses the caller's
 /// token.
-pub(super) async fn record(member: &Member, call: &Call, message: String) -> Result<bool, Refusal> {
+pub(super) async fn record(member: &Member, call: &Context, message: String) -> Result<bool, Refusal> {
     let (author, action) = (&call.caller.label, Action { message: message.clone(), ..call.action.clone() });
     let recorded =
         member.consensus.act(ClusterChange::Record, author, Some(action), None, RECORD_TIMEOUT).await;

@@ -3,16 +3,17 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Response, header};
+use http::{HeaderValue, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use model::api::GetBackup;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
     admin::{
         Answer, Call, audit,
-        reply::Refusal,
+        reply::{Refusal, Reply},
         write::{WriteOptions, catch_up},
     },
     node::Node,
@@ -25,9 +26,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Limits concurrent backups, because each needs as much disk space as a snapshot.
 static CONCURRENT_BACKUPS: Semaphore = Semaphore::const_new(2);
 
-/// `GET /v1/cluster/backup`: the backup contains everything that was committed before the request.
+/// The backup contains everything that was committed before the request.
 /// With `stale=true`, it contains the state of this node, which also works without a quorum.
-pub(super) async fn backup(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let Ok(slot) = CONCURRENT_BACKUPS.try_acquire() else {
         let reason = "this node is already sending two backups. Try again later, or at another node";
         return Err(Refusal::of_code(model::Code::Exhausted, reason));
@@ -35,7 +36,7 @@ pub(super) async fn backup(node: Arc<Node>, call: Call) -> Answer {
     let backup = {
         let member = node.member.read().await;
         let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-        if call.query("stale") != Some("true") {
+        if call.parameters.stale != Some(true) {
             catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
         }
         let backup = member.consensus.backup().await?;
@@ -67,13 +68,11 @@ pub(super) async fn backup(node: Arc<Node>, call: Call) -> Answer {
             }
         }
     }));
-    let mut response = Response::new(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/octet-stream"));
-    headers.insert(header::CONTENT_LENGTH, length.into());
-    headers.insert("x-phalanx-revision", revision.0.into());
-    if let Ok(secrets) = header::HeaderValue::try_from(secrets) {
-        headers.insert("x-phalanx-secrets", secrets);
-    }
-    Ok(response)
+    let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
+    let reply =
+        reply.with_header(header::CONTENT_LENGTH, length).with_header("x-phalanx-revision", revision.0);
+    Ok(match HeaderValue::try_from(secrets) {
+        Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
+        Err(_) => reply,
+    })
 }

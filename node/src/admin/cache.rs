@@ -6,7 +6,7 @@ use gateway::{Mark, PageAddress};
 use http::StatusCode;
 use model::{
     Purge,
-    api::{CacheReport, PurgeRequest, PurgeResult, StoredPages},
+    api::{CacheReport, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, PurgeResult, StoredPages},
     cluster::{ClusterChange, ClusterOutcome},
 };
 
@@ -28,9 +28,8 @@ const NAMES_MAX: usize = 1_000;
 /// The longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 1_024;
 
-/// `POST /v1/cache/purge`
-pub(super) async fn purge(node: Arc<Node>, call: Call) -> Answer {
-    let request: PurgeRequest = call.json()?;
+pub(super) async fn purge(node: Arc<Node>, call: Call<PurgeCache>) -> Answer<PurgeResult> {
+    let request = &call.body;
     let options = WriteOptions::read(&call)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -40,8 +39,7 @@ pub(super) async fn purge(node: Arc<Node>, call: Call) -> Answer {
     if let Some(route) = request.routes.iter().find(|route| !config.routes.contains_key(*route)) {
         return Err(Refusal::not_found(format!("there is no route {route}; nothing was purged")));
     }
-    let purges =
-        read(&request).map_err(|reason| Refusal::invalid(format!("{reason}; nothing was purged")))?;
+    let purges = read(request).map_err(|reason| Refusal::invalid(format!("{reason}; nothing was purged")))?;
     let author = &call.caller.label;
     let count = purges.len();
     let change = ClusterChange::Purge { purges };
@@ -59,7 +57,7 @@ pub(super) async fn purge(node: Arc<Node>, call: Call) -> Answer {
         }
     };
     let lagging = write::wait_for(&node, member, &options, Goal::Purged(number)).await;
-    reply::json(StatusCode::OK, &PurgeResult { number, lagging })
+    reply::json(&PurgeResult { number, lagging })
 }
 
 /// Returns the purges of a request.
@@ -93,17 +91,15 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     Ok(marks.into_iter().map(|mark| Purge { mark: mark.to_bytes(), is_soft: *soft }).collect())
 }
 
-/// `GET /v1/cache`
-pub(super) async fn usage(node: Arc<Node>, _: Call) -> Answer {
+pub(super) async fn usage(node: Arc<Node>, _: Call<GetCacheReport>) -> Answer<CacheReport> {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let Answers { answers, silent } = member.ask(&GetCacheUsage).await;
-    reply::json(StatusCode::OK, &CacheReport { nodes: answers, silent })
+    reply::json(&CacheReport { nodes: answers, silent })
 }
 
-/// `GET /v1/cache/pages?url=URL`
-pub(super) async fn pages(node: Arc<Node>, call: Call) -> Answer {
-    let url = call.query("url").ok_or_else(|| Refusal::invalid("url is missing: /v1/cache/pages?url=URL"))?;
+pub(super) async fn pages(node: Arc<Node>, call: Call<GetStoredPages>) -> Answer<StoredPages> {
+    let url = &call.parameters.url;
     PageAddress::parse(url).map_err(Refusal::invalid)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -112,7 +108,7 @@ pub(super) async fn pages(node: Arc<Node>, call: Call) -> Answer {
     if !call.caller.role.may_see_values() {
         answers.values_mut().for_each(|pages| content::hide_in_pages(pages));
     }
-    reply::json(StatusCode::OK, &StoredPages { nodes: answers, silent })
+    reply::json(&StoredPages { nodes: answers, silent })
 }
 
 #[cfg(test)]

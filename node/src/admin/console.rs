@@ -12,13 +12,14 @@ use std::{
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{HeaderValue, header};
+use model::api::{GetConsole, GetConsoleFile, GetConsoleModule, RedirectToConsole};
 
 use self::encoding::accepts_gzip;
 use crate::{
     admin::{
-        Answer, Call,
-        reply::{self, Refusal},
+        Answer, Call, Context,
+        reply::{self, Refusal, Reply},
     },
     node::Node,
     tokens::hex,
@@ -83,33 +84,36 @@ pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
     }
 }
 
-/// `GET /console`. The addresses in the page are relative to `/console/`.
-pub(super) async fn redirect(node: Arc<Node>, _: Call) -> Answer {
+/// The addresses in the page are relative to `/console/`.
+pub(super) async fn redirect(node: Arc<Node>, _: Call<RedirectToConsole>) -> Answer<()> {
     check_enabled(&node)?;
-    let mut response = Response::new(reply::whole(Bytes::new()));
-    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("console/"));
-    Ok(response)
+    Ok(reply::empty().with_header(header::LOCATION, HeaderValue::from_static("console/")))
 }
 
-/// `GET /console/`
-pub(super) async fn page(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn page(node: Arc<Node>, call: Call<GetConsole>) -> Answer<String> {
     check_enabled(&node)?;
     send(PAGE, &call, "no-cache")
 }
 
-/// `GET /console/{version}/{file}`, also in a folder.
-pub(super) async fn asset(node: Arc<Node>, call: Call) -> Answer {
-    check_enabled(&node)?;
-    match call.arguments.split_first() {
-        Some((version, path)) if *version == *VERSION => {
-            send(&path.join("/"), &call, "max-age=31536000, immutable")
-        }
-        _ => Err(Refusal::not_found("this node has another version of the console: load the page again")),
+pub(super) async fn asset(node: Arc<Node>, call: Call<GetConsoleFile>) -> Answer<String> {
+    let GetConsoleFile { version, file } = &call.parameters;
+    send_versioned(&node, &call, version, file)
+}
+
+pub(super) async fn module(node: Arc<Node>, call: Call<GetConsoleModule>) -> Answer<String> {
+    let GetConsoleModule { version, folder, file } = &call.parameters;
+    send_versioned(&node, &call, version, &format!("{folder}/{file}"))
+}
+
+fn send_versioned(node: &Node, call: &Context, version: &str, name: &str) -> Answer<String> {
+    check_enabled(node)?;
+    match version == *VERSION {
+        true => send(name, call, "max-age=31536000, immutable"),
+        false => Err(Refusal::not_found("this node has another version of the console: load the page again")),
     }
 }
 
-fn send(name: &str, call: &Call, cache_control: &'static str) -> Answer {
+fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<String> {
     let file = PREPARED.iter().find(|file| file.name == name);
     let file = file.ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
     let kind = match name.rsplit_once('.') {
@@ -120,7 +124,7 @@ fn send(name: &str, call: &Call, cache_control: &'static str) -> Answer {
     };
     let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
     let gzip = file.gzip.as_ref().filter(|_| accepted.is_some_and(accepts_gzip));
-    let mut response = Response::new(reply::whole(gzip.unwrap_or(&file.plain).clone()));
+    let mut reply = Reply::raw(reply::whole(gzip.unwrap_or(&file.plain).clone()));
     let headers = [
         (header::CONTENT_TYPE, kind),
         (header::CACHE_CONTROL, cache_control),
@@ -130,9 +134,9 @@ fn send(name: &str, call: &Call, cache_control: &'static str) -> Answer {
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
     for (name, value) in headers.into_iter().chain(gzip.map(|_| (header::CONTENT_ENCODING, "gzip"))) {
-        response.headers_mut().insert(name, HeaderValue::from_static(value));
+        reply = reply.with_header(name, HeaderValue::from_static(value));
     }
-    Ok(response)
+    Ok(reply)
 }
 
 #[cfg(test)]

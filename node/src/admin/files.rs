@@ -2,38 +2,36 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::StatusCode;
 use model::{
     Kind, Name, Op,
-    api::{FilesRequest, WriteResult},
+    api::{FilesRequest, PutRuleSet, PutSchema, WriteResult},
     document,
 };
 use serde_json::{Value, json};
 
 use crate::{
     admin::{
-        Answer, Call, memory,
+        Answer, Call, Context,
         reply::{self, Refusal},
         write,
     },
     node::Node,
 };
 
-/// `PUT /v1/schemas/{name}`
-pub(super) async fn put_schema(node: Arc<Node>, call: Call) -> Answer {
-    put(node, call, Kind::Schema).await
+pub(super) async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResult> {
+    put(&node, &call.context, (Kind::Schema, call.parameters.name), call.body).await
 }
 
-/// `PUT /v1/rule_sets/{name}`
-pub(super) async fn put_rule_set(node: Arc<Node>, call: Call) -> Answer {
-    put(node, call, Kind::RuleSet).await
+pub(super) async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteResult> {
+    put(&node, &call.context, (Kind::RuleSet, call.parameters.name), call.body).await
 }
 
-async fn put(node: Arc<Node>, call: Call, kind: Kind) -> Answer {
-    let _memory = memory::for_document(call.body.len()).await?;
-    let name = call.arguments.first().map(String::as_str).unwrap_or_default();
-    let name = Name::new(name).map_err(|error| Refusal::invalid(error.to_string()))?;
-    let FilesRequest { files } = call.json()?;
+async fn put(
+    node: &Arc<Node>,
+    call: &Context,
+    (kind, name): (Kind, Name),
+    FilesRequest { files }: FilesRequest,
+) -> Answer<WriteResult> {
     if files.is_empty() {
         return Err(Refusal::invalid("files is empty: write {\"files\": {\"NAME\": \"TEXT\"}}"));
     }
@@ -46,9 +44,8 @@ async fn put(node: Arc<Node>, call: Call, kind: Kind) -> Answer {
         )));
     }
     let expect = write::expect(&call.headers, kind, &name)?;
-    let applied: WriteResult =
-        write::change(&node, &call, vec![Op::Put { kind, name, doc }], expect, None).await?;
-    reply::tagged(StatusCode::OK, &applied, applied.revision, applied.revision)
+    let applied = write::change(node, call, vec![Op::Put { kind, name, doc }], expect, None).await?;
+    reply::tagged(&applied, applied.revision, applied.revision)
 }
 
 /// Replaces the packed files of a set by the sizes of the files.

@@ -2,8 +2,7 @@
 
 use std::sync::{Arc, PoisonError};
 
-use http::StatusCode;
-use model::Name;
+use model::api::{GetTargetHealth, TargetHealthReport};
 
 use crate::{
     admin::{
@@ -13,15 +12,12 @@ use crate::{
     node::Node,
 };
 
-/// `GET /v1/health/targets?upstream=NAME`
-pub(super) async fn targets(node: Arc<Node>, call: Call) -> Answer {
-    let upstream = call.query("upstream").map(Name::new).transpose();
-    let upstream = upstream.map_err(|error| Refusal::invalid(error.to_string()))?;
+pub(super) async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
     let health = {
         let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
-        gateway.as_ref().map(|gateway| gateway.targets(upstream.as_ref()))
+        gateway.as_ref().map(|gateway| gateway.targets(call.parameters.upstream.as_ref()))
     };
     let health =
         health.ok_or_else(|| Refusal::invalid("this node is stopping and no longer serves clients"))?;
-    reply::json(StatusCode::OK, &health)
+    reply::json(&health)
 }

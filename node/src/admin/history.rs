@@ -2,12 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use http::StatusCode;
 use model::{
     Code, Config, Kind, Name, Op, Revision,
     api::{
-        ChangeReport, ConfirmRequest, Confirmed, DiffReport, HistoryReport, UnconfirmedChange, UndoRequest,
-        WriteResult,
+        ChangeReport, ConfirmChange, Confirmed, DiffReport, EventFilter, GetChange, GetDiff, HistoryReport,
+        ListChanges, Revert, Rollback, UnconfirmedChange, UndoRequest, WriteResult,
     },
     cluster::ClusterChange,
     event::Event,
@@ -16,7 +15,7 @@ use raft::{CHANGES_MAX, Difference, Edit, Past};
 
 use crate::{
     admin::{
-        Answer, Call, cluster, keys, memory, objects,
+        Answer, Call, Context, cluster, keys, memory, objects,
         reply::{self, Refusal},
         steps, write,
     },
@@ -36,17 +35,10 @@ const KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The config of this node with its history. With `consistency=linearizable`, it has every change that
 /// was committed before.
-pub(super) async fn past(node: &Node, call: &Call) -> Result<Past, Refusal> {
+pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
     objects::config(node, call).await?;
     let member = node.member.read().await;
     Ok(member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.past())
-}
-
-/// The revision that this parameter of the query names.
-pub(super) fn revision(call: &Call, parameter: &str) -> Result<Option<Revision>, Refusal> {
-    let Some(text) = call.query(parameter) else { return Ok(None) };
-    let revision = text.parse().map(|number| Some(Revision(number)));
-    revision.map_err(|_| Refusal::invalid(format!("{parameter} is {text:?}, but must be a revision, as 41")))
 }
 
 /// Which events an answer lists.
@@ -57,18 +49,16 @@ pub(super) struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    /// Reads `since`, `by` and `limit` from the query.
-    pub(super) fn read(call: &'a Call, limit_max: usize) -> Result<Self, Refusal> {
-        let since = call.query("since").map(model::duration::parse).transpose().map_err(Refusal::invalid)?;
-        let since_ms = since.map_or(0, |since| {
+    /// Fails if the parameters ask for more than `limit_max` events.
+    pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
+        let since_ms = parameters.since.map_or(0, |since| {
             identity::now_ms().saturating_sub(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
         });
-        let limit = match call.query("limit").map(str::parse::<usize>) {
-            None => PAGE,
-            Some(Ok(limit)) if (1..=limit_max).contains(&limit) => limit,
-            Some(_) => return Err(Refusal::invalid(format!("limit must be a number from 1 to {limit_max}"))),
-        };
-        Ok(Self { since_ms, by: call.query("by"), limit })
+        let limit = parameters.limit.unwrap_or(PAGE);
+        if limit > limit_max {
+            return Err(Refusal::invalid(format!("limit must be a whole number from 1 to {limit_max}")));
+        }
+        Ok(Self { since_ms, by: parameters.by.as_deref(), limit })
     }
 
     /// True if the answer lists an event of this time and author.
@@ -78,23 +68,29 @@ impl<'a> Filter<'a> {
 }
 
 /// The object that the query names, as `route=orders`.
-fn object(call: &Call) -> Result<Option<(Kind, Name)>, Refusal> {
-    let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_in_documents());
-    let found = kinds.into_iter().find_map(|kind| Some((kind, call.query(kind.singular())?)));
-    let Some((kind, name)) = found else { return Ok(None) };
-    Ok(Some((kind, Name::new(name).map_err(|error| Refusal::invalid(error.to_string()))?)))
+fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
+    let ListChanges { filter: _, upstream, policy, group, consumer, route, tcp_route, sink } = query;
+    let names = [
+        (Kind::Upstream, upstream),
+        (Kind::Policy, policy),
+        (Kind::Group, group),
+        (Kind::Consumer, consumer),
+        (Kind::Route, route),
+        (Kind::TcpRoute, tcp_route),
+        (Kind::Sink, sink),
+    ];
+    names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }
 
-/// `GET /v1/history`
-pub(super) async fn list(node: Arc<Node>, call: Call) -> Answer {
-    let (filter, object) = (Filter::read(&call, CHANGES_MAX)?, object(&call)?);
+pub(super) async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
+    let (filter, object) = (Filter::new(&call.parameters.filter, CHANGES_MAX)?, object(&call.parameters));
     let past = past(&node, &call).await?;
     let unconfirmed = node.member.read().await.as_ref().and_then(|member| member.consensus.unconfirmed());
     let history = &past.history;
     let is_listed = |event: &Event| {
         event.revision.is_some_and(|revision| {
             history.can_undo(revision)
-                && object.as_ref().is_none_or(|(kind, name)| history.has_changed(revision, *kind, name))
+                && object.is_none_or(|(kind, name)| history.has_changed(revision, kind, name))
         }) && filter.has(event.at_ms, &event.author)
     };
     let items = history.events().filter(|event| is_listed(event)).take(filter.limit);
@@ -108,32 +104,26 @@ pub(super) async fn list(node: Arc<Node>, call: Call) -> Answer {
         }),
         items: items.map(|event| Event::clone(event)).collect(),
     };
-    reply::json(StatusCode::OK, &report)
+    reply::json(&report)
 }
 
-/// `GET /v1/history/{revision}`
-pub(super) async fn get(node: Arc<Node>, call: Call) -> Answer {
-    let text = call.arguments.first().map(String::as_str).unwrap_or_default();
-    let revision = text.parse().map(Revision);
-    let revision = revision.map_err(|_| Refusal::invalid(format!("{text:?} is not a revision, as 41")))?;
+pub(super) async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
+    let revision = call.parameters.revision;
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
     let changes = past.changes_of(revision)?;
     let event = past.history.event_of(revision);
     let event = event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
     let (counts, steps) = steps::compare(&call.caller, &changes);
-    reply::json(StatusCode::OK, &ChangeReport { event: Event::clone(event), counts, steps })
+    reply::json(&ChangeReport { event: Event::clone(event), counts, steps })
 }
 
-/// `GET /v1/diff?from=41&to=44`. Without `to`, it compares with the present config.
-pub(super) async fn diff(node: Arc<Node>, call: Call) -> Answer {
-    let from = revision(&call, "from")?;
-    let from = from.ok_or_else(|| Refusal::invalid("from is missing: /v1/diff?from=41"))?;
+pub(super) async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
-    let to = revision(&call, "to")?.unwrap_or(past.config.revision);
+    let (from, to) = (call.parameters.from, call.parameters.to.unwrap_or(past.config.revision));
     let (counts, steps) = steps::compare(&call.caller, &past.between(from, to)?);
-    reply::json(StatusCode::OK, &DiffReport { from, to, counts, steps })
+    reply::json(&DiffReport { from, to, counts, steps })
 }
 
 /// How to undo changes.
@@ -200,18 +190,16 @@ impl Undo {
     }
 }
 
-/// `POST /v1/revert`
-pub(super) async fn revert(node: Arc<Node>, call: Call) -> Answer {
-    undo(&node, call, Undo::Revert).await
+pub(super) async fn revert(node: Arc<Node>, call: Call<Revert>) -> Answer<WriteResult> {
+    undo(&node, call.context, call.body, Undo::Revert).await
 }
 
-/// `POST /v1/rollback`
-pub(super) async fn rollback(node: Arc<Node>, call: Call) -> Answer {
-    undo(&node, call, Undo::Rollback).await
+pub(super) async fn rollback(node: Arc<Node>, call: Call<Rollback>) -> Answer<WriteResult> {
+    undo(&node, call.context, call.body, Undo::Rollback).await
 }
 
-async fn undo(node: &Arc<Node>, mut call: Call, undo: Undo) -> Answer {
-    let UndoRequest { revision, dry_run } = call.json()?;
+async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: Undo) -> Answer<WriteResult> {
+    let UndoRequest { revision, dry_run } = request;
     call.action.message = undo.message(revision);
     let requested_base = write::if_match(&call.headers)?;
     let _memory = memory::for_list().await?;
@@ -233,7 +221,7 @@ async fn undo(node: &Arc<Node>, mut call: Call, undo: Undo) -> Answer {
             let reroutes = super::reroutes::find(node, &past.config, ops).await;
             let planned =
                 WriteResult { revision: current, changed, counts, steps, lagging, warnings, reroutes };
-            return reply::json(StatusCode::OK, &planned);
+            return reply::json(&planned);
         }
         let unconfirmed = past.history.unconfirmed().map(|change| change.revision);
         let edit = Edit {
@@ -245,7 +233,7 @@ async fn undo(node: &Arc<Node>, mut call: Call, undo: Undo) -> Answer {
         match write::make(node, &call, edit).await {
             Ok(mut applied) => {
                 (applied.counts, applied.steps) = (counts, steps);
-                return reply::tagged(StatusCode::OK, &applied, applied.revision, applied.revision);
+                return reply::tagged(&applied, applied.revision, applied.revision);
             }
             Err(refusal) if refusal.is_conflict() && tries < RETRIES => tries += 1,
             Err(refusal) => return Err(refusal),
@@ -253,21 +241,19 @@ async fn undo(node: &Arc<Node>, mut call: Call, undo: Undo) -> Answer {
     }
 }
 
-/// `POST /v1/confirm`
-pub(super) async fn confirm(node: Arc<Node>, call: Call) -> Answer {
-    let ConfirmRequest { revision } = call.json()?;
+pub(super) async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
     objects::newest(&node, &call).await?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let waiting = member.consensus.unconfirmed().map(|(change, _)| change.revision);
-    let revision = revision.or(waiting).ok_or_else(|| {
+    let revision = call.body.revision.or(waiting).ok_or_else(|| {
         Refusal::of_code(
             Code::Conflict,
             "no change waits for a confirmation. If one did, it is confirmed or reverted: gwctl history",
         )
     })?;
     cluster::propose(member, &call, ClusterChange::Confirm { revision }).await?;
-    reply::json(StatusCode::OK, &Confirmed { revision })
+    reply::json(&Confirmed { revision })
 }
 
 /// Names the changes since a revision, for a request that was made for that revision. The config is at
@@ -293,9 +279,13 @@ fn describe(event: &Event) -> String {
     format!("revision {} by {} ({objects})", event.revision.unwrap_or_default(), event.author)
 }
 
-/// Returns the config that the query names by its revision, or the present one.
-pub(super) async fn config_at(node: &Node, call: &Call) -> Result<Arc<Config>, Refusal> {
-    let Some(revision) = revision(call, "revision")? else { return objects::config(node, call).await };
+/// Returns the config of a revision, or the current one.
+pub(super) async fn config_at(
+    node: &Node,
+    call: &Context,
+    revision: Option<Revision>,
+) -> Result<Arc<Config>, Refusal> {
+    let Some(revision) = revision else { return objects::config(node, call).await };
     let past = past(node, call).await?;
     Ok(Arc::new(tokio::task::block_in_place(|| past.at(revision))?))
 }

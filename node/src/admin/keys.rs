@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use http::StatusCode;
 use model::{
     Config, Kind, Name, NodeId, Op,
-    api::{KeyRequest, NewKey, Object, RotateKeyRequest, WriteResult},
+    api::{IssueKey, NewKey, Object, RotateKey, WriteResult},
     config::Secrets,
     document, key,
 };
@@ -33,10 +33,8 @@ const POLICIES: [&str; 3] = ["api-key", "basic", "any-of"];
 /// How long a replaced key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
-/// `POST /v1/keys`
-pub(super) async fn issue(node: Arc<Node>, call: Call) -> Answer {
-    let call = write::without_idempotency_key(call);
-    let request: KeyRequest = call.json()?;
+pub(super) async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
+    let Call { context: call, body: request, .. } = call;
     // Another node may have just imported the same key.
     let config = match request.import {
         Some(_) => objects::newest(&node, &call).await?,
@@ -57,7 +55,7 @@ pub(super) async fn issue(node: Arc<Node>, call: Call) -> Answer {
                 // An import that failed in the middle can be repeated.
                 let (key, warnings, revision) = (String::new(), warnings(&config), config.revision);
                 let issued = NewKey { id, key, warnings, revision, lagging: Vec::new() };
-                return reply::json(StatusCode::OK, &issued);
+                return Ok(reply::json(&issued)?.with_status(StatusCode::OK));
             }
             credential
         }
@@ -71,17 +69,13 @@ pub(super) async fn issue(node: Arc<Node>, call: Call) -> Answer {
     respond(&NewKey { id, key, warnings: warnings(&config), revision, lagging })
 }
 
-/// `POST /v1/keys/{id}/rotate`
-pub(super) async fn rotate(node: Arc<Node>, call: Call) -> Answer {
-    let call = write::without_idempotency_key(call);
-    let request: RotateKeyRequest = call.json()?;
+pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
+    let Call { context: call, parameters: RotateKey { id: old_id }, body: request } = call;
     let overlap = request.overlap.as_deref().map(model::duration::parse).transpose();
     let overlap_s = overlap.map_err(Refusal::invalid)?.unwrap_or(OVERLAP_DEFAULT).as_secs();
     if overlap_s > TTL_S_MAX {
         return Err(Refusal::invalid("overlap must be at most 3650d"));
     }
-    let old_id = Name::new(call.arguments.first().map(String::as_str).unwrap_or_default())
-        .map_err(|error| Refusal::invalid(error.to_string()))?;
     let config = objects::newest(&node, &call).await?;
     let secrets = config.cluster_secrets.clone().ok_or_else(Refusal::not_in_cluster)?;
     let entry = config.get(Kind::Key, &old_id);
@@ -130,12 +124,9 @@ fn put(id: &Name, key: &model::Key) -> Result<Op, Refusal> {
 }
 
 /// The response with a new key, which nobody may store.
-fn respond(issued: &NewKey) -> Answer {
-    let revision = issued.revision;
-    let mut response = reply::tagged(StatusCode::CREATED, issued, revision, revision)?;
-    let private = http::HeaderValue::from_static("no-store");
-    response.headers_mut().insert(http::header::CACHE_CONTROL, private);
-    Ok(response)
+fn respond(issued: &NewKey) -> Answer<NewKey> {
+    let reply = reply::tagged(issued, issued.revision, issued.revision)?;
+    Ok(reply.with_header(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-store")))
 }
 
 /// Returns the id of the key if this consumer has it already.

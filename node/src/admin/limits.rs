@@ -3,9 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use gateway::KeyName;
-use http::StatusCode;
 use limits::{GaugeUsage, Scope};
-use model::api::{ConcurrencyReportItem, LimitReport, LimitReportItem, NodeCount};
+use model::{
+    Name,
+    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem, NodeCount},
+};
 
 use crate::{
     admin::{
@@ -16,35 +18,24 @@ use crate::{
     node::Node,
 };
 
-/// The default number of keys in an answer.
-const TOP: usize = 20;
-/// The most keys in an answer.
-const TOP_MAX: usize = 1_000;
+/// The default number of keys or rows in a report.
+pub(super) const TOP: usize = 20;
 
-/// `GET /v1/limits?limit=20&policy=NAME`
-pub(super) async fn used(node: Arc<Node>, call: Call) -> Answer {
-    let top = top(&call)?;
+pub(super) async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
+    let (top, policy) =
+        (call.parameters.limit.unwrap_or(TOP), call.parameters.policy.as_ref().map(Name::as_str));
     let member = node.member.read().await;
     let view = &member.as_ref().ok_or_else(Refusal::not_in_cluster)?.limits;
-    let (used, keys) = view.most_used(top, call.query("policy"));
+    let (used, keys) = view.most_used(top, policy);
     let (nodes, cut_off) = view.reached();
     let mut items: Vec<_> = used.into_iter().map(shown).collect();
-    let in_flight = view.in_flight(top, call.query("policy"));
+    let in_flight = view.in_flight(top, policy);
     let mut in_flight: Vec<_> = in_flight.into_iter().map(shown_in_flight).collect();
     if !call.caller.role.may_see_values() {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
         in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
     }
-    reply::json(StatusCode::OK, &LimitReport { node_id: view.me(), nodes, cut_off, keys, items, in_flight })
-}
-
-/// Reads the number of requested keys.
-pub(super) fn top(call: &Call) -> Result<usize, Refusal> {
-    match call.query("limit").map(str::parse::<usize>) {
-        None => Ok(TOP),
-        Some(Ok(top @ 1..=TOP_MAX)) => Ok(top),
-        Some(_) => Err(Refusal::invalid("limit must be a number from 1 to 1,000")),
-    }
+    reply::json(&LimitReport { node_id: view.me(), nodes, cut_off, keys, items, in_flight })
 }
 
 fn shown_in_flight((usage, name): (GaugeUsage, Option<KeyName>)) -> ConcurrencyReportItem {

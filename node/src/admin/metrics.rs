@@ -5,11 +5,14 @@ mod process;
 use std::{sync::Arc, time::Duration};
 
 use gateway::Registry;
-use http::{Response, header};
+use model::api::GetMetrics;
 use prometheus::{IntGaugeVec, Opts};
 
 use crate::{
-    admin::{Answer, Call},
+    admin::{
+        Answer, Call,
+        reply::{self, Reply},
+    },
     node::{Node, Phase},
 };
 
@@ -106,8 +109,7 @@ pub(crate) fn register_build_info(registry: &Registry) -> Result<(), prometheus:
     registry.register(Box::new(gauge))
 }
 
-/// `GET /metrics`: Prometheus, text format 0.0.4.
-pub(super) async fn metrics(node: Arc<Node>, _: Call) -> Answer {
+pub(super) async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
     let mut text =
         prometheus::TextEncoder::new().encode_to_string(&node.registry.gather()).unwrap_or_default();
     let state = State::read(&node).await;
@@ -116,8 +118,5 @@ pub(super) async fn metrics(node: Arc<Node>, _: Call) -> Answer {
         let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
         text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"));
     }
-    let mut response = Response::new(super::reply::whole(text));
-    let kind = header::HeaderValue::from_static("text/plain; version=0.0.4");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    Ok(response)
+    Ok(Reply::raw(reply::whole(text)))
 }

@@ -2,11 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use http::StatusCode;
 use model::{
     Config, Kind, Name, Op, Revision,
-    api::{ApplyRequest, Object, Objects, TcpExplainRequest, WriteResult},
+    api::{
+        Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject, ListObjects,
+        Object, ObjectSpec, Objects, PutObject, TcpExplanation, WriteResult,
+    },
     credential,
     document::{self, Document},
 };
@@ -15,8 +17,8 @@ use serde_json::Value;
 
 use crate::{
     admin::{
-        Answer, Call, Caller, certificates, files, history, keys, memory,
-        reply::{self, Refusal},
+        Answer, Call, Caller, Context, certificates, files, history, keys, memory,
+        reply::{self, Refusal, Reply},
         reroutes,
         search::Search,
         steps, traffic, violations, warnings, write,
@@ -26,21 +28,10 @@ use crate::{
 
 /// Default number of objects in a page.
 const PAGE: usize = 1_000;
-/// The most objects in a page.
-const PAGE_MAX: usize = 10_000;
 /// How often a document is planned again because the config has changed in the meantime.
 const APPLY_RETRIES: usize = 4;
 /// Time limit for a linearizable read.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
-
-fn kind_and_name(call: &Call) -> Result<(Kind, Option<Name>), Refusal> {
-    let plural = call.arguments.first().map(String::as_str).unwrap_or_default();
-    let kind = Kind::ALL.into_iter().find(|kind| kind.plural() == plural);
-    let kind =
-        kind.ok_or_else(|| Refusal::not_found(format!("there is no kind of object called {plural:?}")))?;
-    let name = call.arguments.get(1).map(|name| Name::new(name)).transpose();
-    Ok((kind, name.map_err(|error| Refusal::invalid(error.to_string()))?))
-}
 
 /// Removes the fields that are never shown.
 fn hide_secrets(kind: Kind, spec: &mut Value) {
@@ -66,13 +57,9 @@ pub(super) fn show(caller: &Caller, kind: Kind, name: &Name, stored: &model::con
 }
 
 /// The config to read: this node's own, or with `consistency=linearizable` the newest one.
-pub(super) async fn config(node: &Node, call: &Call) -> Result<Arc<Config>, Refusal> {
-    match call.query("consistency") {
-        None | Some("" | "local") => {}
-        Some("linearizable") => return newest(node, call).await,
-        Some(other) => {
-            return Err(Refusal::invalid(format!("consistency is {other:?}: say linearizable or local")));
-        }
+pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
+    if call.common.consistency == Some(Consistency::Linearizable) {
+        return newest(node, call).await;
     }
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -81,7 +68,7 @@ pub(super) async fn config(node: &Node, call: &Call) -> Result<Arc<Config>, Refu
 }
 
 /// The config with every change that was committed before this call.
-pub(super) async fn newest(node: &Node, call: &Call) -> Result<Arc<Config>, Refusal> {
+pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
     let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -95,7 +82,7 @@ pub(super) async fn newest(node: &Node, call: &Call) -> Result<Arc<Config>, Refu
 /// request. For a dry run, this node's own config is enough.
 async fn config_to_plan(
     node: &Node,
-    call: &Call,
+    call: &Context,
     base: Option<Revision>,
     dry_run: bool,
 ) -> Result<Arc<Config>, Refusal> {
@@ -107,19 +94,11 @@ async fn config_to_plan(
     }
 }
 
-/// `GET /v1/KIND`
-pub(super) async fn list(node: Arc<Node>, call: Call) -> Answer {
-    let (kind, _) = kind_and_name(&call)?;
+pub(super) async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
+    let ListObjects { kind, limit, traffic: last, last_use, ref after, ref q, ref sort } = call.parameters;
+    let (limit, after) = (limit.unwrap_or(PAGE), after.as_deref().unwrap_or_default());
     let config = config(&node, &call).await?;
-    let limit = match call.query("limit").map(str::parse::<usize>) {
-        None => PAGE,
-        Some(Ok(limit @ 1..=PAGE_MAX)) => limit,
-        Some(_) => return Err(Refusal::invalid("limit must be a number from 1 to 10,000")),
-    };
-    let last = call.query("traffic").map(model::duration::parse).transpose();
-    let last = last.map_err(|error| Refusal::invalid(format!("traffic: {error}")))?;
-    let search = Search::read(kind, call.query("q").unwrap_or_default(), call.query("sort"), last.is_some())?;
-    let after = call.query("after").unwrap_or_default();
+    let search = Search::read(kind, q.as_deref().unwrap_or_default(), sort.as_deref(), last.is_some())?;
     if search.is_sorted() && !after.is_empty() {
         return Err(Refusal::invalid("a sorted list has only one page: leave out after, and raise limit"));
     }
@@ -137,39 +116,33 @@ pub(super) async fn list(node: Arc<Node>, call: Call) -> Answer {
     let mut items: Vec<Object> = names.iter().take(limit).filter_map(object).collect();
     let has_next = names.len() > limit && !search.is_sorted();
     let next = names.get(limit - 1).filter(|_| has_next).cloned();
-    let has_last_use = kind == Kind::Key && call.query("last_use") == Some("true");
+    let has_last_use = kind == Kind::Key && last_use == Some(true);
     if has_last_use {
         silent = keys::add_last_use(&node, &mut items).await?;
     }
     let page = Objects { revision: config.revision, items, total, next, silent };
     // Traffic and last use change without a new revision, so the response has no ETag.
     match has_last_use || last.is_some() {
-        true => reply::json(StatusCode::OK, &page),
-        false => reply::tagged(StatusCode::OK, &page, page.revision, page.revision),
+        true => reply::json(&page),
+        false => reply::tagged(&page, page.revision, page.revision),
     }
 }
 
-/// `GET /v1/KIND/NAME`
-pub(super) async fn get(node: Arc<Node>, call: Call) -> Answer {
-    let (kind, name) = kind_and_name(&call)?;
-    let name = name.ok_or_else(|| Refusal::not_found("no name"))?;
+pub(super) async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
+    let Call { context: call, parameters: GetObject { kind, name }, .. } = call;
     let config = config(&node, &call).await?;
     let stored =
         config.get(kind, &name).ok_or_else(|| Refusal::not_found(format!("there is no {kind} {name}")))?;
-    reply::tagged(StatusCode::OK, &show(&call.caller, kind, &name, &stored), stored.changed, config.revision)
+    reply::tagged(&show(&call.caller, kind, &name, &stored), stored.changed, config.revision)
 }
 
-/// `PUT /v1/KIND/NAME`
-pub(super) async fn put(node: Arc<Node>, call: Call) -> Answer {
-    let (kind, name) = kind_and_name(&call)?;
-    let name = name.ok_or_else(|| Refusal::not_found("no name"))?;
+pub(super) async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
+    let Call { context: call, parameters: PutObject { kind, name }, body: ObjectSpec(mut value) } = call;
     if kind.is_generated() {
         return Err(Refusal::invalid(format!(
             "a {kind} can't be written: /openapi.json lists what creates one"
         )));
     }
-    let text = std::str::from_utf8(&call.body).map_err(|_| Refusal::invalid("the body is not UTF-8"))?;
-    let mut value = document::parse(text).map_err(|violation| Refusal::invalid(violation.message))?;
     if kind == Kind::Secret && !value.get("value").is_some_and(Value::is_string) {
         // Other messages would repeat the secret.
         return Err(Refusal::invalid("write the secret as {\"value\": \"…\"}"));
@@ -203,13 +176,11 @@ pub(super) async fn put(node: Arc<Node>, call: Call) -> Answer {
         write::change(&node, &call, vec![Op::Put { kind, name: name.clone(), doc }], expect, None).await?;
     hide_secrets(kind, &mut value);
     steps::add_one(&mut applied, &call.caller, (kind, name), before.as_ref(), Some(value));
-    reply::tagged(StatusCode::OK, &applied, applied.revision, applied.revision)
+    reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-/// `DELETE /v1/KIND/NAME`
-pub(super) async fn delete(node: Arc<Node>, call: Call) -> Answer {
-    let (kind, name) = kind_and_name(&call)?;
-    let name = name.ok_or_else(|| Refusal::not_found("no name"))?;
+pub(super) async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult> {
+    let Call { context: call, parameters: DeleteObject { kind, name }, .. } = call;
     if kind == Kind::RotatingKey {
         return Err(Refusal::invalid(
             "the cluster deletes this key itself; to replace it: gwctl issuer rotate",
@@ -229,15 +200,11 @@ pub(super) async fn delete(node: Arc<Node>, call: Call) -> Answer {
     keys::delete_expired(&here, &mut ops);
     let mut applied = write::change(&node, &call, ops, expect, None).await?;
     steps::add_one(&mut applied, &call.caller, (kind, name), before.as_ref(), None);
-    reply::tagged(StatusCode::OK, &applied, applied.revision, applied.revision)
+    reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-/// `POST /v1/apply`
-pub(super) async fn apply(node: Arc<Node>, mut call: Call) -> Answer {
-    let _memory = memory::for_document(call.body.len()).await?;
-    let request: ApplyRequest = call.json()?;
-    // The parsed request has a copy of the data, so this frees the memory.
-    call.body = Bytes::new();
+pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
+    let Call { context: call, body: request, .. } = call;
     let text = request.document;
     let read = panics::spawn_blocking(move || Document::read_leniently(&text)).await;
     let (document, found) =
@@ -276,7 +243,7 @@ pub(super) async fn apply(node: Arc<Node>, mut call: Call) -> Answer {
             let (revision, lagging) = (config.revision, Vec::new());
             let applied =
                 WriteResult { revision, changed: false, counts, steps, lagging, warnings, reroutes };
-            return reply::json(StatusCode::OK, &applied);
+            return reply::json(&applied);
         }
         // With prune, objects that were created in the meantime would stay. So the config must
         // still be the one of the plan.
@@ -284,7 +251,7 @@ pub(super) async fn apply(node: Arc<Node>, mut call: Call) -> Answer {
         match write::change(&node, &call, change.ops, Vec::new(), base).await {
             Ok(mut applied) => {
                 (applied.counts, applied.steps) = (counts, steps);
-                return reply::tagged(StatusCode::OK, &applied, applied.revision, applied.revision);
+                return reply::tagged(&applied, applied.revision, applied.revision);
             }
             Err(refusal) if refusal.is_conflict() && tries < APPLY_RETRIES => tries += 1,
             Err(refusal) => return Err(refusal),
@@ -292,9 +259,8 @@ pub(super) async fn apply(node: Arc<Node>, mut call: Call) -> Answer {
     }
 }
 
-/// `GET /v1/config`
-pub(super) async fn export(node: Arc<Node>, call: Call) -> Answer {
-    let config = history::config_at(&node, &call).await?;
+pub(super) async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
+    let config = history::config_at(&node, &call, call.parameters.revision).await?;
     let _memory = memory::for_list().await?;
     let mut document = Document::export(&config);
     if !call.caller.role.may_see_values() {
@@ -303,26 +269,18 @@ pub(super) async fn export(node: Arc<Node>, call: Call) -> Answer {
             objects.into_iter().flatten().for_each(|(_, spec)| credential::hide(kind, spec));
         }
     }
-    match call.query("format") {
-        None | Some("json") => reply::tagged(StatusCode::OK, &document, config.revision, config.revision),
-        Some("yaml") => {
-            let text = yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
-            let mut response = reply::tagged(StatusCode::OK, &document, config.revision, config.revision)?;
-            let kind = http::HeaderValue::from_static("application/yaml");
-            response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-            *response.body_mut() = reply::whole(text);
-            Ok(response)
-        }
-        Some(other) => Err(Refusal::invalid(format!("format is {other:?}: say json or yaml"))),
+    if call.parameters.format != Some(ExportFormat::Yaml) {
+        return reply::tagged(&document, config.revision, config.revision);
     }
+    let text = yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
+    let reply = Reply::raw(reply::whole(text)).with_revisions(config.revision, config.revision);
+    Ok(reply.with_header(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/yaml")))
 }
 
-/// `POST /v1/explain/tcp`
-pub(super) async fn explain_tcp(node: Arc<Node>, call: Call) -> Answer {
-    let request: TcpExplainRequest = call.json()?;
+pub(super) async fn explain_tcp(node: Arc<Node>, call: Call<ExplainTcp>) -> Answer<TcpExplanation> {
     let gateway = node.gateway.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let gateway = gateway.as_ref().ok_or_else(Refusal::draining)?;
-    let explanation = gateway.explain_tcp(&request);
+    let explanation = gateway.explain_tcp(&call.body);
     let revision: Revision = explanation.revision;
-    reply::tagged(StatusCode::OK, &explanation, revision, revision)
+    reply::tagged(&explanation, revision, revision)
 }

@@ -2,7 +2,10 @@
 
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use model::Revision;
+use model::{
+    Revision,
+    api::{CheckLiveness, Operation, ProbeResult},
+};
 
 use super::{Body, Origin, listen::Api, reply, reply::Refusal};
 use crate::{os::descriptors::Descriptors, tokens};
@@ -34,6 +37,7 @@ impl Api for Outage {
                 return refusal.response(&tokens::hex(&tokens::random::<8>()));
             }
         };
-        reply::json(StatusCode::OK, &serde_json::json!({"status": status})).unwrap_or_default()
+        let reply = reply::json(&ProbeResult { status: status.to_owned() });
+        reply.map(|reply| reply.into_response(&CheckLiveness::declaration())).unwrap_or_default()
     }
 }

@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use http::StatusCode;
 use model::{
     NodeId,
-    api::{FoundProblem, ProblemKind, ProblemReport},
+    api::{FoundProblem, ListProblems, ProblemKind, ProblemReport},
 };
 
 use crate::{
@@ -24,7 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The most problems of a node that are reported. Each of them is compared with all others.
 const PROBLEMS_MAX: usize = 500;
 
-pub(super) async fn list(node: Arc<Node>, _: Call) -> Answer {
+pub(super) async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let Answers { answers, silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
@@ -32,7 +31,7 @@ pub(super) async fn list(node: Arc<Node>, _: Call) -> Answer {
     problems.extend(doctor::compare(&answers, identity::now_ms()));
     problems.sort_by(|a, b| (a.problem, &a.subject).cmp(&(b.problem, &b.subject)));
     let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
-    reply::json(StatusCode::OK, &ProblemReport { problems, checks, nodes, silent })
+    reply::json(&ProblemReport { problems, checks, nodes, silent })
 }
 
 /// Joins the problems that several nodes have found. Problems without a subject are the node's own.

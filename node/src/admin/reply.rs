@@ -1,15 +1,22 @@
 //! Responses of the admin API, with problem documents (RFC 9457) for errors.
 
+use std::marker::PhantomData;
+
 use bytes::Bytes;
-use http::{Response, StatusCode, header};
-use http_body_util::{BodyExt, Full};
-use model::{Code, Revision, Violation, api::Problem};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header, header::IntoHeaderName};
+use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
+use model::{
+    Code, Revision, Violation,
+    api::{Declaration, Problem},
+};
 use serde::Serialize;
 
-use crate::{
-    admin::{Answer, Body},
-    identity,
-};
+use crate::identity;
+
+/// The body of a response, complete or streamed.
+pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+/// The result of a handler whose operation responds with a `T`.
+pub(crate) type Answer<T> = Result<Reply<T>, Refusal>;
 
 /// A request that the admin API refuses or that has failed, with the reason.
 #[derive(Debug)]
@@ -89,11 +96,12 @@ impl Refusal {
             request_id: request_id.to_owned(),
             more: Default::default(),
         };
-        let mut response = json(self.status, &problem).unwrap_or_default();
-        let kind = header::HeaderValue::from_static("application/problem+json");
+        let mut response = Response::new(whole(serde_json::to_vec(&problem).unwrap_or_default()));
+        *response.status_mut() = self.status;
+        let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
         if self.status == StatusCode::UNAUTHORIZED {
-            let challenge = header::HeaderValue::from_static("Bearer realm=\"phalanx\"");
+            let challenge = HeaderValue::from_static("Bearer realm=\"phalanx\"");
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         response
@@ -129,46 +137,68 @@ pub(super) fn whole(body: impl Into<Bytes>) -> Body {
     Full::new(body.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A JSON answer.
-pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Answer {
-    let body = serde_json::to_vec(value).map_err(|error| {
-        Refusal::new(
-            StatusCode::INTERNAL_SERVER_ERROR,
-            "internal",
-            format!("the answer can't be written: {error}"),
-        )
-    })?;
-    Ok(json_bytes(status, body))
+/// A successful response whose body is a `T`. Its status and its media type are those that the
+/// operation declares, unless the handler sets others.
+pub(crate) struct Reply<T> {
+    status: Option<StatusCode>,
+    headers: HeaderMap,
+    body: Body,
+    content: PhantomData<fn() -> T>,
 }
 
-/// An answer whose body is JSON already.
-pub(super) fn json_bytes(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
-    let mut response = Response::new(whole(body));
-    *response.status_mut() = status;
-    let kind = header::HeaderValue::from_static("application/json");
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
-    response
-}
-
-/// A JSON answer read at `revision`, whose own revision (its ETag) is `etag`.
-pub(crate) fn tagged(
-    status: StatusCode,
-    value: &impl Serialize,
-    etag: Revision,
-    revision: Revision,
-) -> Answer {
-    let mut response = json(status, value)?;
-    let quoted = header::HeaderValue::from_str(&format!("\"{etag}\""));
-    if let Ok(quoted) = quoted {
-        response.headers_mut().insert(header::ETAG, quoted);
+impl<T> Reply<T> {
+    /// Returns a response whose body is already encoded.
+    pub(crate) fn raw(body: Body) -> Self {
+        Self { status: None, headers: HeaderMap::new(), body, content: PhantomData }
     }
-    response.headers_mut().insert("x-phalanx-revision", header::HeaderValue::from(revision.0));
-    Ok(response)
+
+    /// Chooses another of the declared statuses.
+    pub(crate) fn with_status(self, status: StatusCode) -> Self {
+        Self { status: Some(status), ..self }
+    }
+
+    pub(crate) fn with_header(mut self, name: impl IntoHeaderName, value: impl Into<HeaderValue>) -> Self {
+        self.headers.insert(name, value.into());
+        self
+    }
+
+    /// Adds the revision of the content as the ETag, and the revision of the config that was read.
+    pub(crate) fn with_revisions(mut self, etag: Revision, config: Revision) -> Self {
+        if let Ok(quoted) = HeaderValue::from_str(&format!("\"{etag}\"")) {
+            self.headers.insert(header::ETAG, quoted);
+        }
+        self.with_header("x-phalanx-revision", config.0)
+    }
+
+    pub(super) fn untyped(self) -> Reply<()> {
+        Reply { status: self.status, headers: self.headers, body: self.body, content: PhantomData }
+    }
+
+    pub(super) fn into_response(self, operation: &Declaration) -> Response<Body> {
+        let declared = operation.statuses.first().and_then(|status| StatusCode::from_u16(*status).ok());
+        let (status, mut response) = (self.status.or(declared).unwrap_or_default(), Response::new(self.body));
+        (*response.status_mut(), *response.headers_mut()) = (status, self.headers);
+        if matches!(status, StatusCode::OK | StatusCode::CREATED) {
+            let media_type = HeaderValue::from_static(operation.media_type);
+            response.headers_mut().entry(header::CONTENT_TYPE).or_insert(media_type);
+        }
+        response
+    }
 }
 
-/// The response to a request that was done and has no result.
-pub(crate) fn done() -> Answer {
-    let mut response = Response::new(whole(Bytes::new()));
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    Ok(response)
+/// Returns a JSON response.
+pub(crate) fn json<T: Serialize>(value: &T) -> Answer<T> {
+    let body = serde_json::to_vec(value)
+        .map_err(|error| Refusal::of_code(Code::Internal, format!("the answer can't be written: {error}")))?;
+    Ok(Reply::raw(whole(body)))
+}
+
+/// Returns a JSON response that was read at `revision`, and whose own revision is `etag`.
+pub(crate) fn tagged<T: Serialize>(value: &T, etag: Revision, revision: Revision) -> Answer<T> {
+    Ok(json(value)?.with_revisions(etag, revision))
+}
+
+/// Returns a response without a body.
+pub(crate) fn empty<T>() -> Reply<T> {
+    Reply::raw(whole(Bytes::new()))
 }

@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use http::StatusCode;
 use model::{
     Code, Config, Kind, Name, Op, Revocation, RotatingKey,
-    api::{Created, RevocationRequest, RotateIssuerRequest, WriteResult},
+    api::{Created, RevokeTokens, RotateIssuer, WriteResult},
     document, revocation,
 };
 
@@ -26,9 +25,8 @@ const DURATION_S_MAX: u64 = 3_650 * 86_400;
 /// The most issuers that an error lists.
 const ISSUERS_SHOWN_MAX: usize = 10;
 
-/// `POST /v1/revocations`
-pub(super) async fn add(node: Arc<Node>, call: Call) -> Answer {
-    let request: RevocationRequest = call.json()?;
+pub(super) async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
+    let Call { context: call, body: request, .. } = call;
     let duration = request.ttl.as_deref().map(model::duration::parse).transpose();
     let duration_s = duration
         .map_err(Refusal::invalid)?
@@ -52,7 +50,7 @@ pub(super) async fn add(node: Arc<Node>, call: Call) -> Answer {
     let op = Op::Put { kind: Kind::Revocation, name: id.clone(), doc: document::canonical(&value) };
     let WriteResult { revision, lagging, .. } =
         write::change(&node, &call, vec![op], Vec::new(), None).await?;
-    reply::tagged(StatusCode::CREATED, &Created { id, revision, lagging }, revision, revision)
+    reply::tagged(&Created { id, revision, lagging }, revision, revision)
 }
 
 /// Returns the issuer with this address or policy, and whether this cluster is the issuer.
@@ -74,11 +72,8 @@ fn find_issuer(config: &Config, named: &str) -> Result<(String, bool), Refusal> 
     })
 }
 
-/// `POST /v1/issuers/{name}/rotate`
-pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call) -> Answer {
-    let request: RotateIssuerRequest = call.json()?;
-    let name = call.arguments.first().map(String::as_str).unwrap_or_default();
-    let name = Name::new(name).map_err(|error| Refusal::invalid(error.to_string()))?;
+pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
+    let Call { context: call, parameters: RotateIssuer { name }, body: request } = call;
     let config = objects::newest(&node, &call).await?;
     let policy = config.policies.get(&name);
     if policy.is_none_or(|policy| policy.spec.token_issuer(&name).is_none()) {
@@ -96,5 +91,5 @@ pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call) -> Answer {
         panics::spawn_blocking(move || rotation::replace(&config, |one| *one == name, request.now));
     let ops = replaced.await.map_err(|error| Refusal::invalid(error.to_string()))?;
     let applied = write::change(&node, &call, ops, Vec::new(), None).await?;
-    reply::tagged(StatusCode::OK, &applied, applied.revision, applied.revision)
+    reply::tagged(&applied, applied.revision, applied.revision)
 }

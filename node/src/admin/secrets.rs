@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use http::StatusCode;
 use model::{
     NodeId,
-    api::{CaCertificate, RotateSecretsResult},
+    api::{CaCertificate, GetCa, RotateSecrets, RotateSecretsResult},
     cluster::{Cluster, ClusterChange, MemberSecrets},
     secrets::{ACME_ACCOUNTS, StoredSecrets},
 };
@@ -34,9 +33,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// Names of each kind of secret that the answer lists.
 const NAMES_MAX: usize = 1_000;
 
-/// `POST /v1/cluster/rotate-secrets`
-pub(super) async fn rotate(node: Arc<Node>, call: Call) -> Answer {
-    let call = write::without_idempotency_key(call);
+pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
@@ -88,10 +85,7 @@ pub(super) async fn rotate(node: Arc<Node>, call: Call) -> Answer {
     }
     let ca_certificate = newest_ca();
     let waiting = waiting(member, &ca_certificate).into_iter().map(|(id, _)| id).collect();
-    reply::json(
-        StatusCode::OK,
-        &RotateSecretsResult { ca_certificate, waiting, members, was_node_removed, remaining },
-    )
+    reply::json(&RotateSecretsResult { ca_certificate, waiting, members, was_node_removed, remaining })
 }
 
 /// True if a node was removed between `before` and `after`, which must span exactly one replacement
@@ -102,11 +96,10 @@ fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
     !after.leaving.is_empty() || key_id(after) != key_id(before).wrapping_add(1)
 }
 
-/// `GET /v1/cluster/ca`
-pub(super) async fn ca(node: Arc<Node>, _: Call) -> Answer {
+pub(super) async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    reply::json(StatusCode::OK, &CaCertificate { pem: read_ca(member)? })
+    reply::json(&CaCertificate { pem: read_ca(member)? })
 }
 
 /// Returns the certificate of the CA in the applied state.

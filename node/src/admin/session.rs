@@ -2,36 +2,33 @@
 
 use std::sync::Arc;
 
-use http::{HeaderValue, Response, StatusCode, header};
-use model::api::{ROLE_HEADER, Session};
+use http::{HeaderValue, StatusCode, header};
+use model::api::{BeginSession, EndSession, GetSession, ROLE_HEADER, Session};
 
 use crate::{
     admin::{
-        Answer, Body, Call, console,
+        Answer, Call, Context, console,
         credentials::{COOKIE, KEY_HEADER, bearer, cookie, issue},
-        reply::{self, Refusal},
+        reply::{self, Refusal, Reply},
     },
     identity,
     node::Node,
 };
 
-/// The path of the operations on the session.
-pub(super) const PATH: &str = "/v1/session";
 /// How long a session lasts, in seconds.
 const LIFETIME_S: u64 = 8 * 3_600;
 
-/// `GET /v1/session`. Without a session, the status is 204: a visitor who has not logged in yet has made
+/// Without a session, the status is 204: a visitor who has not logged in yet has made
 /// no mistake.
-pub(super) async fn get(_: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
     if call.caller.label.is_empty() {
-        return reply::done();
+        return Ok(reply::empty().with_status(StatusCode::NO_CONTENT));
     }
     let has_cookie = bearer(&call.headers).is_none() && cookie(&call.headers).is_some();
-    describe(call, has_cookie)
+    describe(call.context, has_cookie)
 }
 
-/// `POST /v1/session`
-pub(super) async fn begin(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     console::check_enabled(&node)?;
     if call.headers.contains_key(ROLE_HEADER) {
         return Err(Refusal::denied("a session has all rights of its token: log in without X-Phalanx-Role"));
@@ -43,26 +40,23 @@ pub(super) async fn begin(node: Arc<Node>, call: Call) -> Answer {
     let member = node.member.read().await;
     let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
     let issued = issue(&cluster, token, identity::now_ms() / 1_000 + LIFETIME_S).ok_or_else(missing)?;
-    let mut response = set_cookie(describe(call, true)?, &issued.cookie, LIFETIME_S)?;
-    response.headers_mut().insert(KEY_HEADER, header_value(&issued.key)?);
-    Ok(response)
+    let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
+    Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
 }
 
-/// `DELETE /v1/session`
-pub(super) async fn end(_: Arc<Node>, _: Call) -> Answer {
-    set_cookie(reply::done()?, "", 0)
+pub(super) async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
+    set_cookie(reply::empty(), "", 0)
 }
 
-fn describe(call: Call, has_cookie: bool) -> Answer {
+fn describe(call: Context, has_cookie: bool) -> Answer<Session> {
     let session = Session { name: call.caller.label, role: call.caller.role, has_cookie, context: None };
-    reply::json(StatusCode::OK, &session)
+    reply::json(&session)
 }
 
-fn set_cookie(mut response: Response<Body>, value: &str, lifetime_s: u64) -> Answer {
+fn set_cookie<T>(reply: Reply<T>, value: &str, lifetime_s: u64) -> Answer<T> {
     let line = format!("{COOKIE}={value}; Max-Age={lifetime_s}; Path=/; Secure; HttpOnly; SameSite=Strict");
-    response.headers_mut().insert(header::SET_COOKIE, header_value(&line)?);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    let reply = reply.with_header(header::SET_COOKIE, header_value(&line)?);
+    Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, Refusal> {

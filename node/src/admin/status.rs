@@ -5,10 +5,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use http::StatusCode;
 use model::{
     NodeId, Revision,
-    api::{ClusterStatus, MemberStatus},
+    api::{ClusterStatus, GetCluster, MemberStatus},
     cluster,
     feature::supported_level,
 };
@@ -31,14 +30,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// An election takes less. Without a leader for longer, too few members reach each other.
 const ELECTION_MAX: Duration = Duration::from_secs(15);
 
-/// `GET /v1/cluster`
-pub(super) async fn status(node: Arc<Node>, _: Call) -> Answer {
+pub(super) async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
     let member = node.member.read().await;
     let Some(member) = &*member else {
         return Err(Refusal::not_in_cluster());
     };
     let followers = member.consensus.followers(FOLLOWERS_TIMEOUT).await;
-    reply::json(StatusCode::OK, &describe(&node, member, followers.as_ref()))
+    reply::json(&describe(&node, member, followers.as_ref()))
 }
 
 fn ms(duration: Duration) -> u64 {

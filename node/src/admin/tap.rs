@@ -10,19 +10,21 @@ use std::{
 
 use bytes::Bytes;
 use gateway::{TapBatch, TapError};
-use http::{Response, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use model::{
     Code, NodeId,
-    api::{TapFilter, TapLine, TapNotice, TappedRequest},
+    api::{StartTap, TapFilter, TapLine, TapNotice, TappedRequest},
     event::MESSAGE_BYTES_MAX,
 };
 use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
-    admin::{Answer, Call, Caller, audit, reply::Refusal},
+    admin::{
+        Answer, Call, Caller, audit,
+        reply::{Refusal, Reply},
+    },
     cluster::questions::Answers,
     node::{
         Node,
@@ -44,9 +46,9 @@ const WHEN_BYTES_MAX: usize = 2 << 10;
 type Part = io::Result<Frame<Bytes>>;
 type NodeAnswers = Answers<Result<TapBatch, TapError>>;
 
-/// `GET /v1/tap`. The tap runs on all nodes when the response begins.
-pub(super) async fn tap(node: Arc<Node>, call: Call) -> Answer {
-    let (filter, duration) = read_query(&call)?;
+/// The tap runs on all nodes when the response begins.
+pub(super) async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
+    let (filter, duration) = check(&call.parameters)?;
     if filter.shows_content() && !call.caller.role.may_see_values() {
         node.refusals.add(RefusalReason::RoleTooLow, Some(&call.caller.label), call.action.clone());
         return Err(Refusal::denied(
@@ -64,31 +66,23 @@ pub(super) async fn tap(node: Arc<Node>, call: Call) -> Answer {
             audit::record(member, &call, what).await?;
         }
     }
-    let tap = Tap { node, caller: call.caller, id, filter, missing: BTreeMap::new() };
+    let tap = Tap { node, caller: call.context.caller, id, filter, missing: BTreeMap::new() };
     let first = tap.ask(false).await.ok_or_else(Refusal::not_in_cluster)?;
     let (parts, body) = mpsc::channel(2);
     tokio::spawn(panics::contain(panics::Operation::Admin, tap.stream(first, duration, parts)));
-    let mut response = Response::new(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/x-ndjson"));
-    Ok(response)
+    Ok(Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync()))
 }
 
-fn read_query(call: &Call) -> Result<(TapFilter, Duration), Refusal> {
+/// Checks the limits of the parameters, and returns the filter and the duration of the tap.
+fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
     let invalid = |name: &str, reason: &str| Refusal::invalid(format!("{name}: {reason}"));
-    let duration = call.query("for").map_or(Ok(DURATION), model::duration::parse);
-    let duration = duration.map_err(|reason| invalid("for", &reason))?;
+    let StartTap { when, duration, headers, body } = parameters.clone();
+    let duration = duration.unwrap_or(DURATION);
     if duration > TapFilter::DURATION_MAX {
         return Err(invalid("for", "a tap can run for at most 10m"));
     }
-    let body =
-        call.query("body").map_or(Ok(0), model::size::parse).map_err(|reason| invalid("body", &reason))?;
     let body = usize::try_from(body).ok().filter(|bytes| *bytes <= TapFilter::BODY_BYTES_MAX);
     let body_bytes = body.ok_or_else(|| invalid("body", "a tap can show at most 64KiB of a body"))?;
-    let headers = call.query("headers").map_or(Ok(false), str::parse);
-    let headers = headers.map_err(|_| invalid("headers", "must be true or false"))?;
-    let when = call.query("when").map(str::to_owned);
     if when.as_ref().is_some_and(|when| when.len() > WHEN_BYTES_MAX) {
         return Err(invalid("when", "the condition may have at most 2KiB"));
     }

@@ -13,13 +13,6 @@ use tokio::net::UnixStream;
 
 use super::*;
 
-#[test]
-fn a_query_is_decoded() {
-    let read = read_query("a=1&b=x%20y+z&&c&d=%zz");
-    let want = [("a", "1"), ("b", "x y z"), ("c", ""), ("d", "%zz")];
-    assert_eq!(read, want.map(|(name, value)| (name.to_owned(), value.to_owned())));
-}
-
 type Got = (StatusCode, HeaderMap, Value);
 
 async fn ask(
@@ -149,6 +142,16 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         assert_eq!((status, &problem["code"]), (StatusCode::PRECONDITION_FAILED, &json!("conflict")));
         assert_eq!(on("x", dry_run).await.0, StatusCode::BAD_REQUEST);
         assert_eq!(on(&newest, dry_run).await.0, StatusCode::OK);
+    }
+
+    // A request with an unknown parameter changes nothing.
+    let document = json!({"document": "{version: 1, consumers: {dave: {}}}"});
+    for (method, target, body, advice) in [
+        (Method::POST, "/v1/apply?dry_run=true", document, "dry_run belongs in the body"),
+        (Method::PUT, "/v1/consumers/dave?wiat=all", json!({}), "did you mean wait?"),
+    ] {
+        let (status, _, problem) = ask(&data, method, target, &[], body).await.unwrap();
+        assert!(status == StatusCode::BAD_REQUEST && problem.to_string().contains(advice), "{problem}");
     }
 
     // Responses say how old their data may be, and don't wait for unreachable nodes.

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
 use model::{
-    api::{AdminTokenRequest, Items, JoinTokenRequest, NewAdminToken, NewJoinToken, TokenInfo},
+    api::{
+        CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items, ListAdminTokens,
+        ListJoinTokens, NewAdminToken, NewJoinToken, TokenInfo,
+    },
     cluster::ClusterChange,
 };
 
@@ -12,7 +14,6 @@ use crate::{
     admin::{
         Answer, Call, cluster,
         reply::{self, Refusal},
-        write,
     },
     identity,
     node::Node,
@@ -33,8 +34,7 @@ fn ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
     }
 }
 
-/// `GET /v1/cluster/tokens`
-pub(super) async fn list_join(node: Arc<Node>, _: Call) -> Answer {
+pub(super) async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<TokenInfo>> {
     let member = node.member.read().await;
     let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
     let tokens = cluster.join_tokens.iter().map(|(id, token)| TokenInfo {
@@ -44,13 +44,11 @@ pub(super) async fn list_join(node: Arc<Node>, _: Call) -> Answer {
         expires_at_ms: Some(token.expires_at_ms),
         uses_left: Some(token.uses_left),
     });
-    reply::json(StatusCode::OK, &Items { items: tokens.collect() })
+    reply::json(&Items { items: tokens.collect() })
 }
 
-/// `POST /v1/cluster/tokens`
-pub(super) async fn make_join(node: Arc<Node>, call: Call) -> Answer {
-    let call = write::without_idempotency_key(call);
-    let request: JoinTokenRequest = call.json()?;
+pub(super) async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJoinToken> {
+    let request = &call.body;
     let uses = request.uses.unwrap_or(1);
     if !(1..=1_000).contains(&uses) {
         return Err(Refusal::invalid("uses must be from 1 to 1,000"));
@@ -68,20 +66,18 @@ pub(super) async fn make_join(node: Arc<Node>, call: Call) -> Answer {
     let address = node.advertised();
     let data = std::path::absolute(&node.settings.data).unwrap_or_default().display().to_string();
     let made = NewJoinToken { id: token.id.clone(), token: token.text(), address, data, expires_at_ms };
-    reply::json(StatusCode::CREATED, &made)
+    reply::json(&made)
 }
 
-/// `DELETE /v1/cluster/tokens/ID`
-pub(super) async fn delete_join(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let id = call.arguments.first().cloned().unwrap_or_default();
+    let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteJoinToken { id }).await?;
-    reply::done()
+    Ok(reply::empty())
 }
 
-/// `GET /v1/tokens`
-pub(super) async fn list_admin(node: Arc<Node>, _: Call) -> Answer {
+pub(super) async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
     let member = node.member.read().await;
     let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
     let tokens = cluster.admin_tokens.iter().map(|(id, token)| TokenInfo {
@@ -91,13 +87,11 @@ pub(super) async fn list_admin(node: Arc<Node>, _: Call) -> Answer {
         expires_at_ms: token.expires_at_ms,
         uses_left: None,
     });
-    reply::json(StatusCode::OK, &Items { items: tokens.collect() })
+    reply::json(&Items { items: tokens.collect() })
 }
 
-/// `POST /v1/tokens`
-pub(super) async fn make_admin(node: Arc<Node>, call: Call) -> Answer {
-    let call = write::without_idempotency_key(call);
-    let request: AdminTokenRequest = call.json()?;
+pub(super) async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
+    let Call { context: call, body: request, .. } = call;
     if request.label.is_empty() || request.label.len() > 128 {
         return Err(Refusal::invalid("label must name the owner of the token, in 1 to 128 bytes"));
     }
@@ -110,14 +104,13 @@ pub(super) async fn make_admin(node: Arc<Node>, call: Call) -> Answer {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     cluster::propose(member, &call, change).await?;
-    reply::json(StatusCode::CREATED, &NewAdminToken { id: token.id.clone(), token: token.text() })
+    reply::json(&NewAdminToken { id: token.id.clone(), token: token.text() })
 }
 
-/// `DELETE /v1/tokens/ID`
-pub(super) async fn delete_admin(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
-    let id = call.arguments.first().cloned().unwrap_or_default();
+    let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteAdminToken { id }).await?;
-    reply::done()
+    Ok(reply::empty())
 }

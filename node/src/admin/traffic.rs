@@ -5,14 +5,14 @@
 
 mod cause;
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
-use http::StatusCode;
 use model::{
     Config, Kind, Name, NodeId, Revision,
     api::{
-        BusiestConsumer, ComparedRoute, ComparedSide, Quantiles, TrafficComparison, TrafficPoint,
-        TrafficReport, TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse, WorseRoute,
+        BusiestConsumer, CompareTraffic, ComparedRoute, ComparedSide, GetTraffic, GetTrafficSeries,
+        ListUnusedRoutes, Quantiles, TrafficComparison, TrafficPeriod, TrafficPoint, TrafficReport,
+        TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse, WorseRoute,
     },
 };
 use raft::Past;
@@ -45,55 +45,36 @@ const WORSE_MAX: usize = 50;
 /// A node that installs a revision this much later than it was made has been off, or is new.
 const INSTALL_DELAY_MAX_S: u64 = 2 * MINUTE_S;
 
-fn seconds(call: &Call, name: &str) -> Result<Option<u64>, Refusal> {
-    let read = |text: &str| text.parse().ok();
-    call.query(name)
-        .map(|text| {
-            read(text).ok_or_else(|| {
-                Refusal::invalid(format!("{name}: {text:?} is not a number of seconds since 1970"))
-            })
-        })
-        .transpose()
+/// Returns the length of a period in seconds, at least 1.
+fn seconds(last: Option<Duration>, default_s: u64) -> u64 {
+    last.map_or(default_s, |last| last.as_secs().max(1))
 }
 
-fn last(call: &Call, default_s: u64) -> Result<u64, Refusal> {
-    let Some(text) = call.query("since") else { return Ok(default_s) };
-    let last = model::duration::parse(text).map_err(|error| Refusal::invalid(format!("since: {error}")))?;
-    Ok(last.as_secs().max(1))
-}
-
-/// Reads the time of the question.
-fn times(call: &Call, now_s: u64) -> Result<Range<u64>, Refusal> {
-    let to_s = seconds(call, "to_s")?.unwrap_or(now_s + 1);
-    let from_s = match seconds(call, "from_s")? {
-        Some(from_s) => from_s,
-        None => to_s.saturating_sub(last(call, LAST_S)?),
-    };
+/// Returns the start and the end of a period, in seconds since the Unix epoch.
+fn times(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
+    let to_s = period.to_s.unwrap_or(now_s + 1);
+    let from_s = period.from_s.unwrap_or_else(|| to_s.saturating_sub(seconds(period.since, LAST_S)));
     if from_s >= to_s {
         return Err(Refusal::invalid("the time ends before it begins"));
     }
     Ok(from_s..to_s)
 }
 
-fn query(call: &Call) -> Result<Query, Refusal> {
-    let by = call.query("by").unwrap_or("route").parse();
+fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
+    let by = parameters.by.as_deref().unwrap_or("route").parse();
     let query = Query {
-        route: call.query("route").map(str::to_owned),
-        consumer: call.query("consumer").map(str::to_owned),
-        top: limits::top(call)?,
+        route: parameters.route.clone(),
+        consumer: parameters.consumer.clone(),
+        top: parameters.limit.unwrap_or(limits::TOP),
         ..Query::new(by.map_err(|error: traffic::QueryError| Refusal::invalid(format!("by: {error}")))?)
     };
     query.check().map_err(|error| Refusal::invalid(error.to_string()))?;
     Ok(query)
 }
 
-/// `GET /v1/traffic?by=route&since=5m`
-pub(super) async fn report(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = now_s();
-    let (times_s, query) = (times(&call, now_s)?, query(&call)?);
-    let only = call.query("node").map(|id| id.parse().map(NodeId)).transpose();
-    let only = only
-        .map_err(|_| Refusal::invalid("node: write the id of a node, as `gwctl cluster status` shows it"))?;
+    let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     // The minutes of the sums must not overlap.
@@ -106,7 +87,7 @@ pub(super) async fn report(node: Arc<Node>, call: Call) -> Answer {
         ask(&node.traffic, member, TrafficQuestion { sums, steps: None }).await;
     let all_silent = silent.clone();
     let cluster = member.consensus.cluster().borrow().clone();
-    if let Some(only) = only {
+    if let Some(only) = call.parameters.node {
         if !cluster.nodes.contains_key(&only) && !answers.contains_key(&only) {
             return Err(Refusal::not_found(format!("there is no node {only}")));
         }
@@ -147,7 +128,7 @@ pub(super) async fn report(node: Arc<Node>, call: Call) -> Answer {
         left: former.into_iter().filter(|id| answers[id].is_partial).collect(),
         silent,
     };
-    reply::json(StatusCode::OK, &report)
+    reply::json(&report)
 }
 
 /// Finds the routes that have become worse, and since when.
@@ -317,11 +298,8 @@ pub(super) async fn of_objects(
     Ok((found, silent))
 }
 
-/// `GET /v1/traffic/compare?revision=42`
-pub(super) async fn compare(node: Arc<Node>, call: Call) -> Answer {
-    let revision = call.query("revision").and_then(|text| text.parse().ok());
-    let revision: u64 =
-        revision.ok_or_else(|| Refusal::invalid("revision: write the number of a revision"))?;
+pub(super) async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
+    let Revision(revision) = call.parameters.revision;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let past = member.consensus.past();
@@ -362,7 +340,7 @@ pub(super) async fn compare(node: Arc<Node>, call: Call) -> Answer {
     let [before, after] = &counts;
     let routes = traffic::compare(before, after).into_iter().map(compared).collect();
     let comparison = TrafficComparison { revision: Revision(revision), installed_s, routes, silent };
-    reply::json(StatusCode::OK, &comparison)
+    reply::json(&comparison)
 }
 
 fn compared(Comparison { route, before, after, worse: change }: Comparison) -> ComparedRoute {
@@ -374,10 +352,9 @@ fn compared(Comparison { route, before, after, worse: change }: Comparison) -> C
     ComparedRoute { route, before: side(before), after: side(after), worse: change.map(worse) }
 }
 
-/// `GET /v1/traffic/series?since=1h&route=NAME`
-pub(super) async fn series(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
     let now_s = now_s();
-    let times_s = times(&call, now_s)?;
+    let times_s = times(&call.parameters.period, now_s)?;
     // At most some 400 points.
     let length_s = match times_s.end - times_s.start {
         ..=300 => STEP_S,
@@ -385,7 +362,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call) -> Answer {
         21_661..=1_209_660 => HOUR_S,
         _ => 24 * HOUR_S,
     };
-    let routes: Vec<String> = call.query("route").into_iter().map(str::to_owned).collect();
+    let routes: Vec<String> = call.parameters.route.iter().cloned().collect();
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
@@ -421,14 +398,13 @@ pub(super) async fn series(node: Arc<Node>, call: Call) -> Answer {
         installs: installs.into_iter().map(|(revision, at_s)| (Revision(revision), at_s)).collect(),
         silent,
     };
-    reply::json(StatusCode::OK, &series)
+    reply::json(&series)
 }
 
-/// `GET /v1/traffic/unused?since=90d`
-pub(super) async fn unused(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
     const LAST_S: u64 = 90 * 86_400;
     let now_s = now_s();
-    let from_s = now_s.saturating_sub(last(&call, LAST_S)?);
+    let from_s = now_s.saturating_sub(seconds(call.parameters.since, LAST_S));
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
@@ -442,5 +418,5 @@ pub(super) async fn unused(node: Arc<Node>, call: Call) -> Answer {
     let config = member.consensus.config().borrow().clone();
     let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
     let routes = config.routes.keys().filter(is_unused).cloned().collect();
-    reply::json(StatusCode::OK, &UnusedRoutes { from_s: first_s.max(from_s), routes, silent })
+    reply::json(&UnusedRoutes { from_s: first_s.max(from_s), routes, silent })
 }

@@ -8,7 +8,7 @@ use gateway::trial::{self, TrialError};
 use http::StatusCode;
 use model::{
     Config,
-    api::{ExplainRequest, TrialRequest},
+    api::{Explain, Explanation, Trial, TryRequest},
     cluster::Role,
     document::Document,
     secrets::{self, SecretUse},
@@ -17,7 +17,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     admin::{
-        Answer, Call, memory, objects,
+        Answer, Call, Context, memory, objects,
         reply::{self, Refusal},
     },
     node::Node,
@@ -33,10 +33,8 @@ fn place() -> Result<SemaphorePermit<'static>, Refusal> {
     })
 }
 
-/// `POST /v1/try`
-pub(super) async fn run(node: Arc<Node>, call: Call) -> Answer {
-    let _memory = memory::for_document(call.body.len()).await?;
-    let request: TrialRequest = call.json()?;
+pub(super) async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
+    let Call { context: call, body: request, .. } = call;
     let _place = place()?;
     let (what, write) = (record::describe(&request.method, &request.url), request.write);
     let (author, has_document) = (&call.caller.label, request.document.is_some());
@@ -62,14 +60,13 @@ pub(super) async fn run(node: Arc<Node>, call: Call) -> Answer {
                 }
             }
         })?;
-    reply::tagged(StatusCode::OK, &outcome, revision, revision)
+    reply::tagged(&outcome, revision, revision)
 }
 
-/// `POST /v1/explain`
-pub(super) async fn explain(node: Arc<Node>, call: Call) -> Answer {
+pub(super) async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     /// Each explanation takes a thread for up to 2 s. Further ones wait.
     static EXPLANATIONS: Semaphore = Semaphore::const_new(8);
-    let request: ExplainRequest = call.json()?;
+    let Call { context: call, body: request, .. } = call;
     let _explanation = EXPLANATIONS.acquire().await;
     let (mut config, mut _held) = (None, None);
     if let Some(document) = &request.document {
@@ -90,12 +87,12 @@ pub(super) async fn explain(node: Arc<Node>, call: Call) -> Answer {
         .await
         .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string()))?
         .map_err(|error| Refusal::invalid(error.to_string()))?;
-    reply::tagged(StatusCode::OK, &explanation, explanation.revision, explanation.revision)
+    reply::tagged(&explanation, explanation.revision, explanation.revision)
 }
 
 /// Returns the config for a trial with a document, after the audit log has the trial. A data plane
 /// sends requests to identity providers as soon as it installs a config.
-async fn config_with(node: &Node, call: &Call, what: &str, document: &str) -> Result<Config, Refusal> {
+async fn config_with(node: &Node, call: &Context, what: &str, document: &str) -> Result<Config, Refusal> {
     let current = objects::config(node, call).await?;
     let (config, uses) = tokio::task::block_in_place(|| applied(&current, document))?;
     record::record(node, call, &format!("{what}, with a document"), &uses).await?;

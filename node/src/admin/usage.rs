@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::StatusCode;
 use model::{
     NodeId,
-    api::{NodeCount, QuotaReport, QuotaReportItem},
+    api::{GetQuotas, NodeCount, QuotaReport, QuotaReportItem},
     usage::QuotaUsage,
 };
 
@@ -18,18 +17,18 @@ use crate::{
     node::Node,
 };
 
-/// `GET /v1/usage?limit=20&policy=NAME`
-pub(super) async fn used(node: Arc<Node>, call: Call) -> Answer {
-    let top = limits::top(&call)?;
+pub(super) async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
+    let top = call.parameters.limit.unwrap_or(limits::TOP);
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let agreed = member.consensus.usage().borrow().clone();
     let here = member.limits.period_usage();
-    let (policy, now_s) = (call.query("policy"), now_us() / 1_000_000);
-    let items = agreed.iter().filter(|used| policy.is_none_or(|policy| used.policy == policy)).map(|used| {
-        let known = here.get(&used.key).filter(|(period, _)| *period == used.period);
-        shown(used, known.map_or(0, |(_, sum)| *sum), now_s)
-    });
+    let (policy, now_s) = (call.parameters.policy.as_ref(), now_us() / 1_000_000);
+    let items =
+        agreed.iter().filter(|used| policy.is_none_or(|policy| used.policy == policy.as_str())).map(|used| {
+            let known = here.get(&used.key).filter(|(period, _)| *period == used.period);
+            shown(used, known.map_or(0, |(_, sum)| *sum), now_s)
+        });
     let mut items: Vec<QuotaReportItem> = items.collect();
     let part = |item: &QuotaReportItem| item.used as f64 / item.requests.max(1) as f64;
     items.sort_by(|one, other| {
@@ -41,7 +40,7 @@ pub(super) async fn used(node: Arc<Node>, call: Call) -> Answer {
     if !call.caller.role.may_see_values() {
         items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
     }
-    reply::json(StatusCode::OK, &QuotaReport { keys, items })
+    reply::json(&QuotaReport { keys, items })
 }
 
 fn shown(used: &QuotaUsage, known: u64, now_s: u64) -> QuotaReportItem {

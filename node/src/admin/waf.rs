@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use http::StatusCode;
 use model::{
     Name,
-    api::{AttackReports, SuggestedException, SuggestedExceptions},
+    api::{AttackReports, ExplainAttack, ListWafExceptions, SuggestedException, SuggestedExceptions},
 };
 
 use crate::{
@@ -20,9 +19,8 @@ use crate::{
     },
 };
 
-/// `GET /v1/waf/requests/{id}`
-pub(super) async fn explain(node: Arc<Node>, call: Call) -> Answer {
-    let request_id = call.arguments.first().cloned().unwrap_or_default();
+pub(super) async fn explain(node: Arc<Node>, call: Call<ExplainAttack>) -> Answer<AttackReports> {
+    let request_id = call.parameters.id.clone();
     let question = GetAttacks { request_id: request_id.clone() };
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -42,13 +40,14 @@ pub(super) async fn explain(node: Arc<Node>, call: Call) -> Answer {
         let findings = answers.values_mut().flatten().flat_map(|report| &mut report.findings);
         findings.for_each(content::hide_in_finding);
     }
-    reply::json(StatusCode::OK, &AttackReports { nodes: answers, silent })
+    reply::json(&AttackReports { nodes: answers, silent })
 }
 
-/// `GET /v1/waf/exceptions?policy=NAME`
-pub(super) async fn exceptions(node: Arc<Node>, call: Call) -> Answer {
-    let policy = call.query("policy").map(Name::new).transpose();
-    let policy = policy.map_err(|error| Refusal::invalid(error.to_string()))?;
+pub(super) async fn exceptions(
+    node: Arc<Node>,
+    call: Call<ListWafExceptions>,
+) -> Answer<SuggestedExceptions> {
+    let policy = call.parameters.policy.clone();
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     if let Some(name) = &policy {
@@ -69,10 +68,7 @@ pub(super) async fn exceptions(node: Arc<Node>, call: Call) -> Answer {
     if !call.caller.role.may_see_values() {
         answers.values_mut().flatten().for_each(|one| content::hide_in_target(&mut one.target));
     }
-    reply::json(
-        StatusCode::OK,
-        &SuggestedExceptions { items: merged(answers.into_values().flatten()), silent },
-    )
+    reply::json(&SuggestedExceptions { items: merged(answers.into_values().flatten()), silent })
 }
 
 /// Adds up the suggestions of several nodes, those for the most requests first.

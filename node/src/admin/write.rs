@@ -9,13 +9,13 @@ use std::{
 use http::{HeaderMap, StatusCode, header};
 use model::{
     Consumer, Kind, Name, NodeId, Op, Outcome, Revision,
-    api::{Counts, WriteResult},
+    api::{CommonParameters, Counts, WaitFor, WriteResult},
     event::{self, Action},
 };
 use raft::{Edit, Error, Expect};
 
 use crate::{
-    admin::{Call, history, reply::Refusal, warnings},
+    admin::{Context, history, reply::Refusal, warnings},
     cluster::{
         member::{Member, others},
         peer_service,
@@ -35,15 +35,6 @@ const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
 /// The longest idempotency key, in bytes.
 const KEY_BYTES_MAX: usize = 128;
 
-/// The nodes that must install a write before it is answered.
-#[derive(Clone)]
-enum Wait {
-    Nobody,
-    Quorum,
-    All,
-    One(NodeId),
-}
-
 /// What a node must have done before it uses a write.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Goal {
@@ -56,7 +47,7 @@ pub(crate) enum Goal {
 /// The options of a write, from its query and headers.
 #[derive(Clone)]
 pub(crate) struct WriteOptions {
-    wait: Wait,
+    wait: WaitFor,
     timeout: Duration,
     idempotency_key: Option<String>,
     action: Action,
@@ -64,17 +55,8 @@ pub(crate) struct WriteOptions {
 }
 
 impl WriteOptions {
-    pub(crate) fn read(call: &Call) -> Result<Self, Refusal> {
-        let wait = match call.query("wait") {
-            None | Some("" | "none") => Wait::Nobody,
-            Some("quorum") => Wait::Quorum,
-            Some("all") => Wait::All,
-            Some(node) => Wait::One(NodeId(node.parse().map_err(|_| {
-                Refusal::invalid(format!("wait is {node:?}: say all, quorum, or a node's id"))
-            })?)),
-        };
-        let timeout =
-            call.query("timeout").map(model::duration::parse).transpose().map_err(Refusal::invalid)?;
+    pub(crate) fn read(call: &Context) -> Result<Self, Refusal> {
+        let CommonParameters { wait, timeout, confirm_within, .. } = call.common;
         let key =
             call.headers.get("idempotency-key").map(|value| value.to_str().unwrap_or_default().to_owned());
         if key.as_ref().is_some_and(|key| key.is_empty() || key.len() > KEY_BYTES_MAX) {
@@ -83,19 +65,17 @@ impl WriteOptions {
         // The caller is part of the key, so that nobody gets the outcome of another caller's write.
         let idempotency_key = key.map(|key| format!("{}/{key}", call.caller.label));
         let mut action = call.action.clone();
-        if let Some(message) = call.query("message") {
+        if let Some(message) = &call.common.message {
             event::check_message(message).map_err(Refusal::invalid)?;
-            action.message = message.to_owned();
+            action.message = message.clone();
         }
-        let within = call.query("confirm_within").map(model::duration::parse);
-        let confirm_within = within.transpose().map_err(Refusal::invalid)?;
         if confirm_within
             .is_some_and(|within| !(Duration::from_secs(1)..=CONFIRM_WITHIN_MAX).contains(&within))
         {
             return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
         }
         let timeout = timeout.unwrap_or(TIMEOUT).min(TIMEOUT_MAX);
-        Ok(Self { wait, timeout, idempotency_key, action, confirm_within })
+        Ok(Self { wait: wait.unwrap_or(WaitFor::Nobody), timeout, idempotency_key, action, confirm_within })
     }
 
     /// The request, for the history.
@@ -110,7 +90,7 @@ impl WriteOptions {
     /// Fails if the client wants to wait for a node that is no member.
     pub(crate) fn check(&self, member: &Member) -> Result<(), Refusal> {
         match self.wait {
-            Wait::One(id) if !member.consensus.cluster().borrow().nodes.contains_key(&id) => {
+            WaitFor::Node(id) if !member.consensus.cluster().borrow().nodes.contains_key(&id) => {
                 Err(Refusal::invalid(format!("wait is {id}, and no member has that id; nothing was changed")))
             }
             _ => Ok(()),
@@ -120,13 +100,6 @@ impl WriteOptions {
     pub(crate) fn idempotency_key(&self) -> Option<String> {
         self.idempotency_key.clone()
     }
-}
-
-/// Removes the idempotency key from a request for a new secret. With the same key, a second secret
-/// would be shown but not stored, so it would not work.
-pub(crate) fn without_idempotency_key(mut call: Call) -> Call {
-    call.headers.remove("idempotency-key");
-    call
 }
 
 /// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
@@ -152,7 +125,7 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
 }
 
 /// Fails if the caller's token has ended, or if this node was removed.
-pub(crate) fn check_still_allowed(member: &Member, call: &Call) -> Result<(), Refusal> {
+pub(crate) fn check_still_allowed(member: &Member, call: &Context) -> Result<(), Refusal> {
     // This also applies to the local socket. The others refuse all calls of a removed node, so a
     // write would seem to lack a quorum.
     if member.consensus.was_removed_itself() {
@@ -163,7 +136,7 @@ pub(crate) fn check_still_allowed(member: &Member, call: &Call) -> Result<(), Re
 
 /// Waits until this node has applied everything that was committed before this call. Fails if that
 /// includes the deletion of the caller's token.
-pub(crate) async fn catch_up(member: &Member, call: &Call, timeout: Duration) -> Result<(), Refusal> {
+pub(crate) async fn catch_up(member: &Member, call: &Context, timeout: Duration) -> Result<(), Refusal> {
     check_still_allowed(member, call)?;
     member.consensus.read_barrier(timeout).await?;
     check_still_allowed(member, call)
@@ -173,7 +146,7 @@ pub(crate) async fn catch_up(member: &Member, call: &Call, timeout: Duration) ->
 /// not installed it in time.
 pub(crate) async fn change(
     node: &Arc<Node>,
-    call: &Call,
+    call: &Context,
     ops: Vec<Op>,
     expect: Vec<Expect>,
     base: Option<Revision>,
@@ -182,7 +155,7 @@ pub(crate) async fn change(
 }
 
 /// Like [`change`], with an edit whose other fields follow from the request.
-pub(crate) async fn make(node: &Arc<Node>, call: &Call, edit: Edit) -> Result<WriteResult, Refusal> {
+pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
     let options = WriteOptions::read(call)?;
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -197,7 +170,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Call, edit: Edit) -> Result<Wr
     let what: Vec<String> =
         edit.ops.iter().take(8).map(|op| format!("{} {}", op.target().0, op.target().1)).collect();
     let base = edit.base;
-    let waits_briefly = call.query("wait").is_none() && edit.ops.iter().any(takes_access_away);
+    let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(takes_access_away);
     let edit = Edit {
         author: call.caller.label.clone(),
         idempotency_key: options.idempotency_key.clone(),
@@ -237,7 +210,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Call, edit: Edit) -> Result<Wr
     if waits_briefly {
         // Followers learn of a commit only after the leader. If the leader failed right after its answer,
         // they would accept the caller until the next election has ended (docs/adr/0069).
-        let briefly = WriteOptions { wait: Wait::All, timeout: REVOCATION_WAIT, ..options.clone() };
+        let briefly = WriteOptions { wait: WaitFor::All, timeout: REVOCATION_WAIT, ..options.clone() };
         wait_for(node, member, &briefly, Goal::Installed(revision)).await;
     }
     let lagging = wait_for(node, member, &options, Goal::Installed(revision)).await;
@@ -308,10 +281,10 @@ pub(crate) async fn wait_for(
     let me = member.identity.node_id;
     let others = others(&member.consensus.cluster().borrow(), me);
     let (nodes, enough) = match options.wait {
-        Wait::Nobody => return Vec::new(),
-        Wait::One(id) => (vec![id], 1),
-        Wait::All => ([vec![me], others].concat(), usize::MAX),
-        Wait::Quorum => {
+        WaitFor::Nobody => return Vec::new(),
+        WaitFor::Node(id) => (vec![id], 1),
+        WaitFor::All => ([vec![me], others].concat(), usize::MAX),
+        WaitFor::Quorum => {
             let nodes = [vec![me], others].concat();
             let majority = nodes.len() / 2 + 1;
             (nodes, majority)

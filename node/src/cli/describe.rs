@@ -27,7 +27,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn run(data: PathBuf) -> anyhow::Result<()> {
     let metrics = list_metrics(&data).await?;
     let schema = model::schema::document(&gateway::standard_policies().schemas());
-    terminal::print(json!({"schema": schema, "settings": list_settings(), "metrics": metrics}));
+    let openapi = admin::openapi_document();
+    terminal::print(
+        json!({"schema": schema, "openapi": openapi, "settings": list_settings(), "metrics": metrics}),
+    );
     Ok(())
 }
 

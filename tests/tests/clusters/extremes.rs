@@ -21,10 +21,21 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
     let admin = cluster.admin(0);
     admin.must("PUT", "/v1/consumers/a", &json!({}));
     let described = admin.must("GET", "/openapi.json", &Value::Null);
-    let paths = described["paths"].as_object().unwrap().iter().filter(|(_, path)| path.get("get").is_some());
-    // A tap lasts as long as the caller says.
-    let paths = paths.map(|(path, _)| path).filter(|path| path.starts_with("/v1/") && *path != "/v1/tap");
-    for path in paths.filter(|path| !path.contains("{name}")) {
+    for (path, methods) in described["paths"].as_object().unwrap() {
+        // A tap lasts as long as the caller says.
+        if methods.get("get").is_none()
+            || !path.starts_with("/v1/")
+            || path == "/v1/tap"
+            || path.contains("{name}")
+        {
+            continue;
+        }
+        let parameters = methods["get"]["parameters"].as_array().unwrap();
+        let takes = |pair: &&str| {
+            parameters
+                .iter()
+                .any(|one| one["in"] == "query" && pair.split('=').next() == one["name"].as_str())
+        };
         for (duration, number) in DURATIONS.into_iter().zip(NUMBERS) {
             let path = path.replace("{revision}", number).replace("{id}", number);
             for query in [
@@ -33,7 +44,9 @@ fn extreme_numbers_and_durations_cause_no_internal_error() {
                 format!("revision={number}&node={number}&from_s={number}&from={number}"),
                 format!("to_s={number}"),
             ] {
-                status(admin, "GET", &format!("{path}?{query}"), &Value::Null);
+                // With an unknown parameter, the request would not reach the handler.
+                let query: Vec<&str> = query.split('&').filter(takes).collect();
+                status(admin, "GET", &format!("{path}?{}", query.join("&")), &Value::Null);
             }
         }
     }

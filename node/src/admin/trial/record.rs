@@ -3,7 +3,7 @@
 use model::{Code, credential, event::MESSAGE_BYTES_MAX, secrets::SecretUse};
 
 use crate::{
-    admin::{Call, audit, reply::Refusal},
+    admin::{Context, audit, reply::Refusal},
     node::Node,
 };
 
@@ -25,7 +25,12 @@ pub(super) fn describe(method: &str, url: &str) -> String {
 /// # Errors
 /// If the document uses a stored secret in a new way, and the config is frozen or the audit log can't
 /// take the record.
-pub(super) async fn record(node: &Node, call: &Call, what: &str, uses: &[SecretUse]) -> Result<(), Refusal> {
+pub(super) async fn record(
+    node: &Node,
+    call: &Context,
+    what: &str,
+    uses: &[SecretUse],
+) -> Result<(), Refusal> {
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let check = |obstacle: &str| match uses.iter().find(|one| one.is_new) {

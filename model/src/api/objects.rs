@@ -1,0 +1,105 @@
+//! Operations on the objects of the config.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{
+    ApplyRequest, CONFIG_READ, CONFIG_WRITE, FilesRequest, Object, ObjectSpec, Objects, WriteResult,
+};
+use crate::{Kind, Name, Revision, document::DOCUMENT_BYTES_MAX, duration::OptionalText};
+
+/// The maximum size of a body with files, in bytes. JSON escapes some of their characters.
+const FILES_BYTES_MAX: usize = 32 << 20;
+
+crate::operations! {
+    /// List the objects of a kind, in pages and without secrets.
+    ListObjects {
+        /// The kind of the objects.
+        pub kind: Kind,
+        /// The maximum number of objects in the page. The default is 1,000.
+        #[schemars(range(min = 1, max = 10_000))]
+        pub limit: Option<usize>,
+        /// List only names that follow this text, such as `next` of the previous page.
+        pub after: Option<String>,
+        /// A filter. All words must match: `text`, `field:text`, `field=one,other` or `field>1`.
+        pub q: Option<String>,
+        /// The field to sort by, with `-` in front for descending order. A sorted list has one page.
+        pub sort: Option<String>,
+        /// For routes and consumers: add their requests of this period, such as `1h`.
+        #[serde(default, with = "OptionalText")]
+        pub traffic: Option<Duration>,
+        /// For keys: add the time of their last use.
+        pub last_use: Option<bool>,
+    }: GET "/v1/{kind}", Viewer => 200 Objects, common = CONFIG_READ;
+
+    /// Get an object, without its secrets.
+    GetObject {
+        /// The kind of the object.
+        pub kind: Kind,
+        /// The name of the object.
+        pub name: Name,
+    }: GET "/v1/{kind}/{name}", Viewer => 200 Object, common = CONFIG_READ;
+
+    /// Create or replace an object.
+    PutObject {
+        /// The kind of the object.
+        pub kind: Kind,
+        /// The name of the object.
+        pub name: Name,
+    }: PUT "/v1/{kind}/{name}", Operator, ObjectSpec => 200 WriteResult,
+        common = CONFIG_WRITE, takes_if_match = true;
+
+    /// Delete an object. Deleting a key revokes it.
+    DeleteObject {
+        /// The kind of the object.
+        pub kind: Kind,
+        /// The name of the object.
+        pub name: Name,
+    }: DELETE "/v1/{kind}/{name}", Operator => 200 WriteResult, common = CONFIG_WRITE, takes_if_match = true;
+
+    /// Store a description of an API, or replace it.
+    PutSchema {
+        /// The name of the schema.
+        pub name: Name,
+    }: PUT "/v1/schemas/{name}", Operator, FilesRequest => 200 WriteResult,
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = FILES_BYTES_MAX;
+
+    /// Store rules of the firewall, or replace them.
+    PutRuleSet {
+        /// The name of the rule set.
+        pub name: Name,
+    }: PUT "/v1/rule_sets/{name}", Operator, FilesRequest => 200 WriteResult,
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = FILES_BYTES_MAX;
+
+    /// Apply a document, as a whole or not at all.
+    Apply: POST "/v1/apply", Operator, ApplyRequest => 200 WriteResult,
+        common = CONFIG_WRITE, takes_if_match = true, has_document = true, body_bytes_max = DOCUMENT_BYTES_MAX;
+
+    /// Export the whole config as a document, without keys and certificates.
+    ExportConfig {
+        /// Export the config as it was at this revision.
+        pub revision: Option<Revision>,
+        /// The format of the response. The default is `json`.
+        pub format: Option<ExportFormat>,
+    }: GET "/v1/config", Viewer => 200 Value, common = CONFIG_READ;
+}
+
+impl ListObjects {
+    /// Returns a request for the first page of all objects of a kind.
+    pub fn new(kind: Kind) -> Self {
+        Self { kind, limit: None, after: None, q: None, sort: None, traffic: None, last_use: None }
+    }
+}
+
+/// The format of an exported config.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ExportFormat {
+    /// JSON.
+    Json,
+    /// YAML, with the media type `application/yaml`.
+    Yaml,
+}

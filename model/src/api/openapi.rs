@@ -1,0 +1,151 @@
+//! Generates the OpenAPI 3.1 document from the declarations of operations.
+
+use http::Method;
+use schemars::SchemaGenerator;
+use serde_json::{Map, Value, json};
+
+use super::{Declaration, Problem, Signature};
+use crate::{
+    Kind,
+    schema::{self, PolicyType},
+};
+
+/// Returns the OpenAPI document of these operations, with these types of policies.
+pub fn openapi<'a>(operations: impl IntoIterator<Item = &'a Signature>, policies: &[PolicyType]) -> Value {
+    let mut schemas =
+        Schemas { bodies: schema::request_generator(), responses: schema::response_generator() };
+    let mut paths = json!({});
+    for operation in operations {
+        let declaration = &operation.declaration;
+        for kind in kinds(declaration) {
+            let path = declaration.path.replace("{kind}", kind.map_or("", Kind::plural));
+            let method = declaration.method.as_str().to_lowercase();
+            let mut described = schemas.describe(operation, kind);
+            described["operationId"] = operation_id(&method, &path).into();
+            paths[path][method] = described;
+        }
+    }
+    let mut components = schema::components(policies);
+    for mut generator in [schemas.bodies, schemas.responses] {
+        for (name, schema) in generator.take_definitions(true) {
+            debug_assert!(
+                components.get(&name).is_none_or(|other| *other == schema),
+                "two types are named {name}"
+            );
+            components.insert(name, schema);
+        }
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Phalanx admin API",
+            "version": env!("CARGO_PKG_VERSION"),
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        "paths": paths,
+        "components": {
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
+            "schemas": components,
+        },
+    })
+}
+
+/// Returns the kinds of objects for which an operation is described. Each kind has its own path,
+/// because the schemas of the bodies differ.
+fn kinds(declaration: &Declaration) -> Vec<Option<Kind>> {
+    if !declaration.is_in_path("kind") {
+        return vec![None];
+    }
+    let is_allowed = |kind: &Kind| declaration.method != Method::PUT || !kind.is_generated();
+    Kind::ALL.into_iter().filter(is_allowed).map(Some).collect()
+}
+
+/// Collects the schemas that operations refer to.
+struct Schemas {
+    bodies: SchemaGenerator,
+    responses: SchemaGenerator,
+}
+
+impl Schemas {
+    fn describe(&mut self, operation: &Signature, kind: Option<Kind>) -> Value {
+        let (declaration, parameters) = (&operation.declaration, operation.parameter_schema());
+        let text = parameters["description"].as_str().unwrap_or_default();
+        let mut described = json!({
+            "summary": text.split(". ").next().map(|sentence| sentence.trim_end_matches('.')),
+            "description": text,
+            "parameters": describe_parameters(declaration, &parameters),
+            "responses": self.describe_responses(operation),
+            "security": if declaration.role.is_some() { json!([{"token": []}]) } else { json!([]) },
+        });
+        if let Some(role) = declaration.role {
+            described["x-phalanx-role"] = json!(role);
+        }
+        if declaration.is_socket_only {
+            described["x-phalanx-socket-only"] = json!(true);
+        }
+        let mut body = (operation.body)(&mut self.bodies).to_value();
+        if body["type"] != "null" {
+            if let Some(kind) = kind {
+                body = json!({"$ref": format!("#/components/schemas/{}", schema::component(kind))});
+            }
+            described["requestBody"] =
+                json!({"required": true, "content": {"application/json": {"schema": body}}});
+        }
+        described
+    }
+
+    fn describe_responses(&mut self, operation: &Signature) -> Value {
+        let problem = json!({
+            "description": "The request failed (RFC 9457)",
+            "content": {"application/problem+json": {"schema": self.responses.subschema_for::<Problem>()}},
+        });
+        let mut responses = json!({"4XX": problem, "5XX": problem});
+        let mut schema = (operation.response)(&mut self.responses).to_value();
+        if schema["type"] == "null" {
+            schema = json!({"type": "string", "format": "binary"});
+        }
+        for status in operation.declaration.statuses {
+            let response = &mut responses[status.to_string()];
+            response["description"] = "Success".into();
+            if matches!(status, 200 | 201) {
+                response["content"][operation.declaration.media_type]["schema"] = schema.clone();
+            }
+        }
+        responses
+    }
+}
+
+fn describe_parameters(declaration: &Declaration, schema: &Value) -> Vec<Value> {
+    let mut parameters = Vec::new();
+    for (name, property) in schema["properties"].as_object().unwrap_or(&Map::new()) {
+        let is_in_path = declaration.is_in_path(name);
+        if is_in_path && name == "kind" {
+            continue;
+        }
+        parameters.push(json!({
+            "name": name,
+            "in": if is_in_path { "path" } else { "query" },
+            "description": property["description"],
+            "required": schema["required"].as_array().is_some_and(|required| required.contains(&json!(name))),
+            "schema": property,
+        }));
+    }
+    let header = |name: &str, description: &str| json!({"name": name, "in": "header", "description": description, "schema": {"type": "string"}});
+    if declaration.takes_if_match {
+        let description = "The revision that the change is based on, such as \"17\" with the quotes. If it is no \
+                           longer the current one, the status is 412.";
+        parameters.push(header("If-Match", description));
+    }
+    if declaration.common.contains(&"message") && !declaration.creates_secret {
+        let description = "A unique text of up to 128 characters, which makes it safe to repeat the request.";
+        parameters.push(header("Idempotency-Key", description));
+    }
+    parameters
+}
+
+fn operation_id(method: &str, path: &str) -> String {
+    let words = path.split(['/', '{', '}', '.']).filter(|word| !word.is_empty() && *word != "v1");
+    // `/console` and `/console/` are two operations.
+    let words: Vec<&str> = words.chain(path.ends_with('/').then_some("index")).collect();
+    format!("{method}_{}", words.join("_"))
+}

@@ -1,0 +1,203 @@
+//! How an operation of the admin API is declared.
+
+use http::Method;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use crate::{Violation, cluster::Role, document};
+
+/// An operation of the admin API. The fields of the type are its parameters: those that the path
+/// names are in the path, and the others are in the query. Declare it with [`crate::operations`].
+pub trait Operation: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static {
+    /// The body of the request.
+    type Body: RequestBody;
+    /// The body of a successful response.
+    type Response: JsonSchema + 'static;
+
+    /// Returns the method, the path, the role and the limits.
+    fn declaration() -> Declaration;
+}
+
+/// Declares operations. The doc comment is the summary in the OpenAPI document.
+///
+/// ```
+/// model::operations! {
+///     /// Change the greeting for a language.
+///     SetGreeting {
+///         /// The language, such as `en`.
+///         pub language: model::Name,
+///         /// Return the previous greeting.
+///         pub previous: Option<bool>,
+///     }: PUT "/v1/greetings/{language}", Operator, String => 200 String, body_bytes_max = 100;
+/// }
+/// ```
+///
+/// After the path come the [`Access`] and the type of the body, if there is one. After `=>` come
+/// the statuses of a success, the type of the response, and fields of [`Declaration`].
+#[macro_export]
+macro_rules! operations {
+    (@first $first:ty $(, $other:ty)?) => { $first };
+    ($(
+        $(#[$attribute:meta])*
+        $name:ident $({ $($parameters:tt)* })?: $method:ident $path:literal, $access:ident $(, $body:ty)?
+            => $($status:literal)|+ $($response:ty)? $(, $field:ident = $value:expr)*;
+    )*) => {$(
+        #[derive(Debug, Clone, ::serde::Serialize, ::serde::Deserialize, ::schemars::JsonSchema)]
+        $(#[$attribute])*
+        pub struct $name { $($($parameters)*)? }
+
+        impl $crate::api::Operation for $name {
+            type Body = $crate::operations!(@first $($body,)? $crate::api::NoBody);
+            type Response = $crate::operations!(@first $($response,)? ());
+
+            fn declaration() -> $crate::api::Declaration {
+                let (method, access) = (::http::Method::$method, $crate::api::Access::$access);
+                $crate::api::Declaration {
+                    $($field: $value,)*
+                    ..$crate::api::Declaration::new(method, $path, access, &[$($status),+])
+                }
+            }
+        }
+    )*};
+}
+
+/// Who may call an operation: everybody, or callers with at least this [`Role`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// No token is needed. Neither the query nor the body of such a request is read.
+    Public,
+    /// [`Role::Viewer`].
+    Viewer,
+    /// [`Role::Operator`].
+    Operator,
+    /// [`Role::Admin`].
+    Admin,
+}
+
+/// The properties of an operation besides its types.
+#[derive(Debug, Clone)]
+pub struct Declaration {
+    /// The method. An operation with `GET` also answers `HEAD`.
+    pub method: Method,
+    /// The path with placeholders, such as `/v1/cluster/members/{id}`. The placeholder `{kind}`
+    /// stands for the plural of a [`Kind`](crate::Kind).
+    pub path: &'static str,
+    /// The role that the caller needs. `None` if no token is needed.
+    pub role: Option<Role>,
+    /// The statuses of a successful response, the usual one first.
+    pub statuses: &'static [u16],
+    /// The media type of a successful response.
+    pub media_type: &'static str,
+    /// The names of the [`CommonParameters`](super::CommonParameters) that the operation takes.
+    pub common: &'static [&'static str],
+    /// The maximum size of the body, in bytes.
+    pub body_bytes_max: usize,
+    /// True if the body contains a document or files, which need much more memory when parsed.
+    pub has_document: bool,
+    /// True if `If-Match` can name the revision that the change is based on.
+    pub takes_if_match: bool,
+    /// True if the operation creates a secret. It ignores `Idempotency-Key`, because a repeated
+    /// request would show a second secret that was never stored.
+    pub creates_secret: bool,
+    /// True if the operation is only available on the local socket.
+    pub is_socket_only: bool,
+    /// True if a node still answers after it was removed from its cluster.
+    pub works_when_removed: bool,
+}
+
+impl Declaration {
+    /// Returns a declaration with the defaults for this method.
+    pub fn new(method: Method, path: &'static str, access: Access, statuses: &'static [u16]) -> Self {
+        Self {
+            path,
+            role: match access {
+                Access::Public => None,
+                Access::Viewer => Some(Role::Viewer),
+                Access::Operator => Some(Role::Operator),
+                Access::Admin => Some(Role::Admin),
+            },
+            statuses,
+            media_type: "application/json",
+            common: if method == Method::GET || access == Access::Public { &[] } else { &["timeout"] },
+            body_bytes_max: if matches!(method, Method::POST | Method::PUT) { 1 << 20 } else { 4 << 10 },
+            has_document: false,
+            takes_if_match: false,
+            creates_secret: false,
+            is_socket_only: false,
+            works_when_removed: false,
+            method,
+        }
+    }
+}
+
+/// An operation without its Rust types, so that the code that handles all operations is not generic.
+#[derive(Debug, Clone)]
+pub struct Signature {
+    /// The method, the path, the role and the limits.
+    pub declaration: Declaration,
+    pub(super) parameters: fn(&mut SchemaGenerator) -> Schema,
+    pub(super) body: fn(&mut SchemaGenerator) -> Schema,
+    pub(super) response: fn(&mut SchemaGenerator) -> Schema,
+}
+
+impl Signature {
+    /// Returns the signature of an operation.
+    pub fn new<O: Operation>() -> Self {
+        Self {
+            declaration: O::declaration(),
+            parameters: O::json_schema,
+            body: SchemaGenerator::subschema_for::<O::Body>,
+            response: SchemaGenerator::subschema_for::<O::Response>,
+        }
+    }
+}
+
+/// The body of a request. Each type that serde can read is a JSON body.
+pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
+    /// Parses a body, or returns the error message for the client.
+    fn read(body: &[u8]) -> Result<Self, String>;
+}
+
+impl<T: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static> RequestBody for T {
+    fn read(body: &[u8]) -> Result<Self, String> {
+        let body = if body.is_empty() { &b"{}"[..] } else { body };
+        serde_json::from_slice(body).map_err(|error| {
+            // Parses the body a second time, for a better error message.
+            let text = std::str::from_utf8(body).unwrap_or_default();
+            let read = document::parse(text).map_err(|violation| vec![violation]);
+            match read.and_then(|value| document::read_as::<T>("", &value)) {
+                Ok(_) => format!("the body can't be read: {error}"),
+                Err(violations) => format!("the body can't be read: {}", join(&violations)),
+            }
+        })
+    }
+}
+
+/// Lists violations in one line.
+pub(super) fn join(violations: &[Violation]) -> String {
+    violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; ")
+}
+
+/// The body of an operation that takes none.
+#[derive(Debug, Clone, Copy, Serialize, JsonSchema)]
+#[schemars(inline)]
+pub struct NoBody;
+
+impl RequestBody for NoBody {
+    fn read(_: &[u8]) -> Result<Self, String> {
+        Ok(Self)
+    }
+}
+
+/// The fields of an object, as JSON or YAML. The kind of the object decides which fields are valid.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(inline)]
+pub struct ObjectSpec(pub Value);
+
+impl RequestBody for ObjectSpec {
+    fn read(body: &[u8]) -> Result<Self, String> {
+        let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8")?;
+        document::parse(text).map(Self).map_err(|violation| violation.message)
+    }
+}

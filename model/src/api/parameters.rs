@@ -1,0 +1,307 @@
+//! Reads the parameters of an operation from a request target, and writes them into one.
+
+use std::{str::FromStr, time::Duration};
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value, json};
+
+use super::{Declaration, Operation, Signature, operation::join};
+use crate::{Kind, NodeId, document, duration::OptionalText, schema};
+
+/// The common parameters of an operation that reads the config.
+pub const CONFIG_READ: &[&str] = &["consistency", "timeout"];
+/// The common parameters of an operation that changes the config.
+pub const CONFIG_WRITE: &[&str] = &["consistency", "timeout", "message", "wait", "confirm_within"];
+/// The common parameters of an operation that changes the cluster or its tokens.
+pub const CLUSTER_WRITE: &[&str] = &["timeout", "message"];
+
+/// All characters but the unreserved ones (RFC 3986, section 2.3).
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
+/// Query parameters that many operations share. [`Declaration::common`] lists those of an operation.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct CommonParameters {
+    /// Which config the node reads. The default is `local`.
+    pub consistency: Option<Consistency>,
+    /// The time limit for waiting for other nodes. The default is 10s, and the maximum is 1m.
+    #[serde(default, with = "OptionalText")]
+    pub timeout: Option<Duration>,
+    /// The reason for the change, for the history and the audit log.
+    pub message: Option<String>,
+    /// The nodes that must use the change before the response is sent: `all`, `quorum`, `none`, or
+    /// the id of a node.
+    #[schemars(with = "Option<String>", extend("pattern" = "^(all|quorum|none|[0-9]+)$"))]
+    pub wait: Option<WaitFor>,
+    /// Revert the change after this time, from 1s to 1h, unless somebody confirms it.
+    #[serde(default, with = "OptionalText")]
+    pub confirm_within: Option<Duration>,
+}
+
+/// Which config a node reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Consistency {
+    /// The config of the node, which may lack the newest changes.
+    Local,
+    /// The config with every change that was committed before the request. This needs a quorum.
+    Linearizable,
+}
+
+/// The nodes that must use a change before the response is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub enum WaitFor {
+    /// No node.
+    Nobody,
+    /// A majority of the members.
+    Quorum,
+    /// All members.
+    All,
+    /// This member.
+    Node(NodeId),
+}
+
+impl FromStr for WaitFor {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match (text, text.parse()) {
+            ("none", _) => Ok(Self::Nobody),
+            ("quorum", _) => Ok(Self::Quorum),
+            ("all", _) => Ok(Self::All),
+            (_, Ok(id)) => Ok(Self::Node(NodeId(id))),
+            _ => Err("must be all, quorum or the id of a node".to_owned()),
+        }
+    }
+}
+
+impl TryFrom<String> for WaitFor {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<WaitFor> for String {
+    fn from(wait: WaitFor) -> Self {
+        match wait {
+            WaitFor::Nobody => "none".to_owned(),
+            WaitFor::Quorum => "quorum".to_owned(),
+            WaitFor::All => "all".to_owned(),
+            WaitFor::Node(id) => id.to_string(),
+        }
+    }
+}
+
+/// The decoded values of the placeholders in a path, with their names.
+pub type PathValues = Vec<(&'static str, String)>;
+
+fn placeholder(segment: &str) -> Option<&str> {
+    segment.strip_prefix('{')?.strip_suffix('}')
+}
+
+impl Declaration {
+    /// Returns the values of the placeholders, or `None` if this is not the path of the operation.
+    pub fn match_path(&self, path: &str) -> Option<PathValues> {
+        let (mut segments, mut values) = (path.split('/'), Vec::new());
+        for pattern in self.path.split('/') {
+            let segment = segments.next()?;
+            match placeholder(pattern) {
+                Some(name @ "kind") => {
+                    let kind = Kind::ALL.into_iter().find(|kind| kind.plural() == segment)?;
+                    values.push((name, kind.singular().to_owned()));
+                }
+                Some(name) if !segment.is_empty() => {
+                    values.push((name, percent_decode_str(segment).decode_utf8_lossy().into_owned()));
+                }
+                _ if segment == pattern => {}
+                _ => return None,
+            }
+        }
+        segments.next().is_none().then_some(values)
+    }
+
+    /// True if this parameter is a placeholder in the path.
+    pub(super) fn is_in_path(&self, name: &str) -> bool {
+        self.path.split('/').any(|segment| placeholder(segment) == Some(name))
+    }
+}
+
+impl Signature {
+    /// Returns the schema of all parameters, including the common ones. Its description is the
+    /// summary of the operation.
+    pub(super) fn parameter_schema(&self) -> Value {
+        let (mut own, common) =
+            (schema::inline(self.parameters), schema::inline(CommonParameters::json_schema));
+        for &name in self.declaration.common {
+            own["properties"][name] = common["properties"][name].clone();
+        }
+        own
+    }
+
+    /// Decodes the parameters of a request. Returns the common ones, and the others as a JSON object
+    /// for [`read_parameters`].
+    ///
+    /// # Errors
+    /// The message for the client, if a parameter is unknown, repeated, missing or invalid.
+    pub fn decode(&self, path: PathValues, query: &str) -> Result<(CommonParameters, Value), String> {
+        let schema = self.parameter_schema();
+        let (mut common, mut own) = (Map::new(), Map::new());
+        for (name, text) in path {
+            own.insert(name.to_owned(), to_json(name, &text, &schema["properties"][name])?);
+        }
+        for (name, text) in form_urlencoded::parse(query.as_bytes()) {
+            let known = schema["properties"].get(&*name).filter(|_| !self.declaration.is_in_path(&name));
+            let value = to_json(&name, &text, known.ok_or_else(|| self.describe_unknown(&name, &schema))?)?;
+            let values = if self.declaration.common.contains(&&*name) { &mut common } else { &mut own };
+            if values.insert(name.to_string(), value).is_some() {
+                return Err(format!("the query has the parameter {name} twice"));
+            }
+        }
+        let mut required = schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        match required.find(|name| !own.contains_key(*name)) {
+            Some(name) => Err(format!("the query parameter {name} is missing")),
+            None => Ok((read_parameters(&common.into())?, own.into())),
+        }
+    }
+
+    fn describe_unknown(&self, name: &str, schema: &Value) -> String {
+        if schema::inline(self.body)["properties"].get(name).is_some() {
+            return format!("{name} belongs in the body, not in the query; nothing was done");
+        }
+        let names = schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str);
+        let known: Vec<&str> = names.filter(|name| !self.declaration.is_in_path(name)).collect();
+        match known.is_empty() {
+            true => "this operation takes no query parameters".to_owned(),
+            false => format!("the query parameter {}", document::unknown_word(name, &known)),
+        }
+    }
+}
+
+/// Converts decoded parameters to their type with the strict reader.
+///
+/// # Errors
+/// The message for the client, with all invalid parameters.
+pub fn read_parameters<T: DeserializeOwned>(values: &Value) -> Result<T, String> {
+    document::read_as("", values).map_err(|violations| join(&violations))
+}
+
+/// Converts the text of a parameter to the JSON type in its schema.
+fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, String> {
+    match schema["type"].as_str() {
+        Some("boolean") => text.parse().map(Value::Bool).map_err(|_| format!("{name} must be true or false")),
+        Some("integer") => {
+            let (min, max) = (schema["minimum"].as_u64().unwrap_or(0), schema["maximum"].as_u64());
+            let number = text.parse().ok().filter(|number| (min..=max.unwrap_or(u64::MAX)).contains(number));
+            let to = max.map(|max| format!(" to {max}")).unwrap_or_default();
+            number.map(Value::from).ok_or_else(|| format!("{name} must be a whole number from {min}{to}"))
+        }
+        _ => Ok(text.into()),
+    }
+}
+
+/// Returns the path and the query of a request for this operation.
+pub fn request_target<O: Operation>(operation: &O, common: &CommonParameters) -> String {
+    write_target(&O::declaration(), [json!(operation), json!(common)])
+}
+
+fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
+    let (mut path, mut query) = (declaration.path.to_owned(), Vec::new());
+    for (name, value) in parameters.iter().filter_map(Value::as_object).flatten() {
+        let text = match value {
+            Value::Null => continue,
+            _ if name == "kind" && declaration.is_in_path(name) => {
+                Kind::deserialize(value).map_or("", Kind::plural).to_owned()
+            }
+            Value::String(text) => utf8_percent_encode(text, ESCAPED).to_string(),
+            other => other.to_string(),
+        };
+        match declaration.is_in_path(name) {
+            true => path = path.replace(&format!("{{{name}}}"), &text),
+            false => query.push(format!("{name}={text}")),
+        }
+    }
+    if query.is_empty() { path } else { format!("{path}?{}", query.join("&")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{
+        Apply, ExplainAttack, GetCluster, GetDiff, GetObject, GetTraffic, ListObjects, PutObject,
+    };
+
+    fn read<O: Operation>(target: &str) -> Result<(CommonParameters, O), String> {
+        let (signature, (path, query)) =
+            (Signature::new::<O>(), target.split_once('?').unwrap_or((target, "")));
+        let (common, own) = signature.decode(signature.declaration.match_path(path).unwrap(), query)?;
+        Ok((common, read_parameters(&own)?))
+    }
+
+    fn error<O: Operation>(target: &str) -> String {
+        read::<O>(target).map(drop).unwrap_err()
+    }
+
+    #[test]
+    fn a_path_matches_only_with_all_its_segments() {
+        let values = |path| GetObject::declaration().match_path(path);
+        assert_eq!(values("/v1/routes/a%2Db"), Some(vec![("kind", "route".into()), ("name", "a-b".into())]));
+        for other in ["/v1/routes", "/v1/routes/", "/v1/routes/a/b", "/v1//a", "/v1/cluster/ca"] {
+            assert_eq!(values(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn only_two_hexadecimal_digits_are_an_escape() {
+        for (query, decoded) in [("x%20y+z&&", "x y z"), ("%+1", "% 1"), ("%zz", "%zz"), ("7", "7")] {
+            let (_, list) = read::<ListObjects>(&format!("/v1/routes?q={query}")).unwrap();
+            assert_eq!(list.q.unwrap(), decoded);
+        }
+    }
+
+    #[test]
+    fn unknown_parameters_are_refused_with_advice() {
+        assert!(error::<Apply>("/v1/apply?dry_run=true").starts_with("dry_run belongs in the body"));
+        assert_eq!(
+            error::<PutObject>("/v1/consumers/b?confirm_whithin=5m"),
+            "the query parameter \"confirm_whithin\" is not known: did you mean confirm_within?"
+        );
+        assert!(error::<GetObject>("/v1/routes/a?name=b").ends_with("one of consistency and timeout"));
+        assert!(error::<GetObject>("/v1/routes/a?wait=all").contains("is not known"));
+        assert_eq!(error::<GetCluster>("/v1/cluster?a"), "this operation takes no query parameters");
+    }
+
+    #[test]
+    fn errors_name_the_parameter() {
+        let list = |query| error::<ListObjects>(&format!("/v1/routes?{query}"));
+        assert_eq!(list("limit=0"), "limit must be a whole number from 1 to 10000");
+        assert_eq!(list("last_use=yes"), "last_use must be true or false");
+        assert_eq!(list("q=a&q=b"), "the query has the parameter q twice");
+        assert!(list("traffic=soon").starts_with("traffic: \"soon\" is not a duration"));
+        assert!(list("consistency=linearisable").ends_with("did you mean linearizable?"));
+        assert!(error::<Apply>("/v1/apply?wait=some").starts_with("wait: must be all, quorum"));
+        assert_eq!(error::<GetDiff>("/v1/diff?to=1"), "the query parameter from is missing");
+        assert_eq!(error::<GetTraffic>("/v1/traffic?to_s=-1"), "to_s must be a whole number from 0");
+    }
+
+    #[test]
+    fn a_node_reads_what_a_client_writes() {
+        let visible: String = (' '..='~').chain(['ü']).collect();
+        let common = CommonParameters {
+            message: Some(visible.clone()),
+            wait: Some(WaitFor::Node(NodeId(7))),
+            timeout: Some(Duration::from_secs(3)),
+            ..CommonParameters::default()
+        };
+        let target =
+            request_target(&PutObject { kind: Kind::TcpRoute, name: "a.b".parse().unwrap() }, &common);
+        assert!(target.starts_with("/v1/tcp_routes/a.b?") && target.parse::<http::Uri>().is_ok(), "{target}");
+        let (read_common, put) = read::<PutObject>(&target).unwrap();
+        assert_eq!((read_common, put.kind), (common, Kind::TcpRoute));
+        let target = request_target(&ExplainAttack { id: visible.clone() }, &CommonParameters::default());
+        assert_eq!(read::<ExplainAttack>(&target).unwrap().1.id, visible);
+    }
+}

@@ -1,0 +1,156 @@
+//! All operations that a node handles.
+
+use std::sync::{Arc, LazyLock};
+
+use http::StatusCode;
+use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, ProbeResult};
+use serde_json::Value;
+
+use super::{
+    Answer, Call, Endpoint, audit, backup, cache, cluster, console, files, health, history, keys, limits,
+    metrics, objects, problems,
+    reply::{self, Refusal, Reply},
+    revocations, secrets, session, status, tap, tokens, traffic, trial, usage, waf,
+};
+use crate::node::Node;
+
+macro_rules! endpoints {
+    ($($handler:path),* $(,)?) => { vec![$(Endpoint::new($handler)),*] };
+}
+
+/// All handlers. The type of each names its operation. The first one that matches a request handles
+/// it, so `files` comes before `objects`.
+pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(|| {
+    endpoints! {
+        liveness, readiness, openapi,
+        audit::list, audit::refused,
+        backup::backup,
+        cache::usage, cache::pages, cache::purge,
+        cluster::init, cluster::join, cluster::leave, cluster::remove,
+        cluster::freeze, cluster::unfreeze, cluster::reconnect, cluster::transfer,
+        console::redirect, console::page, console::asset, console::module,
+        files::put_schema, files::put_rule_set,
+        health::targets,
+        history::list, history::get, history::diff, history::revert, history::rollback, history::confirm,
+        keys::issue, keys::rotate,
+        limits::used,
+        metrics::metrics,
+        objects::list, objects::get, objects::put, objects::delete,
+        objects::apply, objects::export, objects::explain_tcp,
+        problems::list,
+        revocations::add, revocations::rotate_issuer,
+        secrets::rotate, secrets::ca,
+        session::get, session::begin, session::end,
+        status::status,
+        tap::tap,
+        tokens::list_join, tokens::make_join, tokens::delete_join, tokens::list_admin,
+        tokens::make_admin, tokens::delete_admin,
+        traffic::report, traffic::compare, traffic::series, traffic::unused,
+        trial::run, trial::explain,
+        usage::used,
+        waf::explain, waf::exceptions,
+    }
+});
+
+/// Returns the OpenAPI document of this build.
+pub(crate) fn openapi_document() -> Value {
+    model::api::openapi(
+        ENDPOINTS.iter().map(|endpoint| &endpoint.signature),
+        &gateway::standard_policies().schemas(),
+    )
+}
+
+async fn openapi(_: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
+    // It needs no token, so all responses share the same bytes.
+    static DOCUMENT: LazyLock<String> = LazyLock::new(|| openapi_document().to_string());
+    Ok(Reply::raw(reply::whole(DOCUMENT.as_str())))
+}
+
+async fn liveness(_: Arc<Node>, _: Call<CheckLiveness>) -> Answer<ProbeResult> {
+    reply::json(&ProbeResult { status: "ok".to_owned() })
+}
+
+async fn readiness(node: Arc<Node>, _: Call<CheckReadiness>) -> Answer<ProbeResult> {
+    node.ready().await.map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "not_ready", why))?;
+    reply::json(&ProbeResult { status: "ready".to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::{Map, json};
+
+    use super::*;
+
+    /// Returns the method, the path and the description of each operation in the document.
+    fn operations(document: &Value) -> impl Iterator<Item = (String, &String, &Value)> {
+        document["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
+            methods.as_object().unwrap().iter().map(move |(method, one)| (method.to_uppercase(), path, one))
+        })
+    }
+
+    #[test]
+    fn the_document_has_every_operation_once_and_no_other() {
+        let (mut handled, mut ids) = (BTreeSet::new(), BTreeSet::new());
+        for (method, path, operation) in operations(&openapi_document()) {
+            assert!(!operation["summary"].as_str().unwrap().is_empty(), "{method} {path}");
+            assert!(ids.insert(operation["operationId"].to_string()), "{method} {path}");
+            let mut declarations = ENDPOINTS.iter().map(|endpoint| &endpoint.signature.declaration);
+            let found = declarations.position(|one| one.method == *method && one.match_path(path).is_some());
+            handled.insert(found.unwrap());
+        }
+        assert_eq!(handled.len(), ENDPOINTS.len());
+    }
+
+    #[test]
+    fn each_placeholder_is_a_parameter_and_each_parameter_is_described() {
+        for (method, path, operation) in operations(&openapi_document()) {
+            let mut rest = path.clone();
+            for parameter in operation["parameters"].as_array().unwrap() {
+                let is_described = parameter["description"].is_string() && parameter["schema"].is_object();
+                assert!(is_described, "{method} {path}: {parameter}");
+                if parameter["in"] == "path" && parameter["required"] == true {
+                    rest = rest.replace(&format!("{{{}}}", parameter["name"].as_str().unwrap()), "");
+                }
+            }
+            assert!(!rest.contains('{'), "{method} {path}");
+        }
+    }
+
+    #[test]
+    fn the_document_describes_parameters_and_responses() {
+        let document = openapi_document();
+        let takes = |path: &str, method: &str, name: &str| {
+            let parameters = document["paths"][path][method]["parameters"].as_array().unwrap();
+            parameters.iter().any(|parameter| parameter["name"] == name)
+        };
+        for name in ["If-Match", "wait", "confirm_within"] {
+            assert!(takes("/v1/apply", "post", name) && takes("/v1/routes/{name}", "put", name));
+            assert!(takes("/v1/routes/{name}", "delete", name) && !takes("/v1/routes/{name}", "get", name));
+        }
+        assert!(takes("/v1/traffic", "get", "since") && takes("/v1/traffic", "get", "by"));
+        assert_eq!(document["paths"]["/v1/traffic"]["get"]["summary"], "Show who calls what, and what fails");
+        let created = &document["paths"]["/v1/tokens"]["post"]["responses"]["201"]["content"];
+        assert_eq!(
+            created["application/json"]["schema"],
+            json!({"$ref": "#/components/schemas/NewAdminToken"})
+        );
+    }
+
+    #[test]
+    fn every_referenced_schema_exists() {
+        fn check(value: &Value, document: &Value) {
+            if let Some(Value::String(reference)) = value.get("$ref") {
+                let pointer = reference.strip_prefix('#').unwrap();
+                assert!(document.pointer(pointer).is_some(), "{reference}");
+            }
+            let fields = value.as_object().into_iter().flat_map(Map::values);
+            fields.chain(value.as_array().into_iter().flatten()).for_each(|part| check(part, document));
+        }
+        let document = openapi_document();
+        check(&document, &document);
+        let body = &document["paths"]["/v1/routes/{name}"]["put"]["requestBody"]["content"];
+        assert_eq!(body["application/json"]["schema"]["$ref"], "#/components/schemas/Route");
+    }
+}
