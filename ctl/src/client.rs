@@ -2,6 +2,7 @@
 //! cluster.
 
 mod addresses;
+mod call;
 pub(crate) mod context;
 mod hint;
 pub(crate) mod local;
@@ -10,16 +11,17 @@ pub(crate) mod members;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, Method, Request, Response, header};
+use http::{HeaderMap, HeaderName, Method, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use model::api::ClusterStatus;
+use model::api::{ClusterStatus, CommonParameters, NoBody, Operation};
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsConnector;
 
+pub(crate) use self::call::{Call, RawCall};
 use self::{addresses::Addresses, context::Context};
 use crate::failure::Failure;
 
@@ -45,41 +47,6 @@ pub(crate) struct Client {
 enum Transport {
     Socket(PathBuf),
     Network { token: String, ca: String, tls: TlsConnector },
-}
-
-/// A request to the admin API.
-#[derive(Debug, Clone)]
-pub(crate) struct Call {
-    method: Method,
-    path: String,
-    headers: Vec<(HeaderName, String)>,
-    body: Bytes,
-}
-
-impl Call {
-    /// Creates a request for `path`, which may contain a query.
-    pub(crate) fn new(method: Method, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), headers: Vec::new(), body: Bytes::new() }
-    }
-
-    /// Adds a header.
-    pub(crate) fn header(mut self, name: HeaderName, value: impl Into<String>) -> Self {
-        self.headers.push((name, value.into()));
-        self
-    }
-
-    /// Sets the body.
-    pub(crate) fn body(self, body: Bytes) -> Self {
-        Self { body, ..self }
-    }
-
-    /// Sets a JSON body.
-    pub(crate) fn json(mut self, body: &impl serde::Serialize) -> Result<Self, Failure> {
-        let json =
-            serde_json::to_vec(body).map_err(|error| Failure::refused(format!("not JSON: {error}")))?;
-        self.body = json.into();
-        Ok(self.header(header::CONTENT_TYPE, "application/json"))
-    }
 }
 
 /// The result of a failed attempt to send a request.
@@ -159,32 +126,48 @@ impl Client {
         }
     }
 
-    /// Sends the request and parses the response.
-    pub(crate) async fn json<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
-        let body = self.send(call).await?;
-        serde_json::from_slice(&body).map_err(|error| {
+    /// Calls an operation that takes no body.
+    pub(crate) async fn call<O>(&self, operation: &O) -> Result<O::Response, Failure>
+    where
+        O: Operation<Body = NoBody, Response: DeserializeOwned>,
+    {
+        self.call_with(operation, &NoBody).await
+    }
+
+    /// Calls an operation with a body.
+    pub(crate) async fn call_with<O>(&self, operation: &O, body: &O::Body) -> Result<O::Response, Failure>
+    where
+        O: Operation<Response: DeserializeOwned>,
+    {
+        self.send(Call::new(operation, body, &CommonParameters::default())).await
+    }
+
+    /// Sends the request and parses a successful response.
+    ///
+    /// Nodes that cannot be reached or were removed are skipped. A request that was sent but got no
+    /// response goes to no other node, because it may have crashed the first node (ADR 0077).
+    pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
+        let body = self.exchange(call.raw, read_body).await?;
+        // A response without content is `()`.
+        serde_json::from_slice(if body.is_empty() { b"null" } else { &body[..] }).map_err(|error| {
             Failure::refused(format!("the node's response is invalid: {error}"))
                 .hint("`gwctl version` and `gwctl cluster status` show whether the versions differ")
         })
     }
 
-    /// Sends the request and returns the body of a successful response.
-    ///
-    /// Nodes that cannot be reached or were removed are skipped. A request that was sent but got no
-    /// response goes to no other node, because it may have crashed the first node (ADR 0077).
-    pub(crate) async fn send(&self, call: Call) -> Result<Bytes, Failure> {
-        self.exchange(call, read_body).await
-    }
-
-    /// Sends a GET request and returns as soon as the body of a successful response begins.
-    pub(crate) async fn download(&self, path: &str) -> Result<Download, Failure> {
-        let response = self.exchange(Call::new(Method::GET, path), async |response| Ok(response)).await?;
+    /// Calls an operation, and returns as soon as the body of a successful response begins.
+    pub(crate) async fn download(
+        &self,
+        operation: &impl Operation<Body = NoBody>,
+    ) -> Result<Download, Failure> {
+        let call = Call::new(operation, &NoBody, &CommonParameters::default());
+        let response = self.exchange(call.raw, async |response| Ok(response)).await?;
         Ok(Download { response, timeout: self.timeout })
     }
 
     /// Sends the request like [`Client::send`], and returns the response of a member, whatever its
     /// status is.
-    pub(crate) async fn forward(&self, call: Call) -> Result<Response<Bytes>, Failure> {
+    pub(crate) async fn forward(&self, call: RawCall) -> Result<Response<Bytes>, Failure> {
         let read = async |response: Response<Incoming>| {
             let (head, body) = response.into_parts();
             let body = read_body(Response::new(body)).await?;
@@ -201,7 +184,7 @@ impl Client {
     /// Sends the request like [`Client::send`], and passes a successful response to `read`.
     async fn exchange<T>(
         &self,
-        call: Call,
+        call: RawCall,
         read: impl AsyncFn(Response<Incoming>) -> Result<T, String>,
     ) -> Result<T, Failure> {
         let (method, path) = (call.method.clone(), call.path.clone());
@@ -222,7 +205,7 @@ impl Client {
     /// of the response, or an error if it is incomplete.
     async fn request<T>(
         &self,
-        mut call: Call,
+        mut call: RawCall,
         read: impl AsyncFn(Response<Incoming>) -> Result<Result<T, Failure>, String>,
     ) -> Result<T, Failure> {
         if let Transport::Socket(path) = &self.transport
@@ -235,7 +218,7 @@ impl Client {
         }
         let write = call.method != Method::GET;
         if write {
-            call = call.header(HeaderName::from_static("idempotency-key"), random_text()?);
+            call.headers.push((HeaderName::from_static("idempotency-key"), random_text()?));
             if self.timeout < NODE_TIMEOUT && !call.path.contains("timeout=") {
                 let separator = if call.path.contains('?') { '&' } else { '?' };
                 let timeout = model::duration::format(node_timeout(self.timeout));
@@ -325,7 +308,7 @@ impl Client {
         self.addresses_after(&self.addresses.order(), status)
     }
 
-    async fn attempt(&self, address: Option<&str>, call: &Call) -> Result<Response<Incoming>, Attempt> {
+    async fn attempt(&self, address: Option<&str>, call: &RawCall) -> Result<Response<Incoming>, Attempt> {
         match (&self.transport, address) {
             (Transport::Network { token, tls, .. }, Some(address)) => {
                 let unreachable = |what: String| Attempt::Unreachable(format!("{address}: {what}"));
@@ -388,7 +371,7 @@ async fn request(
     stream: impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
     authority: &str,
     token: Option<&str>,
-    call: &Call,
+    call: &RawCall,
 ) -> Result<Response<Incoming>, Attempt> {
     let broken = |what: String| Attempt::Broken(format!("{authority}: {what}"));
     let unreachable = |what: String| Attempt::Unreachable(format!("{authority}: {what}"));

@@ -40,8 +40,13 @@ pub(crate) mod upstream;
 pub(crate) mod usage;
 pub(crate) mod waf;
 
+use std::time::Duration;
+
 use clap::Args;
-use model::api::WriteResult;
+use model::{
+    api::{CommonParameters, WaitFor, WriteResult},
+    duration,
+};
 
 pub(crate) use crate::input::{read, secret};
 use crate::{client, failure::Failure, global::Global, output};
@@ -54,22 +59,19 @@ pub(crate) struct Wait {
     pub(crate) message: Option<String>,
     /// Wait until all nodes, a majority of them or one node (by its id) use the change.
     #[arg(long, value_name = "all|quorum|NODE")]
-    pub(crate) wait: Option<String>,
+    pub(crate) wait: Option<WaitFor>,
 }
 
 impl Wait {
-    /// Adds the options to the path of a write request.
-    pub(crate) fn on(&self, path: &str, global: &Global) -> Result<String, Failure> {
-        let mut path = path.to_owned();
-        if let Some(message) = &self.message {
-            path = with_parameter(path, &format!("message={}", encode(message)));
+    /// Returns the options as parameters of a request.
+    pub(crate) fn parameters(&self, global: &Global) -> CommonParameters {
+        let timeout = self.wait.map(|_| client::node_timeout(global.timeout));
+        CommonParameters {
+            message: self.message.clone(),
+            wait: self.wait,
+            timeout,
+            ..CommonParameters::default()
         }
-        let Some(wait) = &self.wait else { return Ok(path) };
-        if wait != "all" && wait != "quorum" && wait.parse::<u64>().is_err() {
-            return Err(Failure::usage("--wait must be all, quorum or the id of a node"));
-        }
-        let timeout = model::duration::format(client::node_timeout(global.timeout));
-        Ok(with_parameter(path, &format!("wait={wait}&timeout={timeout}")))
     }
 }
 
@@ -77,38 +79,22 @@ impl Wait {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Confirm {
     /// Revert the change unless `gwctl confirm` is run within this time, such as `5m`.
-    #[arg(long, value_name = "DURATION")]
-    confirm_within: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    confirm_within: Option<Duration>,
 }
 
 impl Confirm {
-    /// Adds the option to the path of a write request.
-    pub(crate) fn on(&self, path: String) -> String {
-        match &self.confirm_within {
-            Some(within) => with_parameter(path, &format!("confirm_within={}", encode(within))),
-            None => path,
-        }
+    /// Returns this option and those of `wait` as parameters of a request.
+    pub(crate) fn parameters(&self, wait: &Wait, global: &Global) -> CommonParameters {
+        CommonParameters { confirm_within: self.confirm_within, ..wait.parameters(global) }
     }
 
     /// Reminds the user to confirm the change.
     pub(crate) fn remind(&self, applied: &WriteResult) {
-        if let Some(within) = self.confirm_within.as_ref().filter(|_| applied.changed) {
+        if let Some(within) = self.confirm_within.filter(|_| applied.changed).map(duration::format) {
             output::note(&format!("This change is reverted in {within}. To keep it: gwctl confirm"));
         }
     }
-}
-
-fn with_parameter(path: String, parameter: &str) -> String {
-    let separator = if path.contains('?') { '&' } else { '?' };
-    format!("{path}{separator}{parameter}")
-}
-
-/// Encodes characters that would end a value in a query, and characters that a request can't have.
-pub(crate) fn encode(value: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"%&+#<>\"".contains(&byte);
-    let encode =
-        |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    value.bytes().map(encode).collect()
 }
 
 /// Fails if some nodes did not install the change in time.
@@ -122,18 +108,4 @@ pub(crate) fn check_lagging(nodes: &[model::NodeId]) -> Result<(), Failure> {
         nodes.join(", ")
     ))
     .hint("these nodes install it as soon as they can; `gwctl cluster wait` waits for them"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn urls_and_messages_stay_whole_in_a_query() {
-        assert_eq!(encode("https://a/b?c=1&d=%41+ü"), "https://a/b?c=1%26d=%2541%2B%C3%BC");
-        assert_eq!(with_parameter("/a".into(), &format!("message={}", encode("a b"))), "/a?message=a%20b");
-        let visible: String = ('!'..='~').collect();
-        assert!(format!("/a?b={}", encode(&visible)).parse::<http::Uri>().is_ok());
-        assert_eq!(with_parameter("/a?b=1".into(), "c=2"), "/a?b=1&c=2");
-    }
 }

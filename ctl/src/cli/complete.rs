@@ -11,15 +11,9 @@ use clap_complete::{
     engine::{ArgValueCompleter, CompletionCandidate},
     env::Shells,
 };
-use http::Method;
-use model::{Kind, api::Objects};
+use model::{Kind, api::ListObjects};
 
-use crate::{
-    cli::Cli,
-    client::{Call, Client},
-    command::object::command_name,
-    failure::Failure,
-};
+use crate::{cli::Cli, client::Client, command::object::command_name, failure::Failure};
 
 /// The environment variable by which gwctl recognises a call from a completion script.
 const VARIABLE: &str = "GWCTL_COMPLETE";
@@ -76,9 +70,10 @@ fn names(kind: Kind, start: &OsStr) -> Vec<CompletionCandidate> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let page = runtime.ok().and_then(|runtime| {
         // Names are sorted, so all names with this prefix directly follow it.
-        let path = format!("/v1/{}?limit={NAMES_MAX}&after={start}", kind.plural());
+        let page =
+            ListObjects { limit: Some(NAMES_MAX), after: Some(start.to_owned()), ..ListObjects::new(kind) };
         let client = client().ok()?;
-        runtime.block_on(client.json::<Objects>(Call::new(Method::GET, path))).ok()
+        runtime.block_on(client.call(&page)).ok()
     });
     let names = page.into_iter().flat_map(|page| page.items).map(|item| item.name.to_string());
     names.take_while(|name| name.starts_with(start)).map(CompletionCandidate::new).collect()

@@ -1,12 +1,11 @@
 //! Keeps the addresses in contexts up to date, so that gwctl works as long as any node is
 //! reachable.
 
-use http::Method;
-use model::api::{CaCertificate, ClusterStatus};
+use model::api::{ClusterStatus, GetCa};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
 use super::{
-    Call, Client,
+    Client,
     context::{Contexts, path},
 };
 use crate::failure::Failure;
@@ -43,8 +42,7 @@ pub(crate) async fn trusted_ca(client: &Client) -> Result<String, Failure> {
 
 /// Fetches the CA certificate of the cluster in PEM format.
 pub(crate) async fn ca(client: &Client) -> Result<String, Failure> {
-    let ca: CaCertificate = client.json(Call::new(Method::GET, "/v1/cluster/ca")).await?;
-    Ok(ca.pem)
+    Ok(client.call(&GetCa {}).await?.pem)
 }
 
 /// Returns true if both texts contain the same certificates. Line breaks do not matter.

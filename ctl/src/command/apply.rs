@@ -1,8 +1,7 @@
 //! `gwctl apply`: applies a document as one atomic change.
 
 use clap::Args;
-use http::Method;
-use model::api::{ApplyRequest, WriteResult};
+use model::api::{self, ApplyRequest};
 
 use crate::{
     client::Call,
@@ -42,12 +41,9 @@ impl Apply {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let request =
             ApplyRequest { document: input::document(&self.file)?, prune: self.prune, dry_run: self.dry_run };
-        let path = self.confirm.on(self.wait.on("/v1/apply", global)?);
-        let mut call = Call::new(Method::POST, path).json(&request)?;
-        if let Some(base) = self.base {
-            call = call.header(http::header::IF_MATCH, format!("\"{base}\""));
-        }
-        let applied: WriteResult = global.client()?.json(call).await?;
+        let call = Call::new(&api::Apply {}, &request, &self.confirm.parameters(&self.wait, global))
+            .if_match(self.base);
+        let applied = global.client()?.send(call).await?;
         if self.dry_run {
             return report_plan(global, &applied);
         }

@@ -1,14 +1,12 @@
 //! `gwctl audit`: lists the actions of admins, and refused requests.
 
 use clap::Args;
-use http::Method;
 use model::{
-    api::{AuditReport, RefusalReport},
+    api::{AuditReport, ListAuditEvents, ListRefusals, RefusalReport},
     event::{Action, Event, Tool},
 };
 
 use crate::{
-    client::Call,
     clock::now_ms,
     command::history::{Range, objects, when},
     failure::Failure,
@@ -29,15 +27,14 @@ pub(crate) struct Audit {
 impl Audit {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let (client, query) = (global.client()?, self.range.query());
+        let (client, filter) = (global.client()?, self.range.filter());
         if self.refused {
-            let call = Call::new(Method::GET, format!("/v1/audit/refused?{query}"));
-            let report: RefusalReport = client.json(call).await?;
+            let report = client.call(&ListRefusals { filter }).await?;
             return output::print(global.output, &report, |report| {
                 describe_refused(report, now_ms()) + &self.range.limit_note(report.items.len())
             });
         }
-        let report: AuditReport = client.json(Call::new(Method::GET, format!("/v1/audit?{query}"))).await?;
+        let report = client.call(&ListAuditEvents { filter }).await?;
         output::print(global.output, &report, |report| {
             describe(report, now_ms()) + &self.range.limit_note(report.items.len())
         })

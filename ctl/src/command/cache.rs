@@ -1,18 +1,17 @@
 //! `gwctl cache`: purges cached responses, and shows what the nodes have stored.
 
 use clap::{Args, Subcommand};
-use http::Method;
 use model::{
     Name,
     api::{
-        CacheReport, CacheUsage, PurgeRequest, PurgeResult, STORED_PAGES_MAX, StoredPage, StoredPages,
-        StoredVariant,
+        CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, STORED_PAGES_MAX,
+        StoredPage, StoredPages, StoredVariant,
     },
 };
 
 use crate::{
     client::Call,
-    command::{Wait, check_lagging, encode, token::format_span},
+    command::{Wait, check_lagging, token::format_span},
     failure::Failure,
     global::Global,
     output::{self, table::Table},
@@ -72,18 +71,17 @@ impl Command {
             Self::Purge { names, soft, wait } => {
                 let Names { tag: tags, url: urls, prefix: prefixes, route: routes } = names;
                 let request = PurgeRequest { tags, urls, prefixes, routes, soft };
-                let call = Call::new(Method::POST, wait.on("/v1/cache/purge", global)?).json(&request)?;
-                let purged: PurgeResult = client.json(call).await?;
+                let purged =
+                    client.send(Call::new(&PurgeCache {}, &request, &wait.parameters(global))).await?;
                 output::print(global.output, &purged, |_| "purged\n".to_owned())?;
                 check_lagging(&purged.lagging)
             }
             Self::Explain { url } => {
-                let call = Call::new(Method::GET, format!("/v1/cache/pages?url={}", encode(&url)));
-                let found: StoredPages = client.json(call).await?;
+                let found = client.call(&GetStoredPages { url }).await?;
                 output::print(global.output, &found, describe)
             }
             Self::Stats => {
-                let report: CacheReport = client.json(Call::new(Method::GET, "/v1/cache")).await?;
+                let report = client.call(&GetCacheReport {}).await?;
                 output::print(global.output, &report, summary)
             }
         }

@@ -9,19 +9,19 @@ pub(crate) mod status;
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use http::Method;
 use model::{
     NodeId,
     api::{
-        CaCertificate, FreezeRequest, Items, JoinTokenRequest, NewJoinToken, ReconnectRequest,
-        ReconnectResult, TokenInfo, TransferRequest,
+        CaCertificate, CreateJoinToken, DeleteJoinToken, FreezeConfig, FreezeRequest, JoinTokenRequest,
+        ListJoinTokens, Reconnect, ReconnectRequest, ReconnectResult, TransferLeadership, TransferRequest,
+        UnfreezeConfig,
     },
 };
 
 use self::backup::Backup;
 use crate::{
-    client::{Call, Client, local, members},
-    command::{object::name_in_path, token},
+    client::{Client, local, members},
+    command::{object::parse_name, token},
     failure::Failure,
     global::Global,
     output,
@@ -29,7 +29,6 @@ use crate::{
 };
 
 /// The path for freezing the configuration in the admin API.
-const FREEZE: &str = "/v1/cluster/freeze";
 
 /// The commands for the cluster.
 #[derive(Debug, Subcommand)]
@@ -148,8 +147,8 @@ impl Command {
             Self::Leave(local) => removal::leave(&local.client(global)).await,
             Self::Reconnect { addresses, local } => {
                 let request = ReconnectRequest { addresses };
-                let call = Call::new(Method::POST, "/v1/cluster/reconnect").json(&request)?;
-                let ReconnectResult { reached } = local.client(global).json(call).await?;
+                let ReconnectResult { reached } =
+                    local.client(global).call_with(&Reconnect {}, &request).await?;
                 if reached.is_empty() {
                     let hint = "check that these are addresses of peer ports (7000 by default)";
                     return Err(Failure::unavailable("no other member responds").hint(hint));
@@ -162,18 +161,19 @@ impl Command {
             }
             Self::Remove { id } => removal::remove(global, NodeId(id)).await,
             Self::Freeze { reason } => {
-                let call = Call::new(Method::PUT, FREEZE).json(&FreezeRequest { reason })?;
-                global.client()?.send(call).await?;
+                global.client()?.call_with(&FreezeConfig {}, &FreezeRequest { reason }).await?;
                 output::write("The config is frozen. To allow changes again: gwctl cluster unfreeze\n")
             }
             Self::Unfreeze => {
-                global.client()?.send(Call::new(Method::DELETE, FREEZE)).await?;
+                global.client()?.call(&UnfreezeConfig {}).await?;
                 output::write("The config can be changed.\n")
             }
             Self::RotateSecrets => rotate_secrets::run(global).await,
             Self::Transfer { to } => {
-                let call = Call::new(Method::POST, "/v1/cluster/transfer");
-                global.client()?.send(call.json(&TransferRequest { to: to.map(NodeId) })?).await?;
+                global
+                    .client()?
+                    .call_with(&TransferLeadership {}, &TransferRequest { to: to.map(NodeId) })
+                    .await?;
                 output::write("The leadership was transferred.\n")
             }
             Self::Ca => {
@@ -188,11 +188,9 @@ impl Command {
 impl TokenCommand {
     async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
-        let path = "/v1/cluster/tokens";
         match self {
             Self::Create { ttl, uses } => {
-                let call = Call::new(Method::POST, path).json(&JoinTokenRequest { ttl, uses })?;
-                let made: NewJoinToken = client.json(call).await?;
+                let made = client.call_with(&CreateJoinToken {}, &JoinTokenRequest { ttl, uses }).await?;
                 output::print(global.output, &made, |made| {
                     format!(
                         "id:      {}\nexpires: {}\n\n{}",
@@ -203,11 +201,11 @@ impl TokenCommand {
                 })
             }
             Self::List => {
-                let tokens: Items<TokenInfo> = client.json(Call::new(Method::GET, path)).await?;
+                let tokens = client.call(&ListJoinTokens {}).await?;
                 output::print(global.output, &tokens, |tokens| token::listed(&tokens.items))
             }
             Self::Delete { id } => {
-                client.send(Call::new(Method::DELETE, format!("{path}/{}", name_in_path(&id)?))).await?;
+                client.call(&DeleteJoinToken { id: parse_name(&id)?.to_string() }).await?;
                 output::write(&format!("The join token {id} was deleted.\n"))
             }
         }

@@ -11,11 +11,11 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use model::api::{ROLE_HEADER, Session};
+use model::api::{Explain, GetCluster, GetConsole, GetSession, Operation, ROLE_HEADER, Session};
 use tokio::net::TcpListener;
 
 use crate::{
-    client::{Call, Client, random_text},
+    client::{Client, RawCall, random_text},
     failure::Failure,
     global::Global,
     output,
@@ -34,9 +34,6 @@ const FORWARDED_HEADERS: [header::HeaderName; 5] = [
 ];
 /// The backoff after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// The only POST request that changes nothing.
-const EXPLAIN: &str = "/v1/explain";
-const SESSION: &str = "/v1/session";
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -70,8 +67,8 @@ impl Console {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         // Fails here, and not in the browser, if no node can be reached.
-        client.send(Call::new(Method::GET, "/console/")).await?;
-        client.send(Call::new(Method::GET, "/v1/cluster")).await?;
+        client.download(&GetConsole {}).await?;
+        client.call(&GetCluster {}).await?;
         let failed =
             |error: std::io::Error| Failure::refused(format!("can't listen on this machine: {error}"));
         let listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await.map_err(failed)?;
@@ -158,7 +155,8 @@ impl Proxy {
             return refuse(StatusCode::NOT_FOUND, "open the whole address that gwctl console has printed");
         };
         let (method, path) = (request.method().clone(), target.split('?').next().unwrap_or_default());
-        let is_read = matches!(method, Method::GET | Method::HEAD) || path == EXPLAIN;
+        // An explanation is the only POST request that changes nothing.
+        let is_read = matches!(method, Method::GET | Method::HEAD) || path == Explain::declaration().path;
         if self.is_read_only && !is_read {
             return refuse(StatusCode::FORBIDDEN, "the console was opened with --read-only");
         }
@@ -167,24 +165,24 @@ impl Proxy {
         if !path.starts_with("/console") && site.is_some_and(|site| site != "same-origin" && site != "none") {
             return refuse(StatusCode::FORBIDDEN, "only the console itself may use this address");
         }
-        let is_session = path == SESSION;
+        let is_session = path == GetSession::declaration().path;
         if is_session && !is_read {
             return refuse(StatusCode::FORBIDDEN, "gwctl console needs no cookie, and gives out none");
         }
-        let mut call = Call::new(method, target);
+        let (path, mut headers) = (target.to_owned(), Vec::new());
         if self.is_read_only {
             // Some GET requests return secrets, such as a backup, so the node must check the role.
-            call = call.header(header::HeaderName::from_static(ROLE_HEADER), "viewer");
+            headers.push((header::HeaderName::from_static(ROLE_HEADER), "viewer".to_owned()));
         }
         for name in FORWARDED_HEADERS {
             if let Some(value) = request.headers().get(&name).and_then(|value| value.to_str().ok()) {
-                call = call.header(name.clone(), value);
+                headers.push((name.clone(), value.to_owned()));
             }
         }
         let Ok(body) = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await else {
             return refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too large, or the connection broke");
         };
-        match self.client.forward(call.body(body.to_bytes())).await {
+        match self.client.forward(RawCall { method, path, headers, body: body.to_bytes() }).await {
             Ok(response) if is_session => self.name_context(response).map(Full::new),
             Ok(response) => response.map(Full::new),
             Err(failure) => refuse(StatusCode::BAD_GATEWAY, &failure.to_string()),

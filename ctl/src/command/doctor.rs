@@ -1,14 +1,12 @@
 //! `gwctl doctor`: checks the cluster for problems, and suggests fixes.
 
 use clap::Args;
-use http::Method;
 use model::{
     NodeId,
-    api::{FoundProblem, ProblemKind, ProblemReport},
+    api::{FoundProblem, ListProblems, ProblemKind, ProblemReport},
 };
 
 use crate::{
-    client::Call,
     clock::now_ms,
     command::history::age,
     failure::Failure,
@@ -24,7 +22,7 @@ pub(crate) struct Doctor {}
 impl Doctor {
     /// Runs the command. Exits with [`crate::failure::FOUND`] if there is a problem.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let report: ProblemReport = global.client()?.json(Call::new(Method::GET, "/v1/problems")).await?;
+        let report = global.client()?.call(&ListProblems {}).await?;
         output::print(global.output, &report, |report| describe(report, now_ms()))?;
         if report.problems.is_empty() && report.silent.is_empty() { Ok(()) } else { Err(Failure::found()) }
     }

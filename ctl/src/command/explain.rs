@@ -2,14 +2,12 @@
 //! policies of the route decide.
 
 use clap::Args;
-use http::Method;
 use model::{
     Name,
-    api::{ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation, PolicyResult},
+    api::{self, ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation, PolicyResult},
 };
 
 use crate::{
-    client::Call,
     failure::Failure,
     global::Global,
     input,
@@ -51,8 +49,7 @@ impl Explain {
         check_url(&self.url, host.is_some())?;
         let document = self.file.as_deref().map(input::document).transpose()?;
         let request = ExplainRequest { method: self.method, url: self.url, host, headers, document };
-        let call = Call::new(Method::POST, "/v1/explain").json(&request)?;
-        let explanation: Explanation = global.client()?.json(call).await?;
+        let explanation = global.client()?.call_with(&api::Explain {}, &request).await?;
         output::print(global.output, &explanation, text)
     }
 }

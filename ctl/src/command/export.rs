@@ -1,11 +1,9 @@
 //! `gwctl export`: prints the configuration as a document.
 
 use clap::Args;
-use http::Method;
-use serde_json::Value;
+use model::{Revision, api::ExportConfig};
 
 use crate::{
-    client::Call,
     failure::Failure,
     global::Global,
     output::{self, Format},
@@ -22,9 +20,8 @@ pub(crate) struct Export {
 impl Export {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let revision = self.revision.map(|revision| format!("?revision={revision}")).unwrap_or_default();
-        let call = Call::new(Method::GET, format!("/v1/config{revision}"));
-        let document: Value = global.client()?.json(call).await?;
+        let export = ExportConfig { revision: self.revision.map(Revision), format: None };
+        let document = global.client()?.call(&export).await?;
         let format = if global.output == Format::Table { Format::Yaml } else { global.output };
         output::print(format, &document, ToString::to_string)
     }

@@ -3,10 +3,9 @@
 use std::{collections::BTreeMap, path::Path};
 
 use clap::Args;
-use http::Method;
 use model::{
     Kind,
-    api::{FilesRequest, Object, WriteResult},
+    api::{FilesRequest, Object, PutRuleSet, PutSchema},
     file_set::UNPACKED_BYTES_MAX,
 };
 use serde_json::Value;
@@ -16,7 +15,7 @@ use crate::{
     command::{
         Wait,
         changes::report,
-        object::{delete, list, name_in_path},
+        object::{delete, list, parse_name},
         read,
     },
     failure::Failure,
@@ -102,9 +101,12 @@ pub(crate) async fn store(
             "the files have {mebibytes} MiB, but may have at most {most} MiB"
         )));
     }
-    let path = wait.on(&format!("/v1/{}/{}", kind.plural(), name_in_path(name)?), global)?;
-    let call = Call::new(Method::PUT, path).json(&FilesRequest { files })?;
-    let applied: WriteResult = global.client()?.json(call).await?;
+    let (name, request, common) = (parse_name(name)?, FilesRequest { files }, wait.parameters(global));
+    let call = match kind {
+        Kind::RuleSet => Call::new(&PutRuleSet { name }, &request, &common),
+        _ => Call::new(&PutSchema { name }, &request, &common),
+    };
+    let applied = global.client()?.send(call).await?;
     report(global, &applied)
 }
 

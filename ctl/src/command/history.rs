@@ -3,17 +3,19 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
-use http::Method;
 use model::{
-    Kind, Name,
-    api::{ChangeReport, DiffReport, HistoryReport, UnconfirmedChange},
+    Kind, Name, Revision,
+    api::{
+        ChangeReport, DiffReport, EventFilter, GetChange, GetDiff, HistoryReport, ListChanges,
+        UnconfirmedChange,
+    },
+    duration,
     event::{Event, OBJECTS_MAX},
 };
 
 use crate::{
-    client::Call,
     clock::now_ms,
-    command::{changes, encode, token::format_span, traffic::format::time},
+    command::{changes, token::format_span, traffic::format::time},
     failure::Failure,
     global::Global,
     output::{self, table::Table},
@@ -35,8 +37,8 @@ pub(crate) struct History {
 #[derive(Debug, Args)]
 pub(crate) struct Range {
     /// Only events that are newer than this, such as `1d` or `2h`.
-    #[arg(long, value_name = "DURATION")]
-    since: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    since: Option<Duration>,
     /// Only events by the owner of this admin token.
     #[arg(long, value_name = "LABEL")]
     by: Option<String>,
@@ -46,15 +48,9 @@ pub(crate) struct Range {
 }
 
 impl Range {
-    /// Returns the parameters of the query.
-    pub(crate) fn query(&self) -> String {
-        let mut query = format!("limit={}", self.limit);
-        for (parameter, value) in [("since", &self.since), ("by", &self.by)] {
-            if let Some(value) = value {
-                query.push_str(&format!("&{parameter}={}", encode(value)));
-            }
-        }
-        query
+    /// Returns the options as parameters of a request.
+    pub(crate) fn filter(&self) -> EventFilter {
+        EventFilter { since: self.since, by: self.by.clone(), limit: Some(self.limit) }
     }
 
     /// Returns a note if a list with this number of events may be truncated.
@@ -93,33 +89,26 @@ struct ObjectName {
     sink: Option<Name>,
 }
 
-impl ObjectName {
-    fn query(&self) -> String {
-        let names = [
-            (Kind::Route, &self.route),
-            (Kind::Upstream, &self.upstream),
-            (Kind::Policy, &self.policy),
-            (Kind::Consumer, &self.consumer),
-            (Kind::Group, &self.group),
-            (Kind::TcpRoute, &self.tcp_route),
-            (Kind::Sink, &self.sink),
-        ];
-        let found = names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)));
-        found.map(|(kind, name)| format!("&{}={name}", kind.singular())).unwrap_or_default()
-    }
-}
-
 impl History {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         if let Some(revision) = self.revision {
-            let call = Call::new(Method::GET, format!("/v1/history/{revision}"));
-            let change: ChangeReport = client.json(call).await?;
+            let change = client.call(&GetChange { revision: Revision(revision) }).await?;
             return output::print(global.output, &change, describe_change);
         }
-        let path = format!("/v1/history?{}{}", self.range.query(), self.object.query());
-        let report: HistoryReport = client.json(Call::new(Method::GET, path)).await?;
+        let ObjectName { route, upstream, policy, consumer, group, tcp_route, sink } = self.object;
+        let list = ListChanges {
+            filter: self.range.filter(),
+            route,
+            upstream,
+            policy,
+            consumer,
+            group,
+            tcp_route,
+            sink,
+        };
+        let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {
             describe(report, now_ms()) + &self.range.limit_note(report.items.len())
         })
@@ -138,9 +127,8 @@ pub(crate) struct Diff {
 impl Diff {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let to = self.to.map(|to| format!("&to={to}")).unwrap_or_default();
-        let call = Call::new(Method::GET, format!("/v1/diff?from={}{to}", self.from));
-        let diff: DiffReport = global.client()?.json(call).await?;
+        let diff = GetDiff { from: Revision(self.from), to: self.to.map(Revision) };
+        let diff = global.client()?.call(&diff).await?;
         output::print(global.output, &diff, describe_diff)
     }
 }

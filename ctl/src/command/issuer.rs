@@ -1,10 +1,9 @@
 //! `gwctl issuer`: the signing keys of token issuers.
 
 use clap::Subcommand;
-use http::Method;
 use model::{
     Kind,
-    api::{RotateIssuerRequest, WriteResult},
+    api::{RotateIssuer, RotateIssuerRequest},
 };
 
 use crate::{
@@ -13,7 +12,7 @@ use crate::{
         Wait,
         certificate::format_date,
         changes::report,
-        object::{list, name_in_path},
+        object::{list, parse_name},
     },
     failure::Failure,
     global::Global,
@@ -56,10 +55,10 @@ impl Command {
                 })
             }
             Self::Rotate { policy, now, wait } => {
-                let path = format!("/v1/issuers/{}/rotate", name_in_path(&policy)?);
-                let call =
-                    Call::new(Method::POST, wait.on(&path, global)?).json(&RotateIssuerRequest { now })?;
-                let applied: WriteResult = client.json(call).await?;
+                let rotate = RotateIssuer { name: parse_name(&policy)? };
+                let applied = client
+                    .send(Call::new(&rotate, &RotateIssuerRequest { now }, &wait.parameters(global)))
+                    .await?;
                 report(global, &applied)
             }
         }

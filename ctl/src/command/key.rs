@@ -1,10 +1,9 @@
 //! `gwctl key`: creates, imports, rotates, deletes and lists API keys of consumers.
 
 use clap::{Args, Subcommand};
-use http::Method;
 use model::{
     Kind, Name,
-    api::{KeyRequest, NewKey, Object, RotateKeyRequest},
+    api::{IssueKey, KeyRequest, ListObjects, NewKey, Object, RotateKey, RotateKeyRequest},
 };
 
 use crate::{
@@ -14,7 +13,7 @@ use crate::{
         Wait,
         certificate::format_date,
         check_lagging,
-        object::{delete, list, list_with, name_in_path},
+        object::{delete, list, list_with, parse_name},
         read,
         token::{format_expiry, format_span},
     },
@@ -97,7 +96,7 @@ impl Owner {
         let Self { consumer, label, ttl } = self;
         let request =
             KeyRequest { consumer: consumer.clone(), label: label.clone(), ttl: ttl.clone(), import };
-        client.json(Call::new(Method::POST, wait.on("/v1/keys", global)?).json(&request)?).await
+        client.send(Call::new(&IssueKey {}, &request, &wait.parameters(global))).await
     }
 }
 
@@ -108,9 +107,9 @@ impl Command {
         match self {
             Self::Create { owner, wait } => show(global, &owner.put(global, &client, &wait, None).await?),
             Self::Rotate { id, overlap, wait } => {
-                let path = wait.on(&format!("/v1/keys/{}/rotate", name_in_path(&id)?), global)?;
+                let rotate = RotateKey { id: parse_name(&id)? };
                 let request = RotateKeyRequest { overlap: Some(overlap) };
-                show(global, &client.json(Call::new(Method::POST, path).json(&request)?).await?)
+                show(global, &client.send(Call::new(&rotate, &request, &wait.parameters(global))).await?)
             }
             Self::Import { file, owner, wait } => {
                 let text = read(&file)?;
@@ -149,7 +148,8 @@ impl Command {
                 output::write(&format!("{} keys were revoked.\n", keys.len()))
             }
             Self::List => {
-                let (items, silent) = list_with(&client, Kind::Key, "&last_use=true").await?;
+                let keys = ListObjects { last_use: Some(true), ..ListObjects::new(Kind::Key) };
+                let (items, silent) = list_with(&client, keys).await?;
                 output::print_list(global.output, &items, |items| listed(items, now_s()))?;
                 for node in silent {
                     output::note(&format!(

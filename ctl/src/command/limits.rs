@@ -1,15 +1,13 @@
 //! `gwctl limits`: shows the usage of rate limits by client and node.
 
 use clap::Args;
-use http::Method;
 use model::{
     Name,
-    api::{ConcurrencyReportItem, LimitReport, LimitReportItem},
+    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem},
     duration,
 };
 
 use crate::{
-    client::Call,
     failure::Failure,
     global::Global,
     output::{self, table::Table},
@@ -29,11 +27,7 @@ pub(crate) struct Limits {
 impl Limits {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut path = format!("/v1/limits?limit={}", self.limit);
-        if let Some(policy) = &self.policy {
-            path.push_str(&format!("&policy={policy}"));
-        }
-        let used: LimitReport = global.client()?.json(Call::new(Method::GET, path)).await?;
+        let used = global.client()?.call(&GetLimits { limit: Some(self.limit), policy: self.policy }).await?;
         output::print(global.output, &used, format_usage)
     }
 }

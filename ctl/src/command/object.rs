@@ -8,8 +8,10 @@ mod put;
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use http::Method;
-use model::{Kind, NodeId, api};
+use model::{
+    Kind, Name, NodeId,
+    api::{self, CommonParameters, Consistency, DeleteObject, GetObject, ListObjects, NoBody},
+};
 use serde_json::Value;
 
 use crate::{
@@ -100,15 +102,13 @@ pub(crate) enum Verbs<S: Spec> {
 impl<S: Spec> Verbs<S> {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let kind = S::KIND.plural();
         let client = global.client()?;
         match self {
             Self::Add(put) => put.run(global, &client, true).await,
             Self::Set(put) => put.run(global, &client, false).await,
             Self::Edit { name, wait } => edit::run(global, &client, S::KIND, &name, &wait).await,
             Self::Get { name } => {
-                let call = Call::new(Method::GET, format!("/v1/{kind}/{}", name_in_path(&name)?));
-                let object: api::Object = client.json(call).await?;
+                let object = client.call(&GetObject { kind: S::KIND, name: parse_name(&name)? }).await?;
                 output::print(global.output, &object, |object| {
                     let head = format!(
                         "# {} {}, created at revision {}, last changed at revision {}\n",
@@ -137,12 +137,8 @@ pub(crate) async fn delete(
     if_match: Option<u64>,
     wait: &Wait,
 ) -> Result<(), Failure> {
-    let path = wait.on(&format!("/v1/{}/{}", kind.plural(), name_in_path(name)?), global)?;
-    let mut call = Call::new(Method::DELETE, path);
-    if let Some(revision) = if_match {
-        call = call.header(http::header::IF_MATCH, format!("\"{revision}\""));
-    }
-    let applied: api::WriteResult = client.json(call).await?;
+    let call = Call::new(&DeleteObject { kind, name: parse_name(name)? }, &NoBody, &wait.parameters(global));
+    let applied = client.send(call.if_match(if_match)).await?;
     report(global, &applied)
 }
 
@@ -157,25 +153,21 @@ pub(crate) fn table<S: Spec>(items: &[api::Object]) -> String {
 
 /// Fetches all objects of a kind.
 pub(crate) async fn list(client: &Client, kind: Kind) -> Result<Vec<api::Object>, Failure> {
-    Ok(list_with(client, kind, "").await?.0)
+    Ok(list_with(client, ListObjects::new(kind)).await?.0)
 }
 
-/// Fetches all objects of a kind with this addition to the query. Also returns the nodes that did
-/// not respond.
+/// Fetches all pages of a list. Also returns the nodes that did not respond.
 pub(crate) async fn list_with(
     client: &Client,
-    kind: Kind,
-    query: &str,
+    mut list: ListObjects,
 ) -> Result<(Vec<api::Object>, BTreeSet<NodeId>), Failure> {
     let (mut items, mut silent) = (Vec::new(), BTreeSet::new());
-    let mut after = String::new();
     loop {
-        let path = format!("/v1/{}?limit=1000{query}{after}", kind.plural());
-        let page: api::Objects = client.json(Call::new(Method::GET, path)).await?;
+        let page = client.call(&list).await?;
         items.extend(page.items);
         silent.extend(page.silent);
         match page.next {
-            Some(next) => after = format!("&after={next}"),
+            Some(next) => list.after = Some(next.to_string()),
             None => return Ok((items, silent)),
         }
     }
@@ -183,12 +175,17 @@ pub(crate) async fn list_with(
 
 /// Fetches the latest version of an object. Returns `None` if it does not exist.
 async fn read_newest(client: &Client, kind: Kind, name: &str) -> Result<Option<api::Object>, Failure> {
-    let path = format!("/v1/{}/{name}?consistency=linearizable", kind.plural());
-    match client.json(Call::new(Method::GET, path)).await {
+    let get = GetObject { kind, name: parse_name(name)? };
+    match client.send(Call::new(&get, &NoBody, &linearizable())).await {
         Ok(object) => Ok(Some(object)),
         Err(failure) if failure.exit == NOT_FOUND => Ok(None),
         Err(failure) => Err(failure),
     }
+}
+
+/// Returns the parameters with which a node reads the newest config.
+fn linearizable() -> CommonParameters {
+    CommonParameters { consistency: Some(Consistency::Linearizable), ..CommonParameters::default() }
 }
 
 /// Returns the name of a kind for commands, for example `tcp-route`.
@@ -196,7 +193,7 @@ pub(crate) fn command_name(kind: Kind) -> String {
     kind.singular().replace('_', "-")
 }
 
-/// Checks that a name is valid. A valid name needs no escaping in a URL.
-pub(crate) fn name_in_path(name: &str) -> Result<&str, Failure> {
-    model::Name::new(name).map(|_| name).map_err(|error| Failure::usage(error.to_string()))
+/// Parses the name of an object. An invalid name is a usage error.
+pub(crate) fn parse_name(name: &str) -> Result<Name, Failure> {
+    Name::new(name).map_err(|error| Failure::usage(error.to_string()))
 }

@@ -1,10 +1,9 @@
 //! `gwctl plan`: shows the changes that applying a document would make.
 
 use clap::Args;
-use http::Method;
-use model::api::{ApplyRequest, WriteResult};
+use model::api::{Apply, ApplyRequest};
 
-use crate::{client::Call, command::changes::report_plan, failure::Failure, global::Global, input};
+use crate::{command::changes::report_plan, failure::Failure, global::Global, input};
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -26,8 +25,7 @@ impl Plan {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let request =
             ApplyRequest { document: input::document(&self.file)?, prune: self.prune, dry_run: true };
-        let applied: WriteResult =
-            global.client()?.json(Call::new(Method::POST, "/v1/apply").json(&request)?).await?;
+        let applied = global.client()?.call_with(&Apply {}, &request).await?;
         report_plan(global, &applied)?;
         if self.exit_code && !applied.steps.is_empty() { Err(Failure::found()) } else { Ok(()) }
     }

@@ -1,10 +1,9 @@
 //! `gwctl revocation`: refuses tokens before they expire.
 
 use clap::{Args, Subcommand};
-use http::Method;
 use model::{
     Kind,
-    api::{Created, Object, RevocationRequest},
+    api::{Object, RevocationRequest, RevokeTokens},
     revocation::RevokedTokens,
 };
 
@@ -89,8 +88,8 @@ impl Command {
         match self {
             Self::Add { issuer, tokens, ttl, wait } => {
                 let request = RevocationRequest { issuer, tokens: tokens.into(), ttl: Some(ttl) };
-                let call = Call::new(Method::POST, wait.on("/v1/revocations", global)?).json(&request)?;
-                let created: Created = client.json(call).await?;
+                let created =
+                    client.send(Call::new(&RevokeTokens {}, &request, &wait.parameters(global))).await?;
                 output::print(global.output, &created, |created| format!("id: {}\n", created.id))?;
                 check_lagging(&created.lagging)
             }

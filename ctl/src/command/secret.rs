@@ -1,8 +1,10 @@
 //! `gwctl secret`: stores secrets, and lists their names.
 
 use clap::Subcommand;
-use http::Method;
-use model::{Kind, api::WriteResult};
+use model::{
+    Kind,
+    api::{ObjectSpec, PutObject},
+};
 use serde_json::json;
 
 use crate::{
@@ -10,7 +12,7 @@ use crate::{
     command::{
         Wait,
         changes::report,
-        object::{delete, list, name_in_path},
+        object::{delete, list, parse_name},
         read,
     },
     failure::Failure,
@@ -52,15 +54,15 @@ impl Command {
         let client = global.client()?;
         match self {
             Self::Set { name, file, wait } => {
-                let path = wait.on(&format!("/v1/secrets/{}", name_in_path(&name)?), global)?;
+                let put = PutObject { kind: Kind::Secret, name: parse_name(&name)? };
                 let text = read(&file)?;
                 let value =
                     text.strip_suffix('\n').map_or(&*text, |line| line.strip_suffix('\r').unwrap_or(line));
                 if value.is_empty() {
                     return Err(Failure::usage("the secret is empty"));
                 }
-                let call = Call::new(Method::PUT, path).json(&json!({"value": value}))?;
-                let applied: WriteResult = client.json(call).await?;
+                let spec = ObjectSpec(json!({"value": value}));
+                let applied = client.send(Call::new(&put, &spec, &wait.parameters(global))).await?;
                 report(global, &applied)
             }
             Self::List => {

@@ -1,19 +1,20 @@
 //! `gwctl tap`: streams completed requests from all nodes.
 
-use std::io::{ErrorKind, Write};
+use std::{
+    io::{ErrorKind, Write},
+    time::Duration,
+};
 
 use clap::Args;
-use http::Method;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
     Kind, Name,
-    api::{TapLine, TappedMessage, TappedRequest},
+    api::{GetObject, StartTap, TapLine, TappedMessage, TappedRequest},
+    duration, size,
 };
 use serde_json::Value;
 
 use crate::{
-    client::Call,
-    command::encode,
     failure::Failure,
     global::Global,
     output::{self, Format},
@@ -48,16 +49,16 @@ pub(crate) struct Tap {
     #[arg(long, value_name = "NAME")]
     consumer: Option<Name>,
     /// How long to watch, at most 10m.
-    #[arg(long = "for", value_name = "DURATION", default_value = "1m")]
-    duration: String,
+    #[arg(long = "for", value_name = "DURATION", default_value = "1m", value_parser = duration::parse)]
+    duration: Duration,
     /// Show headers, without credentials. Needs the operator role, and is recorded in the audit
     /// log.
     #[arg(long)]
     headers: bool,
     /// Show this many bytes of each text body, at most 64KiB. Needs the operator role, and is
     /// recorded in the audit log.
-    #[arg(long, value_name = "SIZE")]
-    body: Option<String>,
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    body: Option<u64>,
 }
 
 impl Tap {
@@ -85,15 +86,13 @@ impl Tap {
         let client = global.client()?;
         // Check the names first: with a typo, the tap would silently show nothing.
         for (kind, name) in self.objects() {
-            let _: Value =
-                client.json(Call::new(Method::GET, format!("/v1/{}/{name}", kind.plural()))).await?;
+            client.call(&GetObject { kind, name: name.clone() }).await?;
         }
-        let mut path = format!("/v1/tap?for={}&headers={}", encode(&self.duration), self.headers);
-        for (name, value) in [("when", self.condition()), ("body", self.body.clone())] {
-            path.extend(value.iter().map(|value| format!("&{name}={}", encode(value))));
-        }
-        let mut download = client.download(&path).await?;
-        output::note(&format!("Watching all nodes for {}. Press Ctrl-C to stop.", self.duration));
+        let (when, body) = (self.condition(), self.body.unwrap_or_default());
+        let tap = StartTap { when, duration: Some(self.duration), headers: self.headers, body };
+        let mut download = client.download(&tap).await?;
+        let duration = duration::format(self.duration);
+        output::note(&format!("Watching all nodes for {duration}. Press Ctrl-C to stop."));
         if global.output == Format::Table {
             output::write(&row(["TIME", "NODE", "STATUS", "TOOK", "ROUTE", "CALLER", "REQUEST"]))?;
         }
@@ -114,11 +113,7 @@ impl Tap {
             }
             pending.drain(..end);
         }
-        output::note(&format!(
-            "{count} {} in {}.",
-            if count == 1 { "request" } else { "requests" },
-            self.duration
-        ));
+        output::note(&format!("{count} {} in {duration}.", if count == 1 { "request" } else { "requests" }));
         Ok(())
     }
 }
@@ -239,7 +234,7 @@ mod tests {
             when: Some("status == 500 || retries > 0".into()),
             route: None,
             consumer: None,
-            duration: String::new(),
+            duration: Duration::ZERO,
             headers: false,
             body: None,
         };

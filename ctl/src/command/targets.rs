@@ -3,15 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use http::Method;
 use model::{
     Name,
-    api::{TargetCheckResult, TargetHealth, TargetHealthReport},
+    api::{GetTargetHealth, TargetCheckResult, TargetHealth, TargetHealthReport},
     duration,
 };
 
 use crate::{
-    client::Call,
     failure::Failure,
     global::Global,
     output::{
@@ -31,9 +29,7 @@ pub(crate) struct Targets {
 impl Targets {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let of = self.upstream.map_or_else(String::new, |upstream| format!("?upstream={upstream}"));
-        let call = Call::new(Method::GET, format!("/v1/health/targets{of}"));
-        let health: TargetHealthReport = global.client()?.json(call).await?;
+        let health = global.client()?.call(&GetTargetHealth { upstream: self.upstream }).await?;
         output::print(global.output, &health, format_health)
     }
 }

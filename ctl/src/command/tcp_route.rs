@@ -1,15 +1,13 @@
 //! `gwctl tcp-route`: options for TCP routes, and `explain`.
 
 use clap::{Args, Subcommand};
-use http::Method;
 use model::{
     Kind,
-    api::{TcpExplainRequest, TcpExplanation},
+    api::{ExplainTcp, TcpExplainRequest, TcpExplanation},
 };
 use serde_json::{Value, json};
 
 use crate::{
-    client::Call,
     command::{
         object::{Spec, Verbs},
         route::{columns::upstreams, weighted},
@@ -147,8 +145,7 @@ pub(crate) struct Explain {
 impl Explain {
     async fn run(self, global: &Global) -> Result<(), Failure> {
         let request = TcpExplainRequest { listener: Some(self.listener), host: self.host };
-        let call = Call::new(Method::POST, "/v1/explain/tcp").json(&request)?;
-        let explanation: TcpExplanation = global.client()?.json(call).await?;
+        let explanation = global.client()?.call_with(&ExplainTcp {}, &request).await?;
         output::print(global.output, &explanation, text)
     }
 }

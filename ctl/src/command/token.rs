@@ -1,17 +1,16 @@
 //! `gwctl token`: manages tokens for the admin API.
 
 use clap::{Subcommand, ValueEnum};
-use http::Method;
 use model::{
-    api::{AdminTokenRequest, Items, NewAdminToken, TokenInfo},
+    api::{AdminTokenRequest, CreateAdminToken, DeleteAdminToken, ListAdminTokens, NewAdminToken, TokenInfo},
     cluster::Role,
 };
 use serde::Serialize;
 
 use crate::{
-    client::{self, Call, context::Context, members},
+    client::{self, context::Context, members},
     clock::now_ms,
-    command::{cluster::status, object::name_in_path},
+    command::{cluster::status, object::parse_name},
     failure::Failure,
     global::Global,
     output::{self, table::Table},
@@ -100,19 +99,18 @@ impl Command {
                 // could not be shown.
                 let addresses = client.all_addresses(&status::fetch(&client).await?);
                 let ca = members::ca(&client).await?;
-                let call =
-                    Call::new(Method::POST, "/v1/tokens").json(&AdminTokenRequest { role, label, ttl })?;
-                let NewAdminToken { id, token } = client.json(call).await?;
+                let request = AdminTokenRequest { role, label, ttl };
+                let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, &request).await?;
                 let line = Context { addresses: addresses.clone(), token: token.clone(), ca }.to_line()?;
                 let made = TokenWithContext { id, token, context: line };
                 output::print(global.output, &made, |made| text(made, &addresses))
             }
             Self::List => {
-                let tokens: Items<TokenInfo> = client.json(Call::new(Method::GET, "/v1/tokens")).await?;
+                let tokens = client.call(&ListAdminTokens {}).await?;
                 output::print(global.output, &tokens, |tokens| listed(&tokens.items))
             }
             Self::Delete { id } => {
-                client.send(Call::new(Method::DELETE, format!("/v1/tokens/{}", name_in_path(&id)?))).await?;
+                client.call(&DeleteAdminToken { id: parse_name(&id)?.to_string() }).await?;
                 output::write(&format!("The admin token {id} was deleted.\n"))
             }
         }

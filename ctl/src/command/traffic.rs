@@ -2,17 +2,17 @@
 
 pub(crate) mod format;
 
+use std::time::Duration;
+
 use clap::Args;
-use http::Method;
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use model::{
-    Name,
-    api::{ClusterStatus, TrafficComparison, TrafficReport, UnusedRoutes},
+    Name, NodeId, Revision,
+    api::{CompareTraffic, GetCluster, GetTraffic, ListUnusedRoutes, TrafficPeriod},
+    duration,
 };
 
 use crate::{
-    client::Call,
-    command::encode,
     failure::Failure,
     global::Global,
     output::{self, Format},
@@ -42,14 +42,14 @@ pub(crate) struct Traffic {
     #[arg(long, value_name = "ID", conflicts_with_all = ["compare", "unused"])]
     node: Option<u64>,
     /// Count only requests that are newer than this, such as `1h` or `90d`.
-    #[arg(long, default_value = "5m", value_name = "DURATION", conflicts_with_all = ["compare", "unused"])]
-    since: String,
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration::parse, conflicts_with_all = ["compare", "unused"])]
+    since: Duration,
     /// Count the requests from this time on, such as `2026-12-24T14:00`.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused", "since"])]
-    from: Option<i64>,
+    from: Option<u64>,
     /// Count the requests before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time, conflicts_with_all = ["compare", "unused"])]
-    to: Option<i64>,
+    to: Option<u64>,
     /// Number of rows to show, the busiest first.
     #[arg(long, default_value_t = 20, value_name = "NUMBER")]
     limit: usize,
@@ -57,17 +57,17 @@ pub(crate) struct Traffic {
     #[arg(long, value_name = "REVISION")]
     compare: Option<u64>,
     /// Show the routes without a request in this time.
-    #[arg(long, value_name = "DURATION", conflicts_with = "compare")]
-    unused: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, conflicts_with = "compare")]
+    unused: Option<Duration>,
 }
 
 /// Parses a local time, or a time with an offset. Returns seconds since the Unix epoch.
-fn parse_time(text: &str) -> Result<i64, String> {
+fn parse_time(text: &str) -> Result<u64, String> {
     let local = || text.parse::<DateTime>()?.to_zoned(TimeZone::system()).map(|time| time.timestamp());
     let time = text.parse::<Timestamp>().or_else(|_| local());
     let time =
         time.map_err(|_| format!("{text:?} is not a time: write 2026-12-24T14:00 or 2026-12-24T14:00Z"))?;
-    Ok(time.as_second())
+    u64::try_from(time.as_second()).map_err(|_| format!("{text:?} is before 1970"))
 }
 
 impl Traffic {
@@ -75,19 +75,24 @@ impl Traffic {
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let client = global.client()?;
         if let Some(revision) = self.compare {
-            let call = Call::new(Method::GET, format!("/v1/traffic/compare?revision={revision}"));
-            let compared: TrafficComparison = client.json(call).await?;
+            let compared = client.call(&CompareTraffic { revision: Revision(revision) }).await?;
             return output::print(global.output, &compared, format::comparison);
         }
-        if let Some(since) = &self.unused {
-            let period_s = model::duration::parse(since).map_err(Failure::usage)?.as_secs();
-            let call = Call::new(Method::GET, format!("/v1/traffic/unused?since={}", encode(since)));
-            let unused: UnusedRoutes = client.json(call).await?;
-            return output::print(global.output, &unused, |unused| format::unused(unused, period_s));
+        if let Some(since) = self.unused {
+            let unused = client.call(&ListUnusedRoutes { since: Some(since) }).await?;
+            return output::print(global.output, &unused, |unused| format::unused(unused, since.as_secs()));
         }
-        let mut report: TrafficReport = client.json(Call::new(Method::GET, self.path())).await?;
+        let traffic = GetTraffic {
+            period: TrafficPeriod { since: Some(self.since), from_s: self.from, to_s: self.to },
+            by: Some(self.by),
+            limit: Some(self.limit),
+            route: self.route.as_ref().map(Name::to_string),
+            consumer: self.consumer.as_ref().map(Name::to_string),
+            node: self.node.map(NodeId),
+        };
+        let mut report = client.call(&traffic).await?;
         if report.by == "node" && global.output == Format::Table {
-            let status: ClusterStatus = client.json(Call::new(Method::GET, "/v1/cluster")).await?;
+            let status = client.call(&GetCluster {}).await?;
             for key in report.rows.iter_mut().flat_map(|row| &mut row.keys) {
                 if let Some(member) = status.members.iter().find(|member| member.id.to_string() == *key) {
                     *key = format!("{} ({key})", member.name);
@@ -95,20 +100,6 @@ impl Traffic {
             }
         }
         output::print(global.output, &report, format::report)
-    }
-
-    fn path(&self) -> String {
-        let mut path = format!("/v1/traffic?by={}&limit={}", encode(&self.by), self.limit);
-        let mut add = |name: &str, value: String| path.push_str(&format!("&{name}={value}"));
-        match self.from {
-            Some(from_s) => add("from_s", from_s.to_string()),
-            None => add("since", encode(&self.since)),
-        }
-        self.to.into_iter().for_each(|to_s| add("to_s", to_s.to_string()));
-        self.route.iter().for_each(|route| add("route", route.to_string()));
-        self.consumer.iter().for_each(|consumer| add("consumer", consumer.to_string()));
-        self.node.iter().for_each(|node| add("node", node.to_string()));
-        path
     }
 }
 

@@ -3,11 +3,9 @@
 use std::path::Path;
 
 use clap::Args;
-use http::Method;
-use model::api::{Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource};
+use model::api::{Trial, TrialCall, TrialMessage, TrialRequest, TrialResponse, TrialSource, TryRequest};
 
 use crate::{
-    client::Call,
     command::explain::{check_url, headers},
     failure::Failure,
     global::Global,
@@ -67,8 +65,7 @@ impl Try {
             write: self.write,
             document: self.file.as_deref().map(input::document).transpose()?,
         };
-        let call = Call::new(Method::POST, "/v1/try").json(&request)?;
-        let trial: Trial = global.client()?.json(call).await?;
+        let trial = global.client()?.call_with(&TryRequest {}, &request).await?;
         output::print(global.output, &trial, text)
     }
 }

@@ -3,10 +3,9 @@
 use std::io::{BufRead, IsTerminal};
 
 use clap::Args;
-use http::{Method, header};
 use model::{
     Revision,
-    api::{ConfirmRequest, Confirmed, UndoRequest, WriteResult},
+    api::{self, ConfirmRequest, Operation, Revert, Rollback, UndoRequest, WriteResult},
 };
 
 use crate::{
@@ -37,22 +36,26 @@ pub(crate) struct Undo {
 impl Undo {
     /// Undoes one change.
     pub(crate) async fn revert(self, global: &Global) -> Result<(), Failure> {
-        self.run(global, "/v1/revert", "Revert").await
+        self.run(global, Revert {}, "Revert").await
     }
 
     /// Restores the whole config of an earlier revision.
     pub(crate) async fn roll_back(self, global: &Global) -> Result<(), Failure> {
-        self.run(global, "/v1/rollback", "Roll back").await
+        self.run(global, Rollback {}, "Roll back").await
     }
 
-    async fn run(self, global: &Global, path: &str, verb: &str) -> Result<(), Failure> {
+    async fn run(
+        self,
+        global: &Global,
+        operation: impl Operation<Body = UndoRequest, Response = WriteResult>,
+        verb: &str,
+    ) -> Result<(), Failure> {
         let client = global.client()?;
-        let request = |dry_run| UndoRequest { revision: Revision(self.revision), dry_run };
-        let path = self.confirm.on(self.wait.on(path, global)?);
-        let mut call = Call::new(Method::POST, path.clone()).json(&request(false))?;
+        let (revision, common) = (Revision(self.revision), self.confirm.parameters(&self.wait, global));
+        let call = |dry_run| Call::new(&operation, &UndoRequest { revision, dry_run }, &common);
+        let mut base = None;
         if !self.yes {
-            let planned: WriteResult =
-                client.json(Call::new(Method::POST, path).json(&request(true))?).await?;
+            let planned = client.send(call(true)).await?;
             if planned.counts.total() == 0 {
                 return report_plan(global, &planned);
             }
@@ -60,9 +63,9 @@ impl Undo {
                 return output::write("Nothing was changed.\n");
             }
             // The user has agreed to these changes only.
-            call = call.header(header::IF_MATCH, format!("\"{}\"", planned.revision));
+            base = Some(planned.revision.0);
         }
-        let applied: WriteResult = client.json(call).await?;
+        let applied = client.send(call(false).if_match(base)).await?;
         report(global, &applied)?;
         self.confirm.remind(&applied);
         Ok(())
@@ -97,8 +100,7 @@ impl ConfirmChange {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let request = ConfirmRequest { revision: self.revision.map(Revision) };
-        let call = Call::new(Method::POST, "/v1/confirm").json(&request)?;
-        let confirmed: Confirmed = global.client()?.json(call).await?;
+        let confirmed = global.client()?.call_with(&api::ConfirmChange {}, &request).await?;
         output::print(global.output, &confirmed, |confirmed| {
             format!("Revision {} stays\n", confirmed.revision)
         })

@@ -1,14 +1,12 @@
 //! `gwctl usage`: shows the usage of quotas.
 
 use clap::Args;
-use http::Method;
 use model::{
     Name,
-    api::{QuotaReport, QuotaReportItem},
+    api::{GetQuotas, QuotaReport, QuotaReportItem},
 };
 
 use crate::{
-    client::Call,
     command::token::format_expiry,
     failure::Failure,
     global::Global,
@@ -29,11 +27,7 @@ pub(crate) struct Usage {
 impl Usage {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
-        let mut path = format!("/v1/usage?limit={}", self.limit);
-        if let Some(policy) = &self.policy {
-            path.push_str(&format!("&policy={policy}"));
-        }
-        let used: QuotaReport = global.client()?.json(Call::new(Method::GET, path)).await?;
+        let used = global.client()?.call(&GetQuotas { limit: Some(self.limit), policy: self.policy }).await?;
         output::print(global.output, &used, format_usage)
     }
 }

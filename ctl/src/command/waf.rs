@@ -1,14 +1,15 @@
 //! `gwctl waf`: explains WAF findings, and suggests exceptions.
 
 use clap::Subcommand;
-use http::Method;
 use model::{
     Name,
-    api::{AttackReport, AttackReports, SuggestedException, SuggestedExceptions, WafOutcome},
+    api::{
+        AttackReport, AttackReports, ExplainAttack, ListWafExceptions, SuggestedException,
+        SuggestedExceptions, WafOutcome,
+    },
 };
 
 use crate::{
-    client::Call,
     clock::now_ms,
     command::token::format_span,
     failure::Failure,
@@ -42,14 +43,11 @@ impl Command {
                 if !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
                     return Err(Failure::usage("the id of a request has only letters, digits, -, _ and ."));
                 }
-                let call = Call::new(Method::GET, format!("/v1/waf/requests/{id}"));
-                let found: AttackReports = client.json(call).await?;
+                let found = client.call(&ExplainAttack { id }).await?;
                 output::print(global.output, &found, describe)
             }
             Self::Tune { policy } => {
-                let query = policy.map(|policy| format!("?policy={policy}")).unwrap_or_default();
-                let call = Call::new(Method::GET, format!("/v1/waf/exceptions{query}"));
-                let suggested: SuggestedExceptions = client.json(call).await?;
+                let suggested = client.call(&ListWafExceptions { policy }).await?;
                 output::print(global.output, &suggested, list)
             }
         }

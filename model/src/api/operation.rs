@@ -157,6 +157,11 @@ impl Signature {
 pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
     /// Parses a body, or returns the error message for the client.
     fn read(body: &[u8]) -> Result<Self, String>;
+
+    /// Returns the body as JSON, or `None` if the request has no body.
+    fn write(&self) -> Option<Vec<u8>> {
+        serde_json::to_vec(self).ok()
+    }
 }
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static> RequestBody for T {
@@ -187,6 +192,10 @@ pub struct NoBody;
 impl RequestBody for NoBody {
     fn read(_: &[u8]) -> Result<Self, String> {
         Ok(Self)
+    }
+
+    fn write(&self) -> Option<Vec<u8>> {
+        None
     }
 }
 

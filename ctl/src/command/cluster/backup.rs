@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::Args;
-use model::secrets::StoredSecrets;
+use model::{api::GetBackup, secrets::StoredSecrets};
 
 use self::{encryption::Encryption, writer::Output};
 use crate::{failure::Failure, global::Global, output, text::sanitize};
@@ -44,13 +44,14 @@ impl Backup {
         // node does not have to wait.
         let encryptor = self.encryption.encryptor()?;
         let encrypted = encryptor.is_some();
-        let path = if self.stale { "/v1/cluster/backup?stale=true" } else { "/v1/cluster/backup" };
-        let mut backup = global.client()?.download(path).await.map_err(|failure| match &*failure.code {
-            "no_quorum" => {
-                failure.hint("--stale backs up the state of this node, which may lack recent changes")
-            }
-            _ => failure,
-        })?;
+        let backup = GetBackup { stale: Some(self.stale) };
+        let mut backup =
+            global.client()?.download(&backup).await.map_err(|failure| match &*failure.code {
+                "no_quorum" => {
+                    failure.hint("--stale backs up the state of this node, which may lack recent changes")
+                }
+                _ => failure,
+            })?;
         let secrets = backup.headers().get("x-phalanx-secrets").map(|secrets| secrets.as_bytes());
         let secrets: Vec<StoredSecrets> =
             secrets.and_then(|secrets| serde_json::from_slice(secrets).ok()).unwrap_or_default();

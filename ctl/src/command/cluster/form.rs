@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
-use http::Method;
-use model::api::{ClusterStatus, InitRequest, JoinRequest, JoinResult, NewCluster};
+use model::api::{GetCluster, InitCluster, InitRequest, JoinCluster, JoinRequest};
 
 use super::{Local, status};
 use crate::{
     client::{
-        Call,
         context::{Context, Contexts, path},
         members,
     },
@@ -78,9 +76,8 @@ impl Init {
         // token could be lost.
         let path = path()?;
         Contexts::load(&path)?;
-        let call =
-            Call::new(Method::POST, "/v1/cluster/init").json(&InitRequest { advertise: self.advertise })?;
-        let formed: NewCluster = self.local.client(global).json(call).await?;
+        let request = InitRequest { advertise: self.advertise };
+        let formed = self.local.client(global).call_with(&InitCluster {}, &request).await?;
         // Load the file again, because other commands may have changed it in the meantime.
         let mut contexts = Contexts::load(&path)?;
         let name = global.context.clone().unwrap_or_else(|| {
@@ -119,16 +116,14 @@ impl Join {
             None => self.token.unwrap_or_default(),
         };
         let request = JoinRequest { address: self.address, token, advertise: self.advertise };
-        let call = Call::new(Method::POST, "/v1/cluster/join").json(&request)?;
-        let joined: JoinResult = client.json(call).await?;
+        let joined = client.call_with(&JoinCluster {}, &request).await?;
         let wait = async {
             let mut tick = tokio::time::interval(Duration::from_millis(250));
             loop {
                 tick.tick().await;
                 // The node has just joined and may not respond yet, so errors are ignored until the
                 // deadline.
-                let Ok(status) = client.json::<ClusterStatus>(Call::new(Method::GET, "/v1/cluster")).await
-                else {
+                let Ok(status) = client.call(&GetCluster {}).await else {
                     continue;
                 };
                 let votes = |role: &str| role == "voter" || role == "leader";

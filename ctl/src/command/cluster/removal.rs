@@ -1,11 +1,13 @@
 //! `gwctl cluster leave` and `remove`.
 
-use http::Method;
-use model::NodeId;
+use model::{
+    NodeId,
+    api::{LeaveCluster, RemoveMember},
+};
 
 use super::status;
 use crate::{
-    client::{Call, Client, members},
+    client::{Client, members},
     failure::{Failure, TIMEOUT, UNAVAILABLE},
     global::Global,
     output,
@@ -13,7 +15,7 @@ use crate::{
 
 /// Removes the node to which `client` is connected.
 pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
-    client.send(Call::new(Method::POST, "/v1/cluster/leave")).await.map_err(explain_timeout)?;
+    client.call(&LeaveCluster {}).await.map_err(explain_timeout)?;
     output::write("The node has left the cluster. You can stop it now.\n")
 }
 
@@ -21,13 +23,12 @@ pub(super) async fn leave(client: &Client) -> Result<(), Failure> {
 pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
     let mut status = status::fetch_and_learn(global).await?;
     let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
-    let (client, removal) =
-        (global.client()?, Call::new(Method::DELETE, format!("/v1/cluster/members/{id}")));
+    let (client, removal) = (global.client()?, RemoveMember { id });
     if let Some(member) = &member {
         client.avoid(&member.admin);
     }
     // If the node is no longer listed, this waits until its earlier removal is complete.
-    client.send(removal.clone()).await.map_err(explain_timeout)?;
+    client.call(&removal).await.map_err(explain_timeout)?;
     members::learn(&client, &status).await;
     let is_local = client.ca().is_none();
     let address = member.as_ref().map_or("", |member| &member.admin);
@@ -49,11 +50,11 @@ pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
 /// other node is available.
 async fn is_confirmed_by_second_node(
     client: &Client,
-    removal: &Call,
+    removal: &RemoveMember,
     removed: &str,
 ) -> Result<bool, Failure> {
     while client.skip_current() && client.skip(removed) {
-        match client.send(removal.clone()).await {
+        match client.call(removal).await {
             Ok(_) => return Ok(true),
             // A failure without a code is not the response of a node.
             Err(failure) if failure.exit == UNAVAILABLE || failure.code.is_empty() => {}

@@ -2,12 +2,10 @@
 
 use std::fmt::Write as _;
 
-use http::Method;
-use model::api::RotateSecretsResult;
+use model::api::{RotateSecrets, RotateSecretsResult};
 
 use crate::{
     client::{
-        Call,
         context::{Context, Contexts, path},
         members,
     },
@@ -23,8 +21,7 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let mut contexts = Contexts::load(&path)?;
     let client = global.client()?;
     let old_ca = members::trusted_ca(&client).await?;
-    let replaced: RotateSecretsResult =
-        client.json(Call::new(Method::POST, "/v1/cluster/rotate-secrets")).await?;
+    let replaced = client.call(&RotateSecrets {}).await?;
     let mut updated = Vec::new();
     let of_cluster = |context: &Context| members::is_same_ca(&context.ca, &old_ca);
     for (name, context) in contexts.contexts.iter_mut().filter(|(_, context)| of_cluster(context)) {

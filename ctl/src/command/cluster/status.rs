@@ -2,14 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use http::Method;
 use model::{
     Revision,
-    api::{ClusterStatus, MemberStatus},
+    api::{ClusterStatus, GetCluster, MemberStatus},
 };
 
 use crate::{
-    client::{Call, Client, members},
+    client::{Client, members},
     command::token::format_expiry,
     failure::{AUTH, Failure, USAGE},
     global::Global,
@@ -169,7 +168,7 @@ fn problems(status: &ClusterStatus) -> String {
 
 /// Fetches the status from a member. A removed node is skipped, unless there is no other address.
 pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
-    let ask = || client.json::<ClusterStatus>(Call::new(Method::GET, "/v1/cluster"));
+    let ask = || client.call(&GetCluster {});
     let mut status = ask().await?;
     while status.removed && client.skip_current() {
         status = ask().await.map_err(|mut failure| {

@@ -3,11 +3,13 @@
 use std::{io::Write, process::Command};
 
 use clap::Args;
-use http::Method;
-use model::{Kind, api::WriteResult};
+use model::{
+    Kind,
+    api::{ObjectSpec, PutObject},
+};
 use tempfile::TempPath;
 
-use super::{command_name, name_in_path, read_newest};
+use super::{command_name, parse_name, read_newest};
 use crate::{
     client::{Call, Client},
     command::{Wait, changes::report},
@@ -54,7 +56,7 @@ pub(super) async fn run(
     name: &str,
     wait: &Wait,
 ) -> Result<(), Failure> {
-    let name = name_in_path(name)?;
+    let put = PutObject { kind, name: parse_name(name)? };
     let object = read_newest(client, kind, name).await?;
     let object = object.ok_or_else(|| {
         Failure::not_found(format!("there is no {} {name}", command_name(kind)))
@@ -77,9 +79,8 @@ pub(super) async fn run(
     }
     let applied = async {
         let spec = input::parse_text("your text", &after)?;
-        let call = Call::new(Method::PUT, wait.on(&format!("/v1/{}/{name}", kind.plural()), global)?);
         client
-            .json::<WriteResult>(call.json(&spec)?.header(http::header::IF_MATCH, format!("\"{revision}\"")))
+            .send(Call::new(&put, &ObjectSpec(spec), &wait.parameters(global)).if_match(Some(revision)))
             .await
     };
     match applied.await {

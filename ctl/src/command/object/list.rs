@@ -1,13 +1,17 @@
 //! The command `list`, which lets the node filter and sort.
 
+use std::time::Duration;
+
 use clap::Args;
-use http::Method;
-use model::api::{Object, Objects, TrafficRow};
+use model::{
+    api::{ListObjects, Object, TrafficRow},
+    duration,
+};
 
 use super::{Spec, list_with};
 use crate::{
-    client::{Call, Client},
-    command::{encode, traffic::format::cell},
+    client::Client,
+    command::traffic::format::cell,
     failure::Failure,
     global::Global,
     output::{
@@ -28,24 +32,26 @@ pub(crate) struct List {
     #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
     sort: Option<String>,
     /// For routes and consumers: add traffic statistics for this recent period, such as `1h`.
-    #[arg(long, value_name = "DURATION")]
-    traffic: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    traffic: Option<Duration>,
 }
 
 impl List {
     /// Runs the command.
     pub(super) async fn run<S: Spec>(self, global: &Global, client: &Client) -> Result<(), Failure> {
-        let parameters = [("q", &self.filter), ("sort", &self.sort), ("traffic", &self.traffic)];
-        let given = parameters.iter().filter_map(|(name, value)| Some((name, value.as_ref()?)));
-        let query: String = given.map(|(name, value)| format!("&{name}={}", encode(value))).collect();
-        let (items, omitted, silent) = if self.sort.is_some() {
+        let list = ListObjects {
+            q: self.filter,
+            sort: self.sort,
+            traffic: self.traffic,
+            ..ListObjects::new(S::KIND)
+        };
+        let (items, omitted, silent) = if list.sort.is_some() {
             // A sorted list has only one page.
-            let path = format!("/v1/{}?limit=10000{query}", S::KIND.plural());
-            let page: Objects = client.json(Call::new(Method::GET, path)).await?;
+            let page = client.call(&ListObjects { limit: Some(10_000), ..list }).await?;
             let omitted = page.total.saturating_sub(page.items.len());
             (page.items, omitted, page.silent.into_iter().collect())
         } else {
-            let (items, silent) = list_with(client, S::KIND, &query).await?;
+            let (items, silent) = list_with(client, list).await?;
             (items, 0, silent)
         };
         output::print_list(global.output, &items, |items| match self.traffic {

@@ -1,14 +1,13 @@
 //! `add` and `set`: create an object, or change some of its fields.
 
 use clap::Args;
-use http::Method;
 use model::{
     Kind,
-    api::{ApplyRequest, Object, Objects},
+    api::{Apply, ApplyRequest, ListObjects, NoBody, Object, ObjectSpec, PutObject, WriteResult},
 };
 use serde_json::{Map, Value, json};
 
-use super::{Spec, command_name, name_in_path, read_newest};
+use super::{Spec, command_name, linearizable, parse_name, read_newest};
 use crate::{
     client::{Call, Client},
     command::{Confirm, Wait, changes::report},
@@ -98,7 +97,8 @@ impl From<Option<Object>> for Before {
 impl<S: Spec> Put<S> {
     /// Applies the change. With `add`, fails if the object exists.
     pub(super) async fn run(self, global: &Global, client: &Client, add: bool) -> Result<(), Failure> {
-        let name = name_in_path(&self.name)?;
+        let name = parse_name(&self.name)?;
+        let name = name.as_str();
         let file = self.file.as_deref().map(|file| from_file(file, S::KIND, name)).transpose()?;
         let with_upstream = self.spec.change_upstream(&mut json!({}))?;
         if with_upstream && self.if_match.is_some() {
@@ -114,7 +114,7 @@ impl<S: Spec> Put<S> {
                 true => self.request_with_upstream(global, client, name, file.clone(), add).await?,
                 false => self.request(global, client, name, file.clone(), add).await?,
             };
-            match client.json(call).await {
+            match client.send(call).await {
                 Err(failure) if failure.is_collision() && is_repeatable() && attempts < ATTEMPTS_MAX => {
                     attempts += 1
                 }
@@ -152,7 +152,7 @@ impl<S: Spec> Put<S> {
         name: &str,
         file: Option<Before>,
         add: bool,
-    ) -> Result<Call, Failure> {
+    ) -> Result<Call<WriteResult>, Failure> {
         let is_whole = file.is_some();
         let before = match file {
             Some(file) => file,
@@ -163,13 +163,12 @@ impl<S: Spec> Put<S> {
             unchanged_since(wanted, changed, S::KIND, name)?;
         }
         let spec = self.changed(name, before.spec)?;
-        let path = self.confirm.on(self.wait.on(&format!("/v1/{}/{name}", S::KIND.plural()), global)?);
-        let call = Call::new(Method::PUT, path).json(&spec)?;
+        let put = PutObject { kind: S::KIND, name: parse_name(name)? };
+        let call = Call::new(&put, &ObjectSpec(spec), &self.confirm.parameters(&self.wait, global));
         Ok(match self.if_match.or(before.changed) {
-            _ if add => call.header(http::header::IF_NONE_MATCH, "*"),
-            Some(revision) => call.header(http::header::IF_MATCH, format!("\"{revision}\"")),
-            None if is_whole => call,
-            None => call.header(http::header::IF_NONE_MATCH, "*"),
+            _ if add => call.if_missing(),
+            None if !is_whole => call.if_missing(),
+            revision => call.if_match(revision),
         })
     }
 
@@ -182,11 +181,11 @@ impl<S: Spec> Put<S> {
         name: &str,
         file: Option<Before>,
         add: bool,
-    ) -> Result<Call, Failure> {
+    ) -> Result<Call<WriteResult>, Failure> {
         // Fetch the revision first. If it is still current when the document is applied, both
         // objects are unchanged.
-        let path = format!("/v1/{}?limit=1&consistency=linearizable", S::KIND.plural());
-        let base = client.json::<Objects>(Call::new(Method::GET, path)).await?.revision;
+        let list = ListObjects { limit: Some(1), ..ListObjects::new(S::KIND) };
+        let base = client.send(Call::new(&list, &NoBody, &linearizable())).await?.revision;
         let object = read_newest(client, S::KIND, name).await?;
         let upstream = read_newest(client, Kind::Upstream, name).await?;
         for (kind, there) in [(S::KIND, &object), (Kind::Upstream, &upstream)] {
@@ -202,9 +201,8 @@ impl<S: Spec> Put<S> {
         self.spec.change_upstream(&mut pool)?;
         let document = document(&[(Kind::Upstream, name, pool), (S::KIND, name, spec)]).to_string();
         let request = ApplyRequest { document, prune: false, dry_run: false };
-        let call =
-            Call::new(Method::POST, self.confirm.on(self.wait.on("/v1/apply", global)?)).json(&request)?;
-        Ok(call.header(http::header::IF_MATCH, format!("\"{base}\"")))
+        Ok(Call::new(&Apply {}, &request, &self.confirm.parameters(&self.wait, global))
+            .if_match(Some(base.0)))
     }
 }
 

@@ -3,19 +3,18 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use http::Method;
 use model::{
     Kind, NodeId, Revision,
     api::{
-        ChangeReport, ClusterStatus, HistoryReport, MemberStatus, Object, TargetHealth, TargetHealthReport,
-        TrafficReport, TrafficRow, WorseRoute,
+        ClusterStatus, EventFilter, GetChange, GetCluster, GetObject, GetTargetHealth, GetTraffic,
+        ListChanges, MemberStatus, TargetHealth, TrafficPeriod, TrafficReport, TrafficRow, WorseRoute,
     },
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 
 use crate::{
-    client::{Call, Client},
-    command::{encode, history::describe_change},
+    client::Client,
+    command::{history::describe_change, object::parse_name},
     failure::Failure,
     output,
 };
@@ -67,10 +66,17 @@ impl Scope {
         self.view == View::Consumers || matches!(self.only, Some((View::Consumers, _)))
     }
 
-    fn path(&self) -> String {
+    fn operation(&self) -> GetTraffic {
         let by = if self.view == View::Upstreams { "target" } else { self.view.singular() };
-        let only = self.only.as_ref().map(|(view, id)| format!("&{}={}", view.singular(), encode(id)));
-        format!("/v1/traffic?since=10s&limit=1000&by={by}{}", only.unwrap_or_default())
+        let only = |wanted| self.only.clone().filter(|(view, _)| *view == wanted).map(|(_, id)| id);
+        GetTraffic {
+            period: TrafficPeriod { since: Some(Duration::from_secs(10)), ..TrafficPeriod::default() },
+            by: Some(by.to_owned()),
+            limit: Some(1_000),
+            route: only(View::Routes),
+            consumer: only(View::Consumers),
+            node: only(View::Nodes).and_then(|id| id.parse().ok()).map(NodeId),
+        }
     }
 }
 
@@ -131,10 +137,6 @@ pub(super) struct Row {
     pub(super) is_out: bool,
 }
 
-async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
-    client.json(Call::new(Method::GET, path)).await
-}
-
 /// Loads the content for a request.
 pub(super) async fn answer(client: &Client, request: &Request) -> Result<Loaded, Failure> {
     let loading = async {
@@ -151,17 +153,17 @@ pub(super) async fn answer(client: &Client, request: &Request) -> Result<Loaded,
 
 /// Loads a table.
 pub(super) async fn snapshot(client: &Client, scope: &Scope) -> Result<Snapshot, Failure> {
-    let status: ClusterStatus = get(client, "/v1/cluster").await?;
-    let report: TrafficReport = get(client, &scope.path()).await?;
+    let status = client.call(&GetCluster {}).await?;
+    let report = client.call(&scope.operation()).await?;
     let targets = match scope.view {
-        View::Upstreams => get::<TargetHealthReport>(client, "/v1/health/targets").await?.items,
+        View::Upstreams => client.call(&GetTargetHealth { upstream: None }).await?.items,
         _ => Vec::new(),
     };
     Ok(combine(scope.view, &status, report, &targets))
 }
 
 async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
-    let object: Object = get(client, &format!("/v1/upstreams/{}", encode(name))).await?;
+    let object = client.call(&GetObject { kind: Kind::Upstream, name: parse_name(name)? }).await?;
     Ok(format!(
         "upstream {name}, last changed at revision {}\n\n{}",
         object.changed,
@@ -170,8 +172,16 @@ async fn upstream(client: &Client, name: &str) -> Result<String, Failure> {
 }
 
 async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result<String, Failure> {
-    let only = object.map(|(kind, name)| format!("&{kind}={}", encode(name))).unwrap_or_default();
-    let history: HistoryReport = get(client, &format!("/v1/history?limit=1{only}")).await?;
+    let only =
+        |wanted| object.filter(|(kind, _)| *kind == wanted).map(|(_, name)| parse_name(name)).transpose();
+    let list = ListChanges {
+        filter: EventFilter { limit: Some(1), ..EventFilter::default() },
+        route: only(Kind::Route)?,
+        consumer: only(Kind::Consumer)?,
+        upstream: only(Kind::Upstream)?,
+        ..ListChanges::default()
+    };
+    let history = client.call(&list).await?;
     match history.items.first().and_then(|event| event.revision) {
         Some(revision) => change(client, revision).await,
         None => Ok("The history has no such change.".to_owned()),
@@ -179,7 +189,7 @@ async fn last_change(client: &Client, object: Option<&(Kind, String)>) -> Result
 }
 
 async fn change(client: &Client, revision: Revision) -> Result<String, Failure> {
-    let change: ChangeReport = get(client, &format!("/v1/history/{revision}")).await?;
+    let change = client.call(&GetChange { revision }).await?;
     Ok(format!("{}\nTo undo this change: gwctl revert {revision}", describe_change(&change)))
 }
 

@@ -1,0 +1,53 @@
+//! Requests to the admin API.
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use http::{HeaderName, Method, header};
+use model::api::{self, CommonParameters, Operation, RequestBody};
+
+/// A request whose operation is unknown, such as one that `gwctl console` forwards.
+#[derive(Debug, Clone)]
+pub(crate) struct RawCall {
+    pub(crate) method: Method,
+    /// The path, with the query.
+    pub(crate) path: String,
+    pub(crate) headers: Vec<(HeaderName, String)>,
+    pub(crate) body: Bytes,
+}
+
+/// A request for an operation that responds with a `T`.
+#[derive(Debug, Clone)]
+pub(crate) struct Call<T> {
+    pub(super) raw: RawCall,
+    response: PhantomData<T>,
+}
+
+impl<T> Call<T> {
+    /// Creates a request for an operation.
+    pub(crate) fn new<O: Operation<Response = T>>(
+        operation: &O,
+        body: &O::Body,
+        common: &CommonParameters,
+    ) -> Self {
+        let (method, path, body) =
+            (O::declaration().method, api::request_target(operation, common), body.write());
+        let headers = body.iter().map(|_| (header::CONTENT_TYPE, "application/json".to_owned())).collect();
+        Self {
+            raw: RawCall { method, path, headers, body: body.unwrap_or_default().into() },
+            response: PhantomData,
+        }
+    }
+
+    /// Makes the change only if the config or the object still has this revision.
+    pub(crate) fn if_match(mut self, revision: Option<u64>) -> Self {
+        self.raw.headers.extend(revision.map(|revision| (header::IF_MATCH, format!("\"{revision}\""))));
+        self
+    }
+
+    /// Makes the change only if the object does not exist.
+    pub(crate) fn if_missing(mut self) -> Self {
+        self.raw.headers.push((header::IF_NONE_MATCH, "*".to_owned()));
+        self
+    }
+}
