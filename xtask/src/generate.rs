@@ -2,6 +2,7 @@
 //! current.
 
 mod tables;
+mod typescript;
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +22,7 @@ const IMPORT_CASES: [(&str, &[&str]); 6] = [
     ("traefik.yml", &["traefik"]),
 ];
 
-/// Write the schema of the config, the tables of the docs, and the importer's expected documents
+/// Write the schema of the config, the console's types, the tables of the docs, and the importer's expected documents
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Change nothing, and fail if a file is out of date
@@ -71,13 +72,15 @@ fn generate(sh: &Shell) -> Result<Vec<Generated>> {
     let description = describe(sh, &programs.join("gwnode"))?;
     let schema = format!("{:#}\n", description["schema"]);
     let mut files = vec![Generated { path: "ctl/config.schema.json".into(), text: schema }];
+    let types = typescript::types(&description["openapi"]);
+    files.push(Generated { path: "node/console/types.d.ts".into(), text: types });
     files.extend(tables::fill_pages(sh, &description)?);
     // gwctl contains the old schema until its next build, but `gwctl import` does not use it.
     files.extend(import_cases(sh, &programs.join("gwctl"))?);
     Ok(files)
 }
 
-/// Returns the schema, the settings and the metrics of a build.
+/// Returns the schema, the OpenAPI document, the settings and the metrics of a build.
 fn describe(sh: &Shell, gwnode: &Path) -> Result<Value> {
     let folder = sh.create_temp_dir()?;
     let data = folder.path().join("data");

@@ -1,5 +1,5 @@
 //! `gwnode describe`: the declarations of this build as JSON. `cargo xtask generate` writes the
-//! schema of the config and the tables of the docs from them.
+//! schema of the config, the console's types and the tables of the docs from them.
 
 use std::{
     net::SocketAddr,
