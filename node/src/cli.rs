@@ -10,6 +10,7 @@ mod terminal;
 use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, FromArgMatches, Parser};
+use model::api::{CheckReadiness, CommonParameters, NoBody};
 use rustix::fs::Mode;
 
 use crate::{identity, os, run, settings};
@@ -126,8 +127,8 @@ pub fn main() -> ExitCode {
         Command::Describe { data } => finish(describe::run(data)),
         Command::Demo { dir } => finish(demo::run(dir)),
         Command::Health { data } => finish(async move {
-            let ready: serde_json::Value = local::ask(&data, http::Method::GET, "/readyz", &()).await?;
-            terminal::print(ready["status"].as_str().unwrap_or_default());
+            let ready = local::ask(&data, &CheckReadiness {}, &NoBody, &CommonParameters::default()).await?;
+            terminal::print(ready.status);
             Ok(())
         }),
         Command::Origin { name, listen } => finish(async move {

@@ -19,12 +19,11 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use http::Method;
 use model::{
     Name,
     api::{
-        ApplyRequest, ClusterStatus, FilesRequest, InitRequest, JoinRequest, JoinResult, KeyRequest,
-        NewCluster, NewKey, WriteResult,
+        Apply, ApplyRequest, CommonParameters, FilesRequest, GetCluster, InitCluster, InitRequest, IssueKey,
+        JoinCluster, JoinRequest, KeyRequest, NoBody, Operation, PutSchema, WaitFor,
     },
 };
 use rustix::process::{Pid, Signal, kill_process};
@@ -231,20 +230,20 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
 }
 
 /// Repeats a request until it succeeds, for at most [`STEP_TIMEOUT`].
-async fn request_until_success<T: DeserializeOwned>(
+async fn request_until_success<O: Operation<Response: DeserializeOwned>>(
     node: &Node,
-    method: Method,
-    path: &str,
-    body: &impl serde::Serialize,
-) -> anyhow::Result<T> {
+    operation: &O,
+    body: &O::Body,
+    common: &CommonParameters,
+) -> anyhow::Result<O::Response> {
     let until = Instant::now() + STEP_TIMEOUT;
     loop {
-        let error = match local::ask(&node.data, method.clone(), path, body).await {
+        let error = match local::ask(&node.data, operation, body, common).await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
         if Instant::now() > until {
-            let log = node.data.with_extension("log");
+            let (path, log) = (O::declaration().path, node.data.with_extension("log"));
             return Err(error.context(format!("node{}: {path}; its log is {}", node.number, log.display())));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -270,13 +269,13 @@ impl Stored {
 
 async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     let [first, others @ ..] = nodes else { bail!("the demo has no nodes") };
-    let nothing = serde_json::Map::new();
-    let known: Result<ClusterStatus, _> = local::ask(&first.data, Method::GET, "/v1/cluster", &nothing).await;
+    let defaults = CommonParameters::default();
+    let known = local::ask(&first.data, &GetCluster {}, &NoBody, &defaults).await;
     let again = known.is_ok() || first.data.join("identity.json").exists();
     let file = dir.join("context.json");
     if !again {
-        let formed: NewCluster =
-            request_until_success(first, Method::POST, "/v1/cluster/init", &InitRequest { advertise: None })
+        let formed =
+            request_until_success(first, &InitCluster {}, &InitRequest { advertise: None }, &defaults)
                 .await?;
         let context = GwctlContext {
             addresses: admins(),
@@ -290,8 +289,7 @@ async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
                 token: formed.join_token.clone(),
                 advertise: None,
             };
-            let _: JoinResult =
-                request_until_success(node, Method::POST, "/v1/cluster/join", &request).await?;
+            request_until_success(node, &JoinCluster {}, &request, &defaults).await?;
         }
     }
     let what = || format!("read {}, which the demo's first run in this directory wrote", file.display());
@@ -303,8 +301,7 @@ async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
     }
     let until = Instant::now() + STEP_TIMEOUT;
     let status = loop {
-        let status: ClusterStatus =
-            request_until_success(first, Method::GET, "/v1/cluster", &nothing).await?;
+        let status = request_until_success(first, &GetCluster {}, &NoBody, &defaults).await?;
         if status.tolerates >= 1 {
             break status;
         }
@@ -333,19 +330,15 @@ async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
 /// Creates the demo's routes and an API key, which is returned.
 async fn fill(node: &Node) -> anyhow::Result<String> {
     let files = FilesRequest { files: [(greeter::FILE.to_owned(), greeter::PROTO.to_owned())].into() };
-    let _: WriteResult = request_until_success(node, Method::PUT, "/v1/schemas/demo-greeter", &files).await?;
+    let schema = PutSchema { name: Name::new("demo-greeter").context("a name")? };
+    request_until_success(node, &schema, &files, &CommonParameters::default()).await?;
     let apply = ApplyRequest { document: DOCUMENT.to_owned(), prune: false, dry_run: false };
-    let _: WriteResult = request_until_success(
-        node,
-        Method::POST,
-        "/v1/apply?wait=all&message=the%20routes%20of%20the%20demo",
-        &apply,
-    )
-    .await?;
+    let wait = CommonParameters { wait: Some(WaitFor::All), ..CommonParameters::default() };
+    let common = CommonParameters { message: Some("the routes of the demo".to_owned()), ..wait.clone() };
+    request_until_success(node, &Apply {}, &apply, &common).await?;
     let consumer = Name::new("alice").context("a name")?;
     let request = KeyRequest { consumer, label: "demo".to_owned(), ttl: None, import: None };
-    let issued: NewKey = request_until_success(node, Method::POST, "/v1/keys?wait=all", &request).await?;
-    Ok(issued.key)
+    Ok(request_until_success(node, &IssueKey {}, &request, &wait).await?.key)
 }
 
 fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {

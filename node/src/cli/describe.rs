@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::Args;
 use gateway::Registry;
-use http::Method;
+use model::api::{CommonParameters, InitCluster, InitRequest};
 use serde_json::{Value, json};
 
 use crate::{
@@ -77,10 +77,10 @@ async fn list_metrics(data: &Path) -> anyhow::Result<Vec<Value>> {
 /// Forms a cluster as soon as the node answers.
 async fn form_cluster(data: &Path) -> anyhow::Result<()> {
     // No other node joins, so nothing connects to this address.
-    let request = json!({"advertise": "127.0.0.1:1"});
+    let request = InitRequest { advertise: Some("127.0.0.1:1".to_owned()) };
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
-        match local::ask::<Value>(data, Method::POST, "/v1/cluster/init", &request).await {
+        match local::ask(data, &InitCluster {}, &request, &CommonParameters::default()).await {
             Ok(_) => return Ok(()),
             Err(error) if Instant::now() > deadline => return Err(error.context("form a cluster")),
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,

@@ -7,21 +7,22 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
-use model::api::Problem;
-use serde::{Serialize, de::DeserializeOwned};
+use model::api::{self, CommonParameters, Operation, Problem, RequestBody};
+use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a request to the node with this data directory. Returns an error if the node rejects the
 /// request.
-pub(crate) async fn ask<T: DeserializeOwned>(
+pub(crate) async fn ask<O: Operation<Response: DeserializeOwned>>(
     data: &Path,
-    method: Method,
-    path: &str,
-    body: &impl Serialize,
-) -> anyhow::Result<T> {
-    let asking = send(data, method, path, serde_json::to_vec(body)?);
+    operation: &O,
+    body: &O::Body,
+    common: &CommonParameters,
+) -> anyhow::Result<O::Response> {
+    let target = api::request_target(operation, common);
+    let asking = send(data, O::declaration().method, &target, body.write().unwrap_or_default());
     let (status, body) = tokio::time::timeout(TIMEOUT, asking).await.context("no answer within 30 s")??;
     if !status.is_success() {
         match serde_json::from_slice::<Problem>(&body) {
