@@ -24,8 +24,8 @@ pub(crate) use self::references::references_of;
 pub use self::text::{REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
-    Change, Config, Kind, Name, NamedSecret, Op, Revocation, Violation, file_set, named_secret, revocation,
-    sink,
+    Change, Config, Kind, Name, NamedSecret, Op, PolicyCatalog, Revocation, Violation, file_set,
+    named_secret, revocation, sink,
 };
 
 /// The maximum number of objects of most kinds.
@@ -72,12 +72,12 @@ impl Violations {
 }
 
 /// Returns all violations that `change` would introduce, except those in the settings of policies,
-/// which only the data plane knows.
+/// which only the data plane knows. `catalog` says which objects policies name.
 ///
 /// The cost is proportional to the size of the change, with three exceptions: if an object is
 /// deleted, all possible references to it are checked; a new route is compared with the routes that
 /// may take the same requests; and if an upstream uses TLS, all TCP routes are checked.
-pub fn check(config: &Config, change: &Change) -> Vec<Violation> {
+pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<Violation> {
     let mut after = config.clone();
     after.apply(&Change { base: config.revision, ops: change.ops.clone() });
     let mut violations = Violations { list: Vec::new(), object: String::new() };
@@ -123,7 +123,7 @@ pub fn check(config: &Config, change: &Change) -> Vec<Violation> {
             | Kind::Sink => {}
         }
     }
-    references::check(&after, change, &mut violations);
+    references::check(&after, change, catalog, &mut violations);
     tcp_route::check_upstreams(&after, change, &mut violations);
     overlap::check(&after, change, &mut violations);
     alias::check(&after, change, &mut violations);

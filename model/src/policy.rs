@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{Kind, Name};
+use crate::{Kind, Name, rotating_key::KeyAlgorithm};
 
 /// The maximum number of policies of a route, or of a step of a composition.
 pub(crate) const POLICIES_MAX: usize = 32;
@@ -20,92 +20,111 @@ pub struct Policy {
     pub body: Map<String, Value>,
 }
 
-/// The fields of policies that name other objects: the type of the policy, the path of the field, and
-/// the kind of the object. A field can have one name or a list of names.
-const REFERENCES: &[(&str, &[&str], Kind)] = &[
-    ("any-of", &["policies"], Kind::Policy),
-    ("forward-auth", &["upstream"], Kind::Upstream),
-    ("introspect", &["client", "secret"], Kind::Secret),
-    ("jwt", &["issuer", "policy"], Kind::Policy),
-    ("jwt", &["keys", "secret"], Kind::Secret),
-    ("login", &["client", "secret"], Kind::Secret),
-    ("transcode", &["schema"], Kind::Schema),
-    ("validate", &["schema"], Kind::Schema),
-    ("waf", &["rules"], Kind::RuleSet),
-];
-
 impl Policy {
-    /// Returns the issuer (`iss`) of the tokens of a `token-issuer` policy with this name. `None` for
-    /// other policies.
-    pub fn token_issuer(&self, name: &Name) -> Option<String> {
-        let host = self.body.get("host").filter(|_| self.kind == "token-issuer")?.as_str()?;
-        Some(format!("https://{host}/.auth/{name}"))
-    }
-
-    /// Returns the other objects that the policy names: the path of the field, the kind and the name.
-    pub fn references(&self) -> Vec<(String, Kind, Name)> {
-        let mut references = Vec::new();
-        for (_, path, kind) in REFERENCES.iter().filter(|(of, ..)| *of == self.kind) {
-            let first = path.first().and_then(|field| self.body.get(*field));
-            let value = path.iter().skip(1).try_fold(first, |value, field| Some(value?.get(field)));
-            let Some(value) = value.flatten() else { continue };
-            let place = path.join(".");
-            let mut add = |place: String, value: &Value| {
-                // The data plane reports values that are no names.
-                let name = value.as_str().and_then(|text| Name::new(text).ok());
-                references.extend(name.map(|name| (place, *kind, name)));
-            };
+    /// Returns the first field that has this text as a value, at any depth.
+    pub(crate) fn field_with(&self, text: &str) -> Option<&str> {
+        fn contains(value: &Value, text: &str) -> bool {
             match value {
-                Value::Array(values) => {
-                    values.iter().enumerate().for_each(|(at, value)| add(format!("{place}[{at}]"), value));
-                }
-                value => add(place, value),
+                Value::Array(values) => values.iter().any(|value| contains(value, text)),
+                Value::Object(fields) => fields.values().any(|value| contains(value, text)),
+                value => value == text,
             }
         }
-        if self.kind == "authorize" {
-            references.extend(self.authorized());
-        }
-        references
-    }
-
-    /// Returns the groups and consumers in the entries of an `authorize` policy. A mistyped one in `deny`
-    /// would let everybody pass.
-    fn authorized(&self) -> Vec<(String, Kind, Name)> {
-        let mut references = Vec::new();
-        for list in ["deny", "allow"] {
-            let entries = self.body.get(list).and_then(Value::as_array).into_iter().flatten();
-            for (at, entry) in entries.enumerate() {
-                for (field, kind) in [("groups", Kind::Group), ("consumers", Kind::Consumer)] {
-                    let names = entry.get(field).and_then(Value::as_array).into_iter().flatten().enumerate();
-                    references.extend(names.filter_map(|(index, name)| {
-                        let name = Name::new(name.as_str()?).ok()?;
-                        Some((format!("{list}[{at}].{field}[{index}]"), kind, name))
-                    }));
-                }
-            }
-        }
-        references
+        self.body.iter().find(|(_, value)| contains(value, text)).map(|(field, _)| field.as_str())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// What the types of policies declare about their settings. The data plane implements it. Only
+/// checks and tasks use it: applying a change never depends on it.
+///
+/// The methods return `None` if the type is unknown, or if the settings can't be parsed.
+pub trait PolicyCatalog {
+    /// Returns the other objects that the policy names.
+    fn references(&self, policy: &Policy) -> Option<Vec<Reference>>;
 
-    #[test]
-    fn references_are_found_by_the_type_of_the_policy() {
-        let references = |policy: &str| -> Vec<String> {
-            let policy: Policy = serde_json::from_str(policy).unwrap();
-            let references = policy.references().into_iter();
-            references.map(|(place, kind, name)| format!("{place}: {kind} {name}")).collect()
-        };
-        assert_eq!(references(r#"{"type":"forward-auth","upstream":"u"}"#), ["upstream: upstream u"]);
-        let list = references(r#"{"type":"any-of","policies":["a","b"]}"#);
-        assert_eq!(list, ["policies[0]: policy a", "policies[1]: policy b"]);
-        assert_eq!(references(r#"{"type":"jwt","issuer":{"policy":"p"}}"#), ["issuer.policy: policy p"]);
-        assert_eq!(references(r#"{"type":"jwt","issuer":"https://a","keys":{"secret":7}}"#), [""; 0]);
-        assert_eq!(references(r#"{"type":"cors","upstream":"u"}"#), [""; 0]);
-        let rules = r#"{"type":"authorize","deny":[{"groups":["g"]}],"allow":[{},{"consumers":["c"]}]}"#;
-        assert_eq!(references(rules), ["deny[0].groups[0]: group g", "allow[1].consumers[0]: consumer c"]);
+    /// Returns which credentials the policy accepts and issues.
+    fn credentials(&self, name: &Name, policy: &Policy) -> Option<CredentialUse>;
+}
+
+/// The catalog of programs without a data plane. It knows no type.
+#[derive(Debug, Clone, Copy)]
+pub struct NoPolicyTypes;
+
+impl PolicyCatalog for NoPolicyTypes {
+    fn references(&self, _: &Policy) -> Option<Vec<Reference>> {
+        None
+    }
+
+    fn credentials(&self, _: &Name, _: &Policy) -> Option<CredentialUse> {
+        None
+    }
+}
+
+/// An object that a policy names. It must exist, and can't be deleted while the policy names it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reference {
+    /// The path of the field within the policy, such as `client.secret`.
+    pub field: String,
+    /// The kind of the object: a secret, upstream, policy, group, consumer, schema or rule set.
+    pub kind: Kind,
+    /// The name of the object.
+    pub name: Name,
+}
+
+impl Reference {
+    /// Creates the reference of the field with this path.
+    pub fn new(field: impl Into<String>, kind: Kind, name: &Name) -> Self {
+        Self { field: field.into(), kind, name: name.clone() }
+    }
+
+    /// Creates the references of a field that has a list of names.
+    pub fn list<'a>(field: &str, kind: Kind, names: impl IntoIterator<Item = &'a Name>) -> Vec<Self> {
+        names
+            .into_iter()
+            .enumerate()
+            .map(|(at, name)| Self::new(format!("{field}[{at}]"), kind, name))
+            .collect()
+    }
+}
+
+/// Which credentials a policy accepts and issues. The cluster manages these credentials.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CredentialUse {
+    /// True if clients can authenticate with the API keys of consumers.
+    pub accepts_api_keys: bool,
+    /// The issuer (`iss`) of the tokens that the policy accepts or issues. Revocations name it.
+    pub issuer: Option<String>,
+    /// True if the policy itself issues these tokens, to consumers.
+    pub issues_tokens: bool,
+    /// The keys that the cluster must create and rotate for the policy.
+    pub rotating_keys: Option<KeyAlgorithm>,
+}
+
+/// A catalog for tests. Each type except `unknown` reads the fields `policies`, `upstream`,
+/// `secret` and `signs`.
+#[cfg(test)]
+pub(crate) struct TestCatalog;
+
+#[cfg(test)]
+impl PolicyCatalog for TestCatalog {
+    fn references(&self, policy: &Policy) -> Option<Vec<Reference>> {
+        let name = |value: &Value| Name::new(value.as_str().unwrap()).unwrap();
+        let list = policy.body.get("policies").and_then(Value::as_array);
+        let list: Vec<Name> = list.into_iter().flatten().map(name).collect();
+        let mut references = Reference::list("policies", Kind::Policy, &list);
+        for (field, kind) in [("upstream", Kind::Upstream), ("secret", Kind::Secret)] {
+            references.extend(policy.body.get(field).map(|value| Reference::new(field, kind, &name(value))));
+        }
+        (policy.kind != "unknown").then_some(references)
+    }
+
+    fn credentials(&self, _: &Name, policy: &Policy) -> Option<CredentialUse> {
+        let rotating_keys = policy.body.get("signs").map(|value| KeyAlgorithm::deserialize(value).unwrap());
+        let issues_tokens = rotating_keys.is_some();
+        (policy.kind != "unknown").then(|| CredentialUse {
+            issues_tokens,
+            rotating_keys,
+            ..Default::default()
+        })
     }
 }

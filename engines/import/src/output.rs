@@ -252,7 +252,11 @@ impl Output {
             Some(Op::Put { kind: *kind, name: Name::new(name).ok()?, doc: document::canonical(&doc) })
         });
         config.apply(&Change { base: Revision::default(), ops: outside.collect() });
-        violations.extend(check::check(&config, &document.change(&config, false)));
+        violations.extend(check::check(
+            &config,
+            &document.change(&config, false),
+            &model::policy::NoPolicyTypes,
+        ));
         violations
     }
 

@@ -27,7 +27,7 @@ pub(super) fn fuzz(data: &[u8]) {
 
     let mut config = Config::default();
     let change = document.change(&config, false);
-    let mut violations = model::check::check(&config, &change);
+    let mut violations = model::check::check(&config, &change, &gateway::standard_policies());
     violations.extend(gateway::check(&gateway::standard_policies(), &config, &change));
     config.apply(&change);
     assert!(

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use model::{Change, Config, Kind, Name, Op, Violation};
+use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
 
 use crate::{
     base::{packed, violations::Violations},
@@ -22,7 +22,7 @@ pub fn check(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violati
     // The base revision is checked elsewhere. This applies the change in any case.
     after.apply(&Change { base: after.revision, ops: change.ops.clone() });
     let mut violations = Violations::default();
-    let mut policies = dependent_policies(&after, change);
+    let mut policies = dependent_policies(catalog, &after, change);
     let mut has_changed_sinks = false;
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else { continue };
@@ -158,7 +158,7 @@ fn check_routes_of_policies(
 
 /// Returns the policies that refer to changed secrets, policies and files: a secret can be too short, and a
 /// policy can have a new type that does not fit.
-fn dependent_policies<'c>(after: &'c Config, change: &Change) -> BTreeSet<&'c Name> {
+fn dependent_policies<'c>(catalog: &Catalog, after: &'c Config, change: &Change) -> BTreeSet<&'c Name> {
     let changed = change.ops.iter().filter_map(|op| match op {
         Op::Put { kind: Kind::Secret | Kind::Policy | Kind::Schema | Kind::RuleSet, .. } => Some(op.target()),
         _ => None,
@@ -168,7 +168,7 @@ fn dependent_policies<'c>(after: &'c Config, change: &Change) -> BTreeSet<&'c Na
         return BTreeSet::new();
     }
     let is_dependent = |policy: &model::Policy| {
-        policy.references().iter().any(|(_, kind, name)| changed.contains(&(*kind, name)))
+        catalog.references(policy).iter().flatten().any(|named| changed.contains(&(named.kind, &named.name)))
     };
     after.policies.iter().filter(|(_, entry)| is_dependent(&entry.spec)).map(|(name, _)| name).collect()
 }

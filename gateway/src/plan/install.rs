@@ -1,17 +1,19 @@
 //! Creates the next Plan from the current one. Only the differences between their configs are
 //! compiled.
 
+mod stale;
+
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use aws_lc_rs::hmac;
-use model::{Code, Config, Entry, Kind, Name, Violation, objects::Diff};
+use model::{Code, Config, Entry, Name, Violation, objects::Diff};
 
+use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
 use crate::{
     base::violations::Violations,
     plan::{Action, CompiledRoute, Plan, own_routes, route::PolicyKinds, tcp::CompiledTcpRoute},
     policy::{
-        BuildContext, Catalog, GroupedPolicy, PolicyType, any_of::AnyOf, login::LoginPolicy,
-        token_issuer::TokenIssuer,
+        BuildContext, Catalog, GroupedPolicy, PolicyType, login::LoginPolicy, token_issuer::TokenIssuer,
     },
     tls,
     upstream::compiled::CompiledUpstream,
@@ -224,12 +226,8 @@ impl Plan {
                 }
             }
         }
-        stale.extend(dependent_policies(&self.config, config));
-        // An `any-of` policy contains other compiled policies, so these come first.
-        let contains_others =
-            |name: &&Name| config.policies.get(*name).is_some_and(|entry| entry.spec.kind == AnyOf::NAME);
-        let (last, first): (Vec<&Name>, Vec<&Name>) = stale.into_iter().partition(contains_others);
-        for name in first.into_iter().chain(last) {
+        stale.extend(dependent_policies(&self.catalog, &self.config, config));
+        for name in in_build_order(&self.catalog, config, stale) {
             let Some(entry) = config.policies.get(name) else { continue };
             let before = self.policies.get(name).map(|before| &**before);
             let context = BuildContext { compiled: Some(&self.policies), ..self.build_context(config) };
@@ -389,48 +387,6 @@ fn derive_secret(pepper: &hmac::Key, of: &[u8]) -> (u64, u64) {
     let half = |half: &[u8]| half.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
     let (one, other) = tag.as_ref().split_at(8);
     (half(one), half(&other[..8]))
-}
-
-/// Returns the policies whose overrides by groups may have changed.
-fn policies_with_changed_overrides<'a>(old: &'a Config, new: &'a Config) -> BTreeSet<&'a Name> {
-    let of = |entry: &'a Entry<model::Group>| entry.spec.policies.keys();
-    let mut policies = BTreeSet::new();
-    for item in old.groups.diff(&new.groups) {
-        let (before, after) = match item {
-            Diff::Removed(_, entry) => (Some(entry), None),
-            Diff::Put(_, before, after) => (before, Some(after)),
-        };
-        policies.extend(before.into_iter().chain(after).flat_map(of));
-    }
-    policies
-}
-
-/// Returns the policies that refer to changed secrets, policies or files, or whose own keys have changed.
-fn dependent_policies<'a>(old: &'a Config, new: &'a Config) -> BTreeSet<&'a Name> {
-    let mut changed = BTreeSet::new();
-    changed.extend(old.secrets.diff(&new.secrets).map(|diff| (Kind::Secret, diff.name())));
-    changed.extend(old.policies.diff(&new.policies).map(|diff| (Kind::Policy, diff.name())));
-    changed.extend(old.schemas.diff(&new.schemas).map(|diff| (Kind::Schema, diff.name())));
-    changed.extend(old.rule_sets.diff(&new.rule_sets).map(|diff| (Kind::RuleSet, diff.name())));
-    let mut policies = BTreeSet::new();
-    for diff in old.rotating_keys.diff(&new.rotating_keys) {
-        let (Diff::Removed(_, key) | Diff::Put(_, _, key)) = diff;
-        changed.insert((Kind::Policy, &key.spec.policy));
-        policies.insert(&key.spec.policy);
-    }
-    // A policy can refer to a policy that refers to a third policy.
-    let mut count = usize::MAX;
-    while !changed.is_empty() && count != policies.len() {
-        count = policies.len();
-        for (name, entry) in &new.policies {
-            let references = entry.spec.references();
-            if references.iter().any(|(_, kind, name)| changed.contains(&(*kind, name))) {
-                policies.insert(name);
-                changed.insert((Kind::Policy, name));
-            }
-        }
-    }
-    policies
 }
 
 /// Compiles a route of `config`.

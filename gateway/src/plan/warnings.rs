@@ -3,7 +3,7 @@
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
-use model::{Config, Kind, Name, Op};
+use model::{Config, Kind, Name, Op, PolicyCatalog};
 
 use crate::{
     message::{
@@ -29,9 +29,9 @@ impl Plan {
         for (name, entry) in policies.filter(|(_, entry)| {
             self.catalog.get(&entry.spec.kind).is_some_and(|kind| kind.offers_operations)
         }) {
-            let references = entry.spec.references();
+            let references = self.catalog.references(&entry.spec).unwrap_or_default();
             let is_changed = put.contains(&(Kind::Policy, name))
-                || references.iter().any(|(_, kind, name)| put.contains(&(*kind, name)));
+                || references.iter().any(|named| put.contains(&(named.kind, &named.name)));
             let compiled = (!is_changed).then_some(&self.policies);
             let context = BuildContext { compiled, ..BuildContext::check(&self.catalog, after) };
             let Some(policy) = context.policy(name) else { continue };

@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use http::{HeaderName, HeaderValue, header};
-use model::{Code, Name};
+use model::{
+    Code, Kind, Name,
+    policy::{CredentialUse, Reference},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -125,6 +128,15 @@ impl PolicyType for AnyOf {
             otherwise: spec.otherwise,
             stats: context.stats(),
         }))
+    }
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        Reference::list("policies", Kind::Policy, &spec.policies)
+    }
+
+    /// Any of the members may accept API keys.
+    fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {
+        CredentialUse { accepts_api_keys: true, ..CredentialUse::default() }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use http::{HeaderName, HeaderValue, header};
-use model::{Code, Name, key};
+use model::{Code, Name, key, policy::CredentialUse};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -95,6 +95,10 @@ impl PolicyType for ApiKey {
             }
             _ => Err(violations.into_vec()),
         }
+    }
+
+    fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {
+        CredentialUse { accepts_api_keys: true, ..CredentialUse::default() }
     }
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, str, sync::Arc};
 
 use expression::Program;
 use http::{HeaderValue, Method, header};
-use model::{Code, Name};
+use model::{Code, Kind, Name, policy::Reference};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -137,6 +137,24 @@ impl PolicyType for Authorize {
                 FieldNames::Unused
             },
         }
+    }
+
+    /// Groups and consumers must exist: a mistyped name in `deny` would let everybody pass.
+    fn references(spec: &Spec) -> Vec<Reference> {
+        let mut references = Vec::new();
+        for (list, rules) in [("deny", &spec.deny[..]), ("allow", spec.allow.as_deref().unwrap_or_default())]
+        {
+            for (at, rule) in rules.iter().enumerate() {
+                let (groups, consumers) = (rule.groups.iter().flatten(), rule.consumers.iter().flatten());
+                references.extend(Reference::list(&format!("{list}[{at}].groups"), Kind::Group, groups));
+                references.extend(Reference::list(
+                    &format!("{list}[{at}].consumers"),
+                    Kind::Consumer,
+                    consumers,
+                ));
+            }
+        }
+        references
     }
 }
 

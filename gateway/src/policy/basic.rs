@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderName, HeaderValue, header};
-use model::{Code, Name};
+use model::{Code, Name, policy::CredentialUse};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -50,6 +50,10 @@ impl PolicyType for Basic {
         let mut violations = Violations::default();
         let identity = shared.compile(name, context, &mut violations);
         if violations.len() > 0 { Err(violations.into_vec()) } else { Ok(Arc::new(Basic(identity))) }
+    }
+
+    fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {
+        CredentialUse { accepts_api_keys: true, ..CredentialUse::default() }
     }
 }
 

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use model::{Config, Kind, Name, schema};
+use model::{
+    Config, Kind, Name, PolicyCatalog,
+    policy::{CredentialUse, Reference},
+    schema,
+};
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
@@ -36,6 +40,8 @@ pub(crate) struct Registration {
     pub(crate) check_object: fn(Kind, &Name, &Config, &mut Violations),
     pub(crate) start: fn(&mut StartContext<'_>) -> Result<(), Error>,
     schema: fn(&mut SchemaGenerator) -> Schema,
+    references: fn(&model::Policy) -> Option<Vec<Reference>>,
+    credentials: fn(&Name, &model::Policy) -> Option<CredentialUse>,
 }
 
 impl Catalog {
@@ -68,6 +74,8 @@ impl Catalog {
             check_object: T::check_object,
             start: T::start,
             schema: T::schema,
+            references: |policy| Some(T::references(&<T::Spec as PolicySpec>::parse("", &policy.body).ok()?)),
+            credentials: |name, policy| Some(T::credentials(name, &parse_spec::<T>(name, policy).ok()?)),
         };
         let position = self.types.partition_point(|earlier| earlier.stage <= T::STAGE);
         Arc::make_mut(&mut self.types).insert(position, registration);
@@ -97,6 +105,16 @@ impl Catalog {
     /// Returns the position of the type with this name in the order in which types run.
     pub(crate) fn position(&self, name: &str) -> Option<usize> {
         self.iter().position(|one| one.name == name)
+    }
+}
+
+impl PolicyCatalog for Catalog {
+    fn references(&self, policy: &model::Policy) -> Option<Vec<Reference>> {
+        (self.get(&policy.kind)?.references)(policy)
+    }
+
+    fn credentials(&self, name: &Name, policy: &model::Policy) -> Option<CredentialUse> {
+        (self.get(&policy.kind)?.credentials)(name, policy)
     }
 }
 

@@ -10,7 +10,7 @@ use expression::Value;
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
-use model::Name;
+use model::{Kind, Name, policy::Reference};
 use panics::Operation;
 
 use self::{
@@ -90,6 +90,10 @@ impl PolicyType for ForwardAuthPolicy {
 
     fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
         RequestUse::CONTENT
+    }
+
+    fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
+        vec![Reference::new("upstream", Kind::Upstream, &spec.upstream)]
     }
 }
 

@@ -12,7 +12,10 @@ use std::sync::{
 use aws_lc_rs::digest;
 use expression::Value;
 use http::{HeaderName, HeaderValue, StatusCode};
-use model::Name;
+use model::{
+    Name,
+    policy::{CredentialUse, Reference},
+};
 
 use self::answers::{Answer, Answers, Known};
 use self::spec::{Client, Spec};
@@ -68,6 +71,14 @@ impl PolicyType for IntrospectPolicy {
         let introspect = spec.compile(name, identity, context, &mut violations);
         let introspect = introspect.ok_or_else(|| violations.into_vec())?;
         Ok(Arc::new(IntrospectPolicy(Arc::new(introspect))))
+    }
+
+    fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
+        vec![spec.client.reference()]
+    }
+
+    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+        CredentialUse { issuer: Some(spec.issuer.clone()), ..CredentialUse::default() }
     }
 }
 

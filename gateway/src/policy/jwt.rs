@@ -17,7 +17,10 @@ use std::sync::{
 };
 
 use http::{HeaderName, HeaderValue, header};
-use model::{Code, Name};
+use model::{
+    Code, Name,
+    policy::{CredentialUse, Reference},
+};
 
 use self::{
     cache::CheckedToken,
@@ -94,6 +97,14 @@ impl PolicyType for JwtPolicy {
         let Some(rules) = rules else { return Err(violations.into_vec()) };
         let number = NEXT_NUMBER.fetch_add(1, Relaxed);
         Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers }))))
+    }
+
+    fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
+        spec.references()
+    }
+
+    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+        CredentialUse { issuer: spec.other_issuer(), ..CredentialUse::default() }
     }
 }
 

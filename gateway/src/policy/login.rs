@@ -30,7 +30,11 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use compact_str::CompactString;
 use expression::Value;
 use http::{HeaderName, HeaderValue, Method, Response, header};
-use model::{Code, Name};
+use model::{
+    Code, Name,
+    policy::{CredentialUse, Reference},
+    rotating_key::KeyAlgorithm,
+};
 
 use self::{
     cookies::Cookies,
@@ -130,6 +134,15 @@ impl PolicyType for LoginPolicy {
             Some(login) if violations.len() == 0 => Ok(Arc::new(LoginPolicy(Arc::new(login)))),
             _ => Err(violations.into_vec()),
         }
+    }
+
+    fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {
+        vec![spec.client.reference()]
+    }
+
+    fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
+        let rotating_keys = Some(KeyAlgorithm::Session);
+        CredentialUse { issuer: Some(spec.issuer.clone()), rotating_keys, ..CredentialUse::default() }
     }
 }
 

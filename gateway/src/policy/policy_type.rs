@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use model::{Config, Kind, Name, Violation, document};
+use model::{
+    Config, Kind, Name, Violation, document,
+    policy::{CredentialUse, Reference},
+};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -45,6 +48,18 @@ pub(crate) trait PolicyType: 'static {
     /// # Errors
     /// All errors in the config, with paths that begin with `policies.NAME`.
     fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult;
+
+    /// Returns the objects that a policy names. They must exist, and can't be deleted while the
+    /// policy names them. If a named secret, policy, schema or rule set changes, the policy is
+    /// compiled again.
+    fn references(_spec: &Self::Spec) -> Vec<Reference> {
+        Vec::new()
+    }
+
+    /// Returns which credentials a policy accepts and issues, and which keys it needs.
+    fn credentials(_name: &Name, _spec: &Self::Spec) -> CredentialUse {
+        CredentialUse::default()
+    }
 
     /// Returns the JSON schema of the config, from which the reference and the checks of editors are made.
     fn schema(generator: &mut SchemaGenerator) -> Schema {

@@ -41,7 +41,7 @@ pub fn standard_policies() -> Catalog {
 
 #[cfg(test)]
 mod tests {
-    use model::Name;
+    use model::{Name, PolicyCatalog};
 
     use super::*;
     use crate::policy::{BuildContext, BuildResult, PolicyType, Stage};
@@ -67,6 +67,35 @@ mod tests {
              jwt introspect login any-of forward-auth authorize body-limit rate-limit quota added cache waf \
              body-digest validate transform soap transcode concurrency fault"
         );
+    }
+
+    #[test]
+    fn types_declare_the_objects_that_their_policies_name() {
+        let references = |policy: &str| -> Option<Vec<String>> {
+            let references = standard_policies().references(&serde_json::from_str(policy).unwrap())?;
+            Some(references.iter().map(|one| format!("{}: {} {}", one.field, one.kind, one.name)).collect())
+        };
+        let client = r#""issuer":"https://a","client":{"id":"i","secret":"s"}"#;
+        for (kind, fields, expected) in [
+            ("forward-auth", r#""upstream":"u""#, &["upstream: upstream u"][..]),
+            ("any-of", r#""policies":["a","b"]"#, &["policies[0]: policy a", "policies[1]: policy b"]),
+            ("jwt", r#""issuer":{"policy":"p"},"audience":["a"]"#, &["issuer.policy: policy p"]),
+            ("jwt", r#""issuer":"i","audience":["a"],"keys":{"secret":"s"}"#, &["keys.secret: secret s"]),
+            ("introspect", client, &["client.secret: secret s"]),
+            ("login", client, &["client.secret: secret s"]),
+            ("transcode", r#""schema":"s""#, &["schema: schema s"]),
+            ("validate", r#""schema":"s""#, &["schema: schema s"]),
+            ("waf", r#""rules":"r""#, &["rules: rule_set r"]),
+            ("basic", r#""hide":true"#, &[]),
+            (
+                "authorize",
+                r#""deny":[{"groups":["g"]}],"allow":[{},{"consumers":["c"]}]"#,
+                &["deny[0].groups[0]: group g", "allow[1].consumers[0]: consumer c"],
+            ),
+        ] {
+            assert_eq!(references(&format!(r#"{{"type":"{kind}",{fields}}}"#)).unwrap(), expected, "{kind}");
+        }
+        assert_eq!(references(r#"{"type":"jwt","issuer":"https://a","keys":{"secret":7}}"#), None);
     }
 
     #[test]

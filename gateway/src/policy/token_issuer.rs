@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
-use model::{Code, Consumer, Name};
+use model::{Code, Config, Consumer, Name, policy::CredentialUse};
 use serde::Serialize;
 use serde_json::json;
 
@@ -53,12 +53,33 @@ impl PolicyType for TokenIssuer {
         let keys = context.config.map(|config| keys::of_policy(config, name)).unwrap_or_default();
         Ok(Arc::new(TokenIssuer {
             name: name.clone(),
-            issuer: format!("https://{}/.auth/{name}", spec.host).into(),
+            issuer: issuer(&spec.host, name).into(),
             audience: spec.audience.into_iter().map(Box::from).collect(),
             terms,
             keys: keys.into_iter().map(Arc::new).collect(),
         }))
     }
+
+    fn credentials(name: &Name, spec: &Spec) -> CredentialUse {
+        CredentialUse {
+            accepts_api_keys: true,
+            issuer: Some(issuer(&spec.host, name)),
+            issues_tokens: true,
+            rotating_keys: Some(spec.key_algorithm()),
+        }
+    }
+}
+
+/// Returns the issuer (`iss`) of the tokens of the policy with this host and name.
+fn issuer(host: &str, name: &Name) -> String {
+    format!("https://{host}/.auth/{name}")
+}
+
+/// Returns the issuer of the tokens of a policy, or `None` if it is not a `token-issuer` policy.
+pub(super) fn find_issuer(config: &Config, name: &Name) -> Option<String> {
+    let policy = &config.policies.get(name).filter(|entry| entry.spec.kind == TokenIssuer::NAME)?.spec;
+    // Errors in the other fields are reported for that policy alone.
+    Some(issuer(policy.body.get("host")?.as_str()?, name))
 }
 
 /// The claims of a token (RFC 9068, section 2.2).

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
-use model::{Code, Name};
+use model::{Code, Kind, Name, policy::Reference};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, UnknownQuery};
@@ -143,6 +143,10 @@ impl PolicyType for Transcode {
             version,
             stats: context.stats(),
         }))
+    }
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        vec![Reference::new("schema", Kind::Schema, &spec.schema)]
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
 use http::{HeaderMap, HeaderName, StatusCode, header};
-use model::{Code, Name};
+use model::{Code, Kind, Name, policy::Reference};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
@@ -103,6 +103,10 @@ impl PolicyType for Validate {
 
     fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
         RequestUse { field_names: FieldNames::AnySpelling, ..RequestUse::CONTENT }
+    }
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        vec![Reference::new("schema", Kind::Schema, &spec.schema)]
     }
 }
 

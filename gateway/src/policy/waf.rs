@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use ::waf::{Head, Unclear, request::Request, request::Syntax};
 use http::{HeaderMap, StatusCode, header};
-use model::{Code, Config, Kind, Name, api::WafOutcome};
+use model::{Code, Config, Kind, Name, api::WafOutcome, policy::Reference};
 
 pub use self::log::AttackLog;
 use self::{
@@ -122,6 +122,10 @@ impl PolicyType for Waf {
         let attacks = Arc::<AttackLog>::default();
         node.state.insert(attacks.clone());
         Ok(attacks.register_metrics(node.registry)?)
+    }
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        spec.rules.iter().map(|rules| Reference::new("rules", Kind::RuleSet, rules)).collect()
     }
 }
 

@@ -124,7 +124,7 @@ impl Rig {
             // The valid parts of a document with errors are checked too.
             let (document, mut violations) = Document::read_leniently(&text.to_string());
             let change = document.change(&self.base, false);
-            violations.extend(model::check::check(&self.base, &change));
+            violations.extend(model::check::check(&self.base, &change, &gateway::standard_policies()));
             violations.extend(gateway::check(&gateway::standard_policies(), &self.base, &change));
             violations.is_empty().then_some(change)
         }));

@@ -4,8 +4,8 @@ use std::{borrow::Cow, collections::BTreeSet};
 
 use super::Violations;
 use crate::{
-    Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, Route, Sink, TcpRoute,
-    Upstream, key::StoredKey, sink::SinkHeader,
+    Certificate, Change, Config, Consumer, Group, Kind, Name, Objects, Op, Policy, PolicyCatalog, Route,
+    Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, sink::SinkHeader,
 };
 
 /// The references of an object: the path of the field, the kind and the name.
@@ -93,8 +93,20 @@ fn key_references(key: &StoredKey) -> References<'_> {
     vec![("consumer".to_owned(), Kind::Consumer, Cow::Borrowed(&key.consumer))]
 }
 
-fn policy_references(policy: &Policy) -> References<'_> {
-    policy.references().into_iter().map(|(place, kind, name)| (place, kind, Cow::Owned(name))).collect()
+/// Returns the references of a policy. If its settings can't be parsed, any text in them may be a
+/// name, so each of the `suspects` counts whose name occurs there.
+fn policy_references<'a>(
+    policy: &Policy,
+    catalog: &dyn PolicyCatalog,
+    suspects: &BTreeSet<(Kind, Name)>,
+) -> References<'a> {
+    let references = catalog.references(policy).unwrap_or_else(|| {
+        let find = |(kind, name): &(Kind, Name)| {
+            Some(Reference::new(policy.field_with(name.as_str())?, *kind, name))
+        };
+        suspects.iter().filter_map(find).collect()
+    });
+    references.into_iter().map(|Reference { field, kind, name }| (field, kind, Cow::Owned(name))).collect()
 }
 
 /// Returns the kinds of objects that can refer to objects of this kind.
@@ -116,12 +128,13 @@ fn each_reference<'a>(
     config: &'a Config,
     kind: Kind,
     name: Option<&Name>,
+    of_policy: &dyn Fn(&'a Policy) -> References<'a>,
     mut each: impl FnMut(&Name, References<'a>),
 ) {
     fn of<'a, T: 'static>(
         map: &'a Objects<T>,
         name: Option<&Name>,
-        references: fn(&'a T) -> References<'a>,
+        references: impl Fn(&'a T) -> References<'a>,
         each: &mut dyn FnMut(&Name, References<'a>),
     ) {
         match name {
@@ -145,7 +158,7 @@ fn each_reference<'a>(
             }
         }
         Kind::Upstream => of(&config.upstreams, name, upstream_references, &mut each),
-        Kind::Policy => of(&config.policies, name, policy_references, &mut each),
+        Kind::Policy => of(&config.policies, name, of_policy, &mut each),
         Kind::Sink => of(&config.sinks, name, sink_references, &mut each),
         Kind::Certificate => of(&config.certificates, name, certificate_references, &mut each),
         Kind::Secret | Kind::Revocation | Kind::RotatingKey | Kind::Schema | Kind::RuleSet => {}
@@ -153,9 +166,15 @@ fn each_reference<'a>(
 }
 
 /// Returns the objects that an object refers to.
-pub(crate) fn references_of(config: &Config, kind: Kind, name: &Name) -> Vec<(Kind, Name)> {
+pub(crate) fn references_of(
+    config: &Config,
+    kind: Kind,
+    name: &Name,
+    catalog: &dyn PolicyCatalog,
+) -> Vec<(Kind, Name)> {
     let mut targets = Vec::new();
-    each_reference(config, kind, Some(name), |_, references| {
+    let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
+    each_reference(config, kind, Some(name), &of_policy, |_, references| {
         targets.extend(references.into_iter().map(|(_, kind, name)| (kind, name.into_owned())));
     });
     targets
@@ -173,7 +192,12 @@ fn missing(kind: Kind, name: &Name) -> String {
     }
 }
 
-pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
+pub(super) fn check(
+    after: &Config,
+    change: &Change,
+    catalog: &dyn PolicyCatalog,
+    violations: &mut Violations,
+) {
     let mut put = BTreeSet::new();
     let mut deleted = BTreeSet::new();
     for op in &change.ops {
@@ -184,8 +208,9 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         }
     }
     deleted.retain(|(kind, name)| after.get(*kind, name).is_none());
+    let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
     for (kind, name) in &put {
-        each_reference(after, *kind, Some(name), |name, references| {
+        each_reference(after, *kind, Some(name), &of_policy, |name, references| {
             for (place, of, target) in references {
                 if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
@@ -199,7 +224,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
     let referring: BTreeSet<Kind> =
         deleted.iter().flat_map(|(kind, _)| referring_kinds(*kind)).copied().collect();
     for kind in referring {
-        each_reference(after, kind, None, |name, references| {
+        each_reference(after, kind, None, &of_policy, |name, references| {
             if put.contains(&(kind, name)) {
                 return;
             }

@@ -4,7 +4,11 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Revision, document::canonical};
+use crate::{Revision, document::canonical, policy::TestCatalog};
+
+fn check(config: &Config, change: &Change) -> Vec<Violation> {
+    super::check(config, change, &TestCatalog)
+}
 
 fn put(kind: Kind, name: &str, value: &Value) -> Op {
     Op::Put { kind, name: Name::new(name).unwrap(), doc: canonical(value) }
@@ -313,6 +317,20 @@ fn a_policy_that_another_one_names_exists_and_stays() {
     let violations = delete(&["p"]);
     assert!(violations.iter().any(|one| one.message.contains("policies.any.policies[0]")), "{violations:?}");
     assert!(!delete(&["p", "any"]).iter().any(|one| one.message.contains("policies.any")));
+}
+
+#[test]
+fn objects_stay_if_a_policy_that_can_not_be_parsed_may_name_them() {
+    let secret = |name| put(Kind::Secret, name, &json!({"value": "hush"}));
+    let policy = put(Kind::Policy, "new", &json!({"type": "unknown", "client": [{"key": "used"}]}));
+    let mut config = Config::default();
+    config.apply(&change(&config, vec![secret("used"), secret("unused"), policy]));
+    let delete = |name| {
+        let op = Op::Delete { kind: Kind::Secret, name: Name::new(name).unwrap() };
+        check(&config, &change(&config, vec![op]))
+    };
+    assert!(delete("used")[0].message.starts_with("is still used by policies.new.client"));
+    assert_eq!(delete("unused"), []);
 }
 
 #[test]

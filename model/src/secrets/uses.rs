@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fmt};
 use http::Uri;
 use serde_json::Value;
 
-use crate::{Change, Config, Kind, Name, check};
+use crate::{Change, Config, Kind, Name, PolicyCatalog, check};
 
 /// The stored secrets of an object, and the addresses to which the object sends requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,12 +35,14 @@ impl fmt::Display for SecretUse {
 
 /// Returns the secrets and addresses of the changed objects, and of all objects that they refer to.
 /// `after` is the config with the change. New uses come first, and then the others with secrets.
-pub fn uses(after: &Config, change: &Change) -> Vec<SecretUse> {
+pub fn uses(after: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> Vec<SecretUse> {
     let mut changed: BTreeSet<(Kind, Name)> =
         change.ops.iter().map(|op| (op.target().0, op.target().1.clone())).collect();
     // Consumers and groups decide who gets a signed token, and with which scopes.
     if changed.iter().any(|(kind, _)| matches!(kind, Kind::Consumer | Kind::Group)) {
-        let issuers = after.policies.iter().filter(|(name, entry)| entry.spec.token_issuer(name).is_some());
+        let issuers = after.policies.iter().filter(|(name, entry)| {
+            catalog.credentials(name, &entry.spec).is_some_and(|declared| declared.issues_tokens)
+        });
         changed.extend(issuers.map(|(name, _)| (Kind::Policy, name.clone())));
     }
     let with_keys: BTreeSet<&Name> = after.rotating_keys.values().map(|key| &key.spec.policy).collect();
@@ -48,7 +50,7 @@ pub fn uses(after: &Config, change: &Change) -> Vec<SecretUse> {
     let mut uses = Vec::new();
     while let Some((kind, name)) = open.pop_first() {
         let (mut secrets, mut addresses) = (Vec::new(), BTreeSet::new());
-        for target in check::references_of(after, kind, &name) {
+        for target in check::references_of(after, kind, &name, catalog) {
             if matches!(target.0, Kind::Secret | Kind::Certificate) {
                 secrets.push(format!("{} {}", target.0, target.1));
             } else if seen.insert(target.clone()) {
@@ -99,7 +101,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Op, document};
+    use crate::{Op, document, policy::TestCatalog};
 
     fn put(kind: Kind, name: &str, spec: &Value) -> Op {
         Op::Put { kind, name: Name::new(name).unwrap(), doc: document::canonical(spec) }
@@ -108,18 +110,17 @@ mod tests {
     #[test]
     fn a_use_is_new_if_the_change_decides_where_a_secret_goes_or_what_it_signs() {
         let upstream = |address| json!({"targets": [{"address": address}], "tls": {"certificate": "own"}});
-        let issuer = json!({"type": "token-issuer", "host": "a.example"});
+        let issuer = json!({"type": "t", "signs": "ES256"});
         let key = json!({"policy": "tokens", "algorithm": "ES256", "value": "hush", "used_from_s": 0});
         let mut config = Config::default();
         let ops = vec![
             put(Kind::Upstream, "u", &upstream("10.0.0.1:443")),
-            put(Kind::Policy, "ask", &json!({"type": "forward-auth", "upstream": "u"})),
+            put(Kind::Policy, "ask", &json!({"type": "t", "upstream": "u"})),
             put(Kind::Policy, "tokens", &issuer),
             put(Kind::RotatingKey, "r1", &key),
         ];
         config.apply(&Change { base: config.revision, ops });
-        let introspect =
-            json!({"type": "introspect", "url": "HTTPS://a:hush@b:1/hush", "client": {"secret": "s"}});
+        let introspect = json!({"type": "t", "url": "HTTPS://a:hush@b:1/hush", "secret": "s"});
         for (op, text, is_new) in [
             (put(Kind::Policy, "p", &introspect), "policy p uses secret s at https://b:1", true),
             (put(Kind::Upstream, "u", &upstream("b:1")), "upstream u uses certificate own at b:1", true),
@@ -135,7 +136,7 @@ mod tests {
             let (mut after, change) = (config.clone(), Change { base: config.revision, ops: vec![op] });
             after.apply(&change);
             let found: Vec<_> =
-                uses(&after, &change).iter().map(|one| (one.to_string(), one.is_new)).collect();
+                uses(&after, &change, &TestCatalog).iter().map(|one| (one.to_string(), one.is_new)).collect();
             assert_eq!(found, [(text.to_owned(), is_new)]);
         }
     }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use http::StatusCode;
-use model::{
+use model::{PolicyCatalog, 
     Config, Kind, Name, NodeId, Op,
     api::{IssueKey, NewKey, Object, RotateKey, WriteResult},
     config::Secrets,
@@ -28,8 +28,6 @@ use crate::{
 const TTL_S_MAX: u64 = 10 * 365 * 86_400;
 /// The shortest key whose last characters are stored, so that operators can tell keys apart.
 const HINTED_BYTES_MIN: usize = 16;
-/// The types of policies that routes name and that accept API keys.
-const POLICIES: [&str; 3] = ["api-key", "basic", "any-of"];
 /// How long a replaced key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
@@ -160,18 +158,21 @@ fn imported(
 }
 
 fn warnings(config: &Config) -> Vec<String> {
-    let has_kind = |policy: &Name| {
-        config.policies.get(policy).is_some_and(|policy| POLICIES.contains(&&*policy.spec.kind))
-    };
-    let is_asked_for = config.routes.values().any(|route| route.spec.policies.iter().any(has_kind))
-        || config.policies.values().any(|policy| policy.spec.kind == "token-issuer");
-    match is_asked_for {
-        true => Vec::new(),
-        false => vec![format!(
-            "no route asks for keys, so everybody can call them all: add a policy of the type {} to a route",
-            POLICIES[0]
-        )],
+    let catalog = gateway::standard_policies();
+    let mut accepting = BTreeSet::new();
+    for (name, entry) in &config.policies {
+        match catalog.credentials(name, &entry.spec).filter(|declared| declared.accepts_api_keys) {
+            // An issuer of tokens has routes of its own.
+            Some(declared) if declared.issues_tokens => return Vec::new(),
+            declared => accepting.extend(declared.map(|_| name)),
+        }
     }
+    if config.routes.values().flat_map(|route| &route.spec.policies).any(|name| accepting.contains(name)) {
+        return Vec::new();
+    }
+    let text =
+        "no route asks for keys, so everybody can call them all: add a policy of the type api-key to a route";
+    vec![text.to_owned()]
 }
 
 /// Asks all nodes when these API keys were last used, and adds `last_used_s` to each key, or

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use model::{
+use model::{PolicyCatalog, 
     Code, Config, Kind, Name, Op, Revocation, RotatingKey,
     api::{Created, RevokeTokens, RotateIssuer, WriteResult},
     document, revocation,
@@ -58,9 +58,10 @@ pub(super) async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Cre
 /// # Errors
 /// If no policy has the issuer. A revocation with a mistyped issuer would refuse nothing.
 fn find_issuer(config: &Config, named: &str) -> Result<(String, bool), Refusal> {
+    let catalog = gateway::standard_policies();
     let issuers = config.policies.iter().filter_map(|(name, entry)| {
-        let other = || Some((entry.spec.body.get("issuer")?.as_str()?.to_owned(), false));
-        Some((name, entry.spec.token_issuer(name).map(|own| (own, true)).or_else(other)?))
+        let declared = catalog.credentials(name, &entry.spec)?;
+        Some((name, (declared.issuer?, declared.issues_tokens)))
     });
     let issuers: Vec<(&Name, (String, bool))> = issuers.collect();
     let fitting = issuers.iter().filter(|(name, (issuer, _))| name.as_str() == named || issuer == named);
@@ -75,8 +76,9 @@ fn find_issuer(config: &Config, named: &str) -> Result<(String, bool), Refusal> 
 pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
     let Call { context: call, parameters: RotateIssuer { name }, body: request } = call;
     let config = objects::newest(&node, &call).await?;
-    let policy = config.policies.get(&name);
-    if policy.is_none_or(|policy| policy.spec.token_issuer(&name).is_none()) {
+    let catalog = gateway::standard_policies();
+    let declared = config.policies.get(&name).and_then(|entry| catalog.credentials(&name, &entry.spec));
+    if !declared.is_some_and(|declared| declared.issues_tokens) {
         return Err(Refusal::not_found(format!("there is no policy {name} of the type token-issuer")));
     }
     let now_s = identity::now_ms() / 1_000;

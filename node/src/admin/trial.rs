@@ -109,6 +109,6 @@ fn applied(config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), 
     }
     let mut config = config.clone();
     config.apply(&change);
-    let uses = secrets::uses(&config, &change);
+    let uses = secrets::uses(&config, &change, &gateway::standard_policies());
     Ok((config, uses))
 }

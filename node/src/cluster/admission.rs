@@ -38,7 +38,7 @@ pub(crate) fn violations(config: &Config, change: &Change) -> Vec<Violation> {
 }
 
 fn find_violations(config: &Config, change: &Change) -> Vec<Violation> {
-    let mut violations = model::check::check(config, change);
+    let mut violations = model::check::check(config, change, &gateway::standard_policies());
     let found: BTreeSet<(String, String)> =
         violations.iter().map(|found| (found.path.clone(), found.message.clone())).collect();
     let is_found = |violation: &Violation| {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use model::{
-    Config, Kind, Name, Revision, Route, Upstream,
+    Config, Kind, Name, PolicyCatalog, Revision, Route, Upstream,
     api::{ProblemKind, TargetHealth},
 };
 use raft::Past;
@@ -77,11 +77,12 @@ fn calls(route: &Route, upstream: &Name) -> bool {
 
 /// False if only sinks use the upstream, or nothing does.
 fn is_needed_by_clients(config: &Config, upstream: &Name) -> bool {
-    let mut named = config.policies.values().flat_map(|policy| policy.spec.references());
+    let catalog = gateway::standard_policies();
+    let mut named = config.policies.values().filter_map(|policy| catalog.references(&policy.spec)).flatten();
     let mut of_tcp_routes = config.tcp_routes.values().flat_map(|route| route.spec.weighted_upstreams());
     config.routes.values().any(|route| calls(&route.spec, upstream))
         || of_tcp_routes.any(|(name, _)| name == upstream)
-        || named.any(|(_, kind, name)| kind == Kind::Upstream && name == *upstream)
+        || named.any(|named| named.kind == Kind::Upstream && named.name == *upstream)
 }
 
 /// Returns the newest change of a route of the upstream, if the route had another destination

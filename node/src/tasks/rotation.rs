@@ -8,11 +8,12 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
 };
 use model::{
-    Config, Kind, Name, NodeId, Op, RotatingKey,
+    Config, Kind, Name, NodeId, Op, PolicyCatalog, RotatingKey,
     cluster::Secret,
     document,
     event::Action,
-    rotating_key::{self, Due, KeyAlgorithm},
+    rotating_key::KeyAlgorithm,
+    rotation::{self, Due},
 };
 use raft::{Consensus, Edit};
 use tokio_util::sync::CancellationToken;
@@ -51,7 +52,7 @@ pub(crate) async fn keep(consensus: Consensus, me: NodeId, stop: CancellationTok
 
 async fn replace_due(consensus: &Consensus, config: &Config) {
     let now_s = identity::now_ms() / 1_000;
-    let mut due = rotating_key::due(config, now_s);
+    let mut due = rotation::due(config, now_s, &gateway::standard_policies());
     let is_alone = consensus.cluster().borrow().nodes.len() == 1;
     if !is_alone && !expiry::is_clock_confirmed(consensus) {
         // With a wrong clock, a key could expire too early. But a policy without keys needs one
@@ -95,9 +96,11 @@ pub(crate) async fn replace_all(
 /// at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
 pub(crate) fn replace(config: &Config, is_selected: impl Fn(&Name) -> bool, now: bool) -> Vec<Op> {
     let now_s = identity::now_ms() / 1_000;
+    let catalog = gateway::standard_policies();
     let mut due = Due::default();
     for (name, entry) in config.policies.iter().filter(|(name, _)| is_selected(name)) {
-        let Some(algorithm) = KeyAlgorithm::of_policy(&entry.spec) else { continue };
+        let declared = catalog.credentials(name, &entry.spec);
+        let Some(algorithm) = declared.and_then(|declared| declared.rotating_keys) else { continue };
         let first_use_s = if now { now_s } else { now_s + algorithm.notice_s() };
         due.create.push((name.clone(), algorithm, first_use_s));
     }

@@ -17,7 +17,7 @@ use journal::SystemFiles;
 use model::{
     NodeId, Revision,
     cluster::{Cluster, GossipKey, Node},
-    rotating_key,
+    rotation,
     secrets::{self, StoredSecrets},
 };
 use openraft::storage::RaftLogStorage;
@@ -119,7 +119,7 @@ impl Remains {
         state.membership = StoredMembership::new(state.applied, membership);
         state.config.revision = Revision(state.config.revision.0 + EPOCH_STRIDE);
         // Some people may have logged out since the backup was made.
-        rotating_key::end_sessions(&mut state.config);
+        rotation::end_sessions(&mut state.config);
         let cluster = Arc::make_mut(&mut state.cluster);
         if let Some(founding) = &mut cluster.founding {
             founding.epoch += 1;

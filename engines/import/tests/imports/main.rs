@@ -20,7 +20,7 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
     };
     config.apply(&Change { base: config.revision, ops: references.iter().map(put).collect() });
     let change = document.change(&config, false);
-    assert_eq!(model::check::check(&config, &change), []);
+    assert_eq!(model::check::check(&config, &change, &gateway::standard_policies()), []);
     assert_eq!(gateway::check(&gateway::standard_policies(), &config, &change), []);
     config.apply(&change);
     config

@@ -23,7 +23,7 @@ const CACHED_MAX: Duration = Duration::from_secs(3_600);
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Name of the upstream with the service.
-    upstream: Name,
+    pub(super) upstream: Name,
     /// The path for requests to the service, with a query if needed.
     #[schemars(pattern("^/"))]
     #[serde(default = "root")]

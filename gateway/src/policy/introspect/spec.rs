@@ -33,7 +33,7 @@ const CACHE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) struct Spec {
     /// The address of the provider.
     #[schemars(length(min = 1))]
-    issuer: String,
+    pub(super) issuer: String,
     /// The accepted values of `aud`. By default, the provider alone decides for whom a token is.
     #[serde(default)]
     audience: Vec<String>,
@@ -43,7 +43,7 @@ pub(crate) struct Spec {
     /// The URL for questions about tokens. By default, the provider's discovery document has it.
     url: Option<String>,
     /// How the gateway identifies itself to the provider.
-    client: ClientSpec,
+    pub(super) client: ClientSpec,
     /// How to connect to the provider.
     #[serde(default)]
     tls: TlsSpec,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use model::{Config, Name};
+use model::{Config, Kind, Name, policy::Reference};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -20,7 +20,7 @@ use crate::{
         identity::OwnFields,
         place::{Place, PlacesSpec},
         provider::{KeySource, Providers, TlsSpec},
-        token_issuer::keys::published,
+        token_issuer::{self, keys::published},
     },
 };
 
@@ -93,6 +93,26 @@ impl Spec {
     /// True if a policy of this cluster issues the tokens.
     pub(super) fn is_own_issuer(&self) -> bool {
         matches!(self.issuer, IssuerSpec::Own(_))
+    }
+
+    /// Returns the issuer, unless it is a policy of this cluster.
+    pub(super) fn other_issuer(&self) -> Option<String> {
+        match &self.issuer {
+            IssuerSpec::Other(issuer) => Some(issuer.clone()),
+            IssuerSpec::Own(_) => None,
+        }
+    }
+
+    /// Returns the policy that issues the tokens and the shared secret, if the config has them.
+    pub(super) fn references(&self) -> Vec<Reference> {
+        let mut references = Vec::new();
+        if let IssuerSpec::Own(own) = &self.issuer {
+            references.push(Reference::new("issuer.policy", Kind::Policy, &own.policy));
+        }
+        if let Some(KeysSpec::Secret(secret)) = &self.keys {
+            references.push(Reference::new("keys.secret", Kind::Secret, secret));
+        }
+        references
     }
 
     /// Compiles the config. Errors are reported below this path.
@@ -169,8 +189,7 @@ fn own_issuer(
     let Some(config) = config else {
         return Some((Box::default(), KeyOrigin::Config(KeySet::new(Vec::new()))));
     };
-    let issuer = config.policies.get(policy).and_then(|entry| entry.spec.token_issuer(policy));
-    let Some(issuer) = issuer else {
+    let Some(issuer) = token_issuer::find_issuer(config, policy) else {
         violations
             .add(format!("{path}.issuer.policy"), format!("{policy} is no policy of the type token-issuer"));
         return None;

@@ -44,9 +44,9 @@ const RESERVED_PARAMETERS: [&str; 10] = [
 pub(crate) struct Spec {
     /// The address of the provider, exactly as in its tokens (`iss`).
     #[schemars(length(min = 1))]
-    issuer: String,
+    pub(super) issuer: String,
     /// How the gateway identifies itself to the provider.
-    client: ClientSpec,
+    pub(super) client: ClientSpec,
     /// How to connect to the provider.
     #[serde(default)]
     tls: TlsSpec,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::HeaderValue;
-use model::{Config, Name, upstream::ClientMethod};
+use model::{Config, Kind, Name, policy::Reference, upstream::ClientMethod};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +26,11 @@ pub(in crate::policy) struct ClientSpec {
 }
 
 impl ClientSpec {
+    /// Returns the reference to the secret, for a policy that has this as its field `client`.
+    pub(in crate::policy) fn reference(&self) -> Reference {
+        Reference::new("client.secret", Kind::Secret, &self.secret)
+    }
+
     /// Returns the credentials for requests to the provider. Errors are reported below this path.
     pub(in crate::policy) fn credentials(
         &self,

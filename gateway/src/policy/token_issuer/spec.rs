@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use model::{Config, Name, Violation, rotating_key::TOKEN_LIFETIME_S_MAX};
+use model::{
+    Config, Name, Violation,
+    rotating_key::{KeyAlgorithm, TOKEN_LIFETIME_S_MAX},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -34,7 +37,6 @@ pub(crate) struct Spec {
     lifetime: Duration,
     /// How tokens are signed.
     #[serde(default)]
-    #[expect(dead_code, reason = "the cluster reads it when it creates keys")]
     algorithm: Algorithm,
 }
 
@@ -91,6 +93,14 @@ impl Terms {
 }
 
 impl Spec {
+    /// Returns the algorithm of the signing keys.
+    pub(super) fn key_algorithm(&self) -> KeyAlgorithm {
+        match self.algorithm {
+            Algorithm::ES256 => KeyAlgorithm::ES256,
+            Algorithm::RS256 => KeyAlgorithm::RS256,
+        }
+    }
+
     /// Checks the config, and returns the terms of the issuer.
     pub(super) fn compile(&self, name: &Name, config: Option<&Config>) -> Result<AllTerms, Vec<Violation>> {
         let mut violations = Violations::default();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::{Kind, Name, Revision};
+use model::{Kind, Name, PolicyCatalog, Revision};
 use raft::Past;
 use traffic::{Start, Trace};
 
@@ -26,13 +26,14 @@ pub(super) fn find(trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) ->
 /// The route, its upstreams, its policies and the objects that these policies name.
 fn objects_of(past: &Past, route: &str) -> Vec<(Kind, Name)> {
     let Ok(name) = Name::new(route) else { return Vec::new() };
+    let catalog = gateway::standard_policies();
     let mut objects = Vec::new();
     if let Some(route) = past.config.routes.get(&name) {
         objects.extend(route.spec.calls().map(|(_, upstream)| (Kind::Upstream, upstream.clone())));
         for policy in &route.spec.policies {
             objects.push((Kind::Policy, policy.clone()));
-            let named = past.config.policies.get(policy).map(|policy| policy.spec.references());
-            objects.extend(named.into_iter().flatten().map(|(_, kind, name)| (kind, name)));
+            let named = past.config.policies.get(policy).and_then(|policy| catalog.references(&policy.spec));
+            objects.extend(named.into_iter().flatten().map(|named| (named.kind, named.name)));
         }
     }
     objects.push((Kind::Route, name));

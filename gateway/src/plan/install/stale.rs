@@ -1,0 +1,94 @@
+//! Finds the policies that a new config makes stale, and the order in which to compile them.
+
+use std::collections::BTreeSet;
+
+use model::{Config, Entry, Kind, Name, PolicyCatalog, objects::Diff};
+
+use crate::policy::Catalog;
+
+/// Returns the policies whose overrides by groups may have changed.
+pub(super) fn policies_with_changed_overrides<'a>(old: &'a Config, new: &'a Config) -> BTreeSet<&'a Name> {
+    let of = |entry: &'a Entry<model::Group>| entry.spec.policies.keys();
+    let mut policies = BTreeSet::new();
+    for item in old.groups.diff(&new.groups) {
+        let (before, after) = match item {
+            Diff::Removed(_, entry) => (Some(entry), None),
+            Diff::Put(_, before, after) => (before, Some(after)),
+        };
+        policies.extend(before.into_iter().chain(after).flat_map(of));
+    }
+    policies
+}
+
+/// Returns the policies that refer to changed secrets, policies or files, or whose own keys have changed.
+pub(super) fn dependent_policies<'a>(
+    catalog: &Catalog,
+    old: &'a Config,
+    new: &'a Config,
+) -> BTreeSet<&'a Name> {
+    let mut changed = BTreeSet::new();
+    changed.extend(old.secrets.diff(&new.secrets).map(|diff| (Kind::Secret, diff.name())));
+    changed.extend(old.policies.diff(&new.policies).map(|diff| (Kind::Policy, diff.name())));
+    changed.extend(old.schemas.diff(&new.schemas).map(|diff| (Kind::Schema, diff.name())));
+    changed.extend(old.rule_sets.diff(&new.rule_sets).map(|diff| (Kind::RuleSet, diff.name())));
+    let mut policies = BTreeSet::new();
+    for diff in old.rotating_keys.diff(&new.rotating_keys) {
+        let (Diff::Removed(_, key) | Diff::Put(_, _, key)) = diff;
+        changed.insert((Kind::Policy, &key.spec.policy));
+        policies.insert(&key.spec.policy);
+    }
+    if changed.is_empty() {
+        return policies;
+    }
+    let references =
+        new.policies.iter().filter_map(|(name, entry)| Some((name, catalog.references(&entry.spec)?)));
+    let references: Vec<_> = references.collect();
+    // A policy can refer to a policy that refers to a third policy.
+    let mut count = usize::MAX;
+    while count != policies.len() {
+        count = policies.len();
+        for (name, references) in &references {
+            if references.iter().any(|named| changed.contains(&(named.kind, &named.name))) {
+                policies.insert(*name);
+                changed.insert((Kind::Policy, *name));
+            }
+        }
+    }
+    policies
+}
+
+/// Sorts policies so that each comes after the policies that it names, because it may contain them.
+pub(super) fn in_build_order<'a>(
+    catalog: &Catalog,
+    config: &Config,
+    mut left: BTreeSet<&'a Name>,
+) -> Vec<&'a Name> {
+    let (mut order, mut path) = (Vec::with_capacity(left.len()), Vec::new());
+    while let Some(name) = path.pop().or_else(|| left.pop_first()) {
+        let references = config.policies.get(name).and_then(|entry| catalog.references(&entry.spec));
+        let mut policies = references.iter().flatten().filter(|named| named.kind == Kind::Policy);
+        match policies.find_map(|named| left.take(&named.name)) {
+            Some(named) => path.extend([name, named]),
+            None => order.push(name),
+        }
+    }
+    order
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::policy::{standard_policies, test::config};
+
+    #[test]
+    fn a_policy_is_built_after_those_that_it_names_and_circles_end() {
+        let config = config(&[
+            (Kind::Policy, "a", r#"{"type":"any-of","policies":["d","b"]}"#),
+            (Kind::Policy, "b", r#"{"type":"any-of","policies":["a","c"]}"#),
+            (Kind::Policy, "c", r#"{"type":"basic"}"#),
+            (Kind::Policy, "d", r#"{"type":"basic"}"#),
+        ]);
+        let order = in_build_order(&standard_policies(), &config, config.policies.keys().collect());
+        assert_eq!(order.into_iter().map(Name::as_str).collect::<Vec<_>>(), ["d", "c", "b", "a"]);
+    }
+}
