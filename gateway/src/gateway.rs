@@ -33,14 +33,7 @@ use crate::{
             TcpRouteMetrics, UpstreamMetrics,
         },
     },
-    policy::{
-        Catalog, InstalledPolicies, StartContext, StateMap,
-        provider::{
-            Providers,
-            fetcher::{self, ProviderMetrics},
-            refresh::{TokenAnswer, TokenRefresh},
-        },
-    },
+    policy::{Catalog, InstalledPolicies, StartContext, StateMap},
     proxy::services::WorkerCounts,
     server::Server,
     settings::Settings,
@@ -104,9 +97,6 @@ impl Gateway {
         let listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string()).chain(tls);
         let mut initial = Plan::beginning(catalog, Tickets::new(settings.options.tls_tickets), context);
         initial.listeners = Some(Arc::new(listeners.collect()));
-        let (providers, new_providers) = Providers::new(settings.logouts.clone(), settings.refreshes.clone());
-        initial.around.tokens = Some(providers.clone());
-        initial.providers = providers;
         initial.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
         initial.limits = Arc::new(settings.limits.clone());
         initial.is_trial = settings.is_trial;
@@ -117,10 +107,7 @@ impl Gateway {
         let (installer, ended) = watch::channel(());
         let figures = names::DnsMetrics::new(registry)?;
         names::start(names, unresolved, settings.options.dns_servers.clone(), figures, ended.clone())?;
-        let folder = settings.data.as_ref().map(|data| data.join("keys"));
-        let figures = ProviderMetrics::new(registry)?;
-        fetcher::start(new_providers, settings.options.dns_servers.clone(), folder, figures, ended.clone())?;
-        start_policy_types(&plan, &settings, registry)?;
+        start_policy_types(&plan, &settings, registry, ended.clone())?;
         panics::with_stack(INSTALL_THREAD, STACK_BYTES, || install(&plan, &first, &publish, &failures));
         let settings = Arc::new(settings);
         let sink_counts = WorkerCounts::default();
@@ -204,12 +191,6 @@ impl Gateway {
         self.started_s
     }
 
-    /// Refreshes the tokens of a login session for another node of the cluster. Returns `None` if the
-    /// provider does not answer.
-    pub fn refresh_tokens(&self, refresh: TokenRefresh) -> impl Future<Output = Option<TokenAnswer>> + use<> {
-        self.plan.load().providers.clone().refresh_for_member(refresh)
-    }
-
     /// Explains which TCP route takes a connection, and why the other routes do not.
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
         self.plan.load().explain_tcp(request)
@@ -239,6 +220,7 @@ fn start_policy_types(
     plan: &Arc<ArcSwap<Plan>>,
     settings: &Settings,
     registry: &Registry,
+    shutdown: watch::Receiver<()>,
 ) -> Result<(), Error> {
     let (mut started, mut state) = (Plan::clone(&plan.load()), StateMap::default());
     // The handle is weak, because the state in the Plan may keep it.
@@ -251,12 +233,17 @@ fn start_policy_types(
     let mut node = StartContext {
         limits: &settings.limits,
         workers: settings.worker_count(),
+        dns_servers: &settings.options.dns_servers,
+        data: settings.data.as_deref(),
+        shutdown,
+        token_source: None,
         inputs: &settings.policy_inputs,
         registry,
         policies,
         state: &mut state,
     };
     started.catalog.iter().try_for_each(|kind| (kind.start)(&mut node))?;
+    started.around.tokens = node.token_source;
     started.policy_state = Arc::new(state);
     plan.store(Arc::new(started));
     Ok(())

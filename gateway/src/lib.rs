@@ -55,7 +55,7 @@ pub use policy::{
     Catalog,
     cache::{ChangedPages, Mark, NodeCache, PageAddress, PurgeKind, Purges},
     provider::{
-        Logout,
+        Logout, Providers, SessionChannels,
         refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},
     },
     standard_policies,

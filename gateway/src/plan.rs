@@ -38,7 +38,6 @@ use crate::{
         caller::AccessToken,
         directory::Directory,
         known_keys::{Digest, KnownKey, KnownKeys},
-        provider::Providers,
         revocations::Revocations,
         stats::PolicyStats,
     },
@@ -70,8 +69,6 @@ pub struct Plan {
     pub(crate) catalog: Catalog,
     /// The state that the policy types have created when the data plane started.
     pub(crate) policy_state: Arc<StateMap>,
-    /// The identity providers of policies, whose keys are not part of the config.
-    pub(crate) providers: Arc<Providers>,
     /// The number of upstreams whose targets get a PROXY header with the client's address.
     pub(crate) proxy_protocol_upstreams: usize,
     /// The keys for hashing API keys, newest first. A stored hash may have been created with any of
@@ -139,7 +136,6 @@ impl Plan {
             policies: Map::with_hasher(hasher.clone()),
             catalog,
             policy_state: Arc::default(),
-            providers: Providers::detached(),
             proxy_protocol_upstreams: 0,
             keys: KnownKeys::new(hasher.clone()),
             consumers: Map::with_hasher(hasher.clone()),
@@ -166,7 +162,6 @@ impl Plan {
     pub(crate) fn build_context<'a>(&'a self, config: &'a Config) -> BuildContext<'a> {
         BuildContext {
             purpose: if self.is_trial { Purpose::Trial } else { Purpose::Serve },
-            providers: Some(&self.providers),
             node: Some(&self.policy_state),
             ..BuildContext::check(&self.catalog, config)
         }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use model::{Name, event::Event};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
 pub use self::options::Options;
 use crate::{
@@ -19,7 +19,6 @@ use crate::{
         access::{AccessLog, Destination},
         samples::Samples,
     },
-    policy::provider::{Logout, refresh::RefreshJob},
     tls::Challenges,
     upstream::checks::Checks,
 };
@@ -55,12 +54,6 @@ pub struct Settings {
     /// The folder in which the gateway stores keys of identity providers, and the spools of
     /// sinks. `None`: it stores nothing.
     pub data: Option<PathBuf>,
-    /// Gets the revocations that logouts cause, so that all nodes refuse the session. By default,
-    /// nobody gets them, and a logout fails after it has deleted the cookies of the browser.
-    pub logouts: mpsc::Sender<Logout>,
-    /// Gets the sessions whose tokens must be refreshed, and finds out which node does it. By default,
-    /// this node does.
-    pub refreshes: mpsc::Sender<RefreshJob>,
     /// Values for policy types, which look them up by their Rust type when the data plane starts.
     pub policy_inputs: http::Extensions,
     /// Gets a record of each request, with its route, consumer and targets. Each worker sends a batch at
@@ -94,8 +87,6 @@ impl Settings {
             rate_limits: RateLimits::standalone(),
             checks: Arc::default(),
             data: None,
-            logouts: mpsc::channel(1).0,
-            refreshes: mpsc::channel(1).0,
             policy_inputs: http::Extensions::new(),
             traffic: None,
             samples: Arc::default(),

@@ -17,7 +17,6 @@ use prometheus::{
 use crate::{
     observe::metrics::{counter, family, gauge, labels},
     plan::Plan,
-    policy::{PolicyType, login::LoginPolicy},
 };
 
 pub(crate) use compose::ComposeMetrics;
@@ -29,15 +28,13 @@ pub(crate) use upstreams::UpstreamMetrics;
 /// Exports the counters of the policies in the current Plan.
 pub(crate) struct PolicyMetrics {
     plan: Arc<ArcSwap<Plan>>,
-    descs: [Desc; 4],
+    descs: [Desc; 3],
 }
 
 const POLICY: (&str, &str) = (
     "phalanx_policy_requests_total",
     "Requests that a policy `admitted` or `refused`, or `would_refuse` if it only observes.",
 );
-const LOGINS: (&str, &str) =
-    ("phalanx_logins_total", "Logins of people with a `login` policy: `success` or `failure`.");
 const AUTH_REFUSALS: (&str, &str) = (
     "phalanx_auth_refusals_total",
     "Requests that a policy for API keys, tokens, logins or rules has refused. With \
@@ -55,12 +52,10 @@ impl PolicyMetrics {
     pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
         let labels = ["policy", "outcome"].map(String::from).to_vec();
         let policy = Desc::new(POLICY.0.into(), POLICY.1.into(), labels, HashMap::new())?;
-        let labels = ["policy", "outcome"].map(String::from).to_vec();
-        let logins = Desc::new(LOGINS.0.into(), LOGINS.1.into(), labels, HashMap::new())?;
         let labels = ["policy", "reason"].map(String::from).to_vec();
         let refusals = Desc::new(AUTH_REFUSALS.0.into(), AUTH_REFUSALS.1.into(), labels, HashMap::new())?;
         let revocations = Desc::new(REVOCATIONS.0.into(), REVOCATIONS.1.into(), Vec::new(), HashMap::new())?;
-        Ok(Self { plan, descs: [policy, logins, refusals, revocations] })
+        Ok(Self { plan, descs: [policy, refusals, revocations] })
     }
 }
 
@@ -71,8 +66,7 @@ impl Collector for PolicyMetrics {
 
     fn collect(&self) -> Vec<MetricFamily> {
         let plan = self.plan.load();
-        let (mut counters, mut logins) = (Vec::new(), Vec::new());
-        let mut refusals = Vec::new();
+        let (mut counters, mut refusals) = (Vec::new(), Vec::new());
         for (name, stats) in plan.stats() {
             for (reason, value) in stats.reasons() {
                 refusals.push(counter(&[("policy", name.as_str()), ("reason", reason.as_str())], value));
@@ -80,15 +74,9 @@ impl Collector for PolicyMetrics {
             for (outcome, value) in OUTCOMES.into_iter().zip(stats.sums()) {
                 counters.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
             }
-            if plan.config.policies.get(name).is_some_and(|policy| policy.spec.kind == LoginPolicy::NAME) {
-                for (outcome, value) in ["success", "failure"].into_iter().zip(stats.logins()) {
-                    logins.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
-                }
-            }
         }
         vec![
             family(POLICY, MetricType::COUNTER, counters),
-            family(LOGINS, MetricType::COUNTER, logins),
             family(AUTH_REFUSALS, MetricType::COUNTER, refusals),
             family(REVOCATIONS, MetricType::GAUGE, vec![gauge(&[], plan.config.revocations.len() as f64)]),
         ]

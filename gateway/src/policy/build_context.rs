@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::{Config, Name, Violation, document};
 use serde_json::{Map, Value};
 
-use super::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, provider::Providers, stats::PolicyStats};
+use super::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, stats::PolicyStats};
 use crate::base::Map as PersistentMap;
 
 /// Why a policy is compiled.
@@ -32,8 +32,6 @@ pub(crate) struct BuildContext<'a> {
     pub(crate) config: Option<&'a Config>,
     /// The group for which fields of the policy are overridden.
     pub(crate) group: Option<&'a Name>,
-    /// The identity providers of this node. `None` if the policy is only checked.
-    pub(crate) providers: Option<&'a Arc<Providers>>,
     /// The policies that are compiled already, for policies that contain others. `None`: these are
     /// compiled again.
     pub(crate) compiled: Option<&'a PersistentMap<Name, Arc<GroupedPolicy>>>,
@@ -53,7 +51,6 @@ impl<'a> BuildContext<'a> {
             purpose: Purpose::Check,
             config: Some(config),
             group: None,
-            providers: None,
             compiled: None,
             previous_stats: None,
             node: None,

@@ -20,7 +20,7 @@ use model::{
 use self::answers::{Answer, Answers, Known};
 use self::spec::{Client, Spec};
 use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
     identity::{Identity, WithShared},
     jwt::{self, token::Token},
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     base::{log_limit::LogLimit, violations::Violations},
-    message::{oauth::form_encoded, reason::Reason, refusal::Refusal},
+    message::{error::Error, oauth::form_encoded, reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
 
@@ -79,6 +79,10 @@ impl PolicyType for IntrospectPolicy {
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
         CredentialUse { issuer: Some(spec.issuer.clone()), ..CredentialUse::default() }
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        Providers::start(node)
     }
 }
 

@@ -30,7 +30,7 @@ use self::{
     token::{Expected, LEEWAY_S, Token},
 };
 use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
     identity::{self, Identity, WithShared},
     place::{self, Place},
@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     base::violations::Violations,
-    message::{reason::Reason, refusal::Refusal},
+    message::{error::Error, reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
 
@@ -88,7 +88,7 @@ impl PolicyType for JwtPolicy {
 
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
-        let providers = context.providers.cloned().unwrap_or_else(Providers::detached);
+        let providers = Providers::from_context(context);
         let mut violations = Violations::default();
         // The cluster issues tokens for consumers.
         let shared = if spec.is_own_issuer() { shared.with_consumer("claims.sub") } else { shared };
@@ -105,6 +105,10 @@ impl PolicyType for JwtPolicy {
 
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
         CredentialUse { issuer: spec.other_issuer(), ..CredentialUse::default() }
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        Providers::start(node)
     }
 }
 

@@ -12,6 +12,7 @@ mod callback;
 pub(crate) mod cookies;
 pub(crate) mod fuzzing;
 mod logout;
+mod metrics;
 mod page;
 mod refresh;
 mod seal;
@@ -35,9 +36,11 @@ use model::{
     policy::{CredentialUse, Reference},
     rotating_key::KeyAlgorithm,
 };
+use prometheus::proto::MetricType;
 
 use self::{
     cookies::Cookies,
+    metrics::{LOGINS, LoginCounts},
     refresh::Refreshes,
     seal::{Purpose, Sealer},
     session::{Rules, Session},
@@ -45,7 +48,7 @@ use self::{
     spec::Spec,
 };
 use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     identity::{self, Identity, WithShared},
@@ -59,7 +62,10 @@ use super::{
 };
 use crate::{
     base::{log_limit::LogLimit, violations::Violations},
-    message::{body::ResponseBody, changed_body, header_map::AppendLine, reason::Reason, refusal::Refusal},
+    message::{
+        body::ResponseBody, changed_body, error::Error, header_map::AppendLine, reason::Reason,
+        refusal::Refusal,
+    },
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
@@ -93,6 +99,7 @@ struct Login {
     newest_key: Option<CompactString>,
     refreshes: Refreshes,
     warnings: Warnings,
+    counts: Arc<LoginCounts>,
 }
 
 /// Limits for the lines in the log that strangers can cause.
@@ -143,6 +150,14 @@ impl PolicyType for LoginPolicy {
     fn credentials(_: &Name, WithShared(spec, _): &Self::Spec) -> CredentialUse {
         let rotating_keys = Some(KeyAlgorithm::Session);
         CredentialUse { issuer: Some(spec.issuer.clone()), rotating_keys, ..CredentialUse::default() }
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        let policies = node.policies.clone();
+        node.registry.add(MetricType::COUNTER, LOGINS, &["policy", "outcome"], move || {
+            policies.with::<LoginCounts>().iter().flat_map(|(name, counts)| counts.metrics(name)).collect()
+        })?;
+        Providers::start(node)
     }
 }
 

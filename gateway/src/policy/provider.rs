@@ -5,7 +5,7 @@
 //! asks for one more fetch, and waits for its end.
 
 pub(crate) mod client;
-pub(crate) mod fetcher;
+mod fetcher;
 mod own_token;
 pub(crate) mod refresh;
 #[cfg(test)]
@@ -38,7 +38,10 @@ use self::{
     refresh::{Answers, RefreshJob},
     waiting::Waiting,
 };
-use super::jwt::{cache::TokenCache, key_set::KeySet};
+use super::{
+    BuildContext,
+    jwt::{cache::TokenCache, key_set::KeySet},
+};
 
 /// The shortest time between two fetches because of unknown keys, and after a fetch has failed.
 const PAUSE_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
@@ -106,7 +109,7 @@ pub(crate) enum ProviderFailure {
 pub(crate) type ProviderResponse = Result<Response<Bytes>, ProviderFailure>;
 
 /// What the thread that talks to the providers gets.
-pub(crate) struct ProviderTasks {
+struct ProviderTasks {
     /// Providers whose documents must be fetched regularly.
     added: mpsc::UnboundedReceiver<Weak<Provider>>,
     requests: mpsc::Receiver<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
@@ -293,14 +296,25 @@ pub struct Logout {
     pub stored: oneshot::Sender<()>,
 }
 
+/// The channels through which sessions reach the cluster. The owner of the data plane adds them to
+/// the inputs of the policy types. Without them, a logout fails after it has deleted the cookies of
+/// the browser, and this node refreshes all sessions itself.
+#[derive(Debug, Clone)]
+pub struct SessionChannels {
+    /// Gets the revocations that logouts cause, so that all nodes refuse the session.
+    pub logouts: mpsc::Sender<Logout>,
+    /// Gets the sessions whose tokens must be refreshed, and finds out which node does it.
+    pub refreshes: mpsc::Sender<RefreshJob>,
+}
+
 /// All identity providers that policies use, and the tokens that were checked with their keys.
-pub(crate) struct Providers {
+pub struct Providers {
     known: Mutex<HashMap<KeySource, Weak<Provider>>>,
     added: mpsc::UnboundedSender<Weak<Provider>>,
     requests: mpsc::Sender<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
     own_tokens: mpsc::UnboundedSender<Arc<OwnToken>>,
-    logouts: mpsc::Sender<Logout>,
-    refreshes: mpsc::Sender<RefreshJob>,
+    /// `None` if the gateway is not part of a cluster.
+    sessions: Option<SessionChannels>,
     /// The answers to refreshes that this node has sent.
     refreshed: Answers,
     pub(crate) tokens: TokenCache,
@@ -317,13 +331,8 @@ impl fmt::Debug for Providers {
 }
 
 impl Providers {
-    /// Returns an empty registry, and the tasks for the thread that talks to the providers. `logouts`
-    /// gets the revocations that logouts cause, and `refreshes` the sessions whose tokens must be
-    /// refreshed.
-    pub(crate) fn new(
-        logouts: mpsc::Sender<Logout>,
-        refreshes: mpsc::Sender<RefreshJob>,
-    ) -> (Arc<Self>, ProviderTasks) {
+    /// Returns an empty registry, and the tasks for the thread that talks to the providers.
+    fn new(sessions: Option<SessionChannels>) -> (Arc<Self>, ProviderTasks) {
         let (added, added_receiver) = mpsc::unbounded_channel();
         let (requests, requests_receiver) = mpsc::channel(waiting::FOR_ANSWERS.total);
         let (own_tokens, own_tokens_receiver) = mpsc::unbounded_channel();
@@ -332,8 +341,7 @@ impl Providers {
             added,
             requests,
             own_tokens,
-            logouts,
-            refreshes,
+            sessions,
             refreshed: refresh::answers(),
             tokens: TokenCache::new(),
             waiting: Arc::new(Waiting::new(waiting::FOR_KEYS)),
@@ -349,18 +357,17 @@ impl Providers {
         )
     }
 
-    /// Returns a registry whose keys nobody fetches, for checks of a config.
-    pub(crate) fn detached() -> Arc<Self> {
-        static DETACHED: LazyLock<Arc<Providers>> =
-            LazyLock::new(|| Providers::new(mpsc::channel(1).0, mpsc::channel(1).0).0);
-        DETACHED.clone()
+    /// Returns the registry of the running data plane. A check gets one whose keys nobody fetches.
+    pub(crate) fn from_context(context: BuildContext<'_>) -> Arc<Self> {
+        static DETACHED: LazyLock<Arc<Providers>> = LazyLock::new(|| Providers::new(None).0);
+        context.node_state().unwrap_or_else(|| DETACHED.clone())
     }
 
     /// Asks the cluster to refuse the tokens of a session that has ended. Returns `false` if the cluster
     /// has not confirmed that within [`WAIT_MAX`].
     pub(crate) async fn revoke(&self, revocation: Revocation) -> bool {
         let (stored, confirmation) = oneshot::channel();
-        self.logouts.try_send(Logout { revocation, stored }).is_ok()
+        self.sessions.as_ref().is_some_and(|to| to.logouts.try_send(Logout { revocation, stored }).is_ok())
             && matches!(tokio::time::timeout(WAIT_MAX, confirmation).await, Ok(Ok(())))
     }
 

@@ -1,12 +1,13 @@
 //! What a policy type gets when a data plane starts.
 
-use std::sync::Arc;
+use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use http::Extensions;
 use model::Name;
+use tokio::sync::watch;
 
 use super::stats::PolicyStats;
-use crate::{base::limits::Limits, observe::metrics::Registry};
+use crate::{base::limits::Limits, observe::metrics::Registry, upstream::token::TokenSource};
 
 /// The data plane, as [`PolicyType::start`](super::PolicyType::start) sees it.
 pub(crate) struct StartContext<'a> {
@@ -14,6 +15,14 @@ pub(crate) struct StartContext<'a> {
     pub(crate) limits: &'a Limits,
     /// The number of worker threads.
     pub(crate) workers: usize,
+    /// The DNS servers. If the list is empty, those of the system are used.
+    pub(crate) dns_servers: &'a [SocketAddr],
+    /// The data directory of the node. `None`: nothing may be stored.
+    pub(crate) data: Option<&'a Path>,
+    /// Its sender is dropped when the data plane stops. Threads of the type must end then.
+    pub(crate) shutdown: watch::Receiver<()>,
+    /// Gets the access tokens of upstreams. A type that talks to identity providers sets it.
+    pub(crate) token_source: Option<Arc<dyn TokenSource>>,
     /// Values that the owner of the data plane has set for policy types, such as channels to other nodes.
     pub(crate) inputs: &'a Extensions,
     /// The registry for the metrics of the type.

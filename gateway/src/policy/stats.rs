@@ -18,8 +18,6 @@ pub(crate) struct PolicyStats {
     // Separate cache lines, so that threads rarely write to the same one.
     stripes: [Stripe; STRIPES],
     extensions: Mutex<StateMap>,
-    /// Logins of people that have succeeded, and that have failed. They are rare.
-    logins: [AtomicU64; 2],
     /// Refusals by their reason. Only policies that check callers have these.
     reasons: OnceLock<Box<[AtomicU64; Reason::COUNT_MAX]>>,
 }
@@ -73,16 +71,6 @@ impl PolicyStats {
     /// Returns the [extension](Self::extension) of this type, if the policy has one.
     pub(crate) fn find_extension<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         self.extensions.lock().unwrap_or_else(PoisonError::into_inner).get()
-    }
-
-    /// Counts a login of a person.
-    pub(crate) fn count_login(&self, is_successful: bool) {
-        self.logins[usize::from(!is_successful)].fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Returns the number of logins that have succeeded, and that have failed.
-    pub(crate) fn logins(&self) -> [u64; 2] {
-        [0, 1].map(|outcome: usize| self.logins[outcome].load(Ordering::Relaxed))
     }
 
     /// Returns the number of requests that were admitted, refused, and admitted because of shadow

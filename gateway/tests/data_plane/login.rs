@@ -15,7 +15,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::{Logout, Settings, trial};
+use gateway::{Logout, SessionChannels, Settings, trial};
 use model::{
     Kind, Revocation,
     api::{PolicyResult, TrialRequest},
@@ -299,6 +299,13 @@ pub(crate) fn objects(
     ]
 }
 
+/// Returns settings with which logouts are sent to this channel.
+fn with_logouts(logouts: mpsc::Sender<Logout>) -> Settings {
+    let mut settings = settings();
+    settings.policy_inputs.insert(SessionChannels { logouts, refreshes: mpsc::channel(1).0 });
+    settings
+}
+
 async fn shop(fields: Value) -> Shop {
     shop_with(Provider::start().await, fields).await
 }
@@ -312,7 +319,7 @@ async fn shop_with(provider: Provider, fields: Value) -> Shop {
             let _ = (confirmed.try_send(revocation), stored.send(()));
         }
     });
-    let gateway = start(Settings { logouts: sender, ..settings() }, &objects(&provider, &target, &fields));
+    let gateway = start(with_logouts(sender), &objects(&provider, &target, &fields));
     Shop { gateway, provider, target, logouts }
 }
 
@@ -560,7 +567,7 @@ async fn a_logout_that_is_not_stored_does_not_look_like_a_success() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
     let (sender, mut logouts) = mpsc::channel::<Logout>(10);
     tokio::spawn(async move { while logouts.recv().await.is_some() {} });
-    let gateway = start(Settings { logouts: sender, ..settings() }, &objects(&provider, &target, &json!({})));
+    let gateway = start(with_logouts(sender), &objects(&provider, &target, &json!({})));
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let response = browser.send(&gateway, "GET /.auth/shop/logout", PAGE).await;

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use gateway::{AttackLog, Gateway, MatchedNames, NodeCache, RecentRequest, TapBatch, TapError, TokenAnswer};
+use gateway::{
+    AttackLog, Gateway, MatchedNames, NodeCache, Providers, RecentRequest, TapBatch, TapError, TokenAnswer,
+};
 use model::{
     Name,
     api::{AttackReport, CacheUsage, RefusedAttempt, StoredPage, SuggestedException, TapFilter},
@@ -200,5 +202,6 @@ async fn close_tap(node: Arc<Node>, question: CloseTap) -> Result<(), String> {
 }
 
 async fn refresh_tokens(node: Arc<Node>, question: RefreshTokens) -> Result<Option<TokenAnswer>, String> {
-    Ok(node.with_gateway(|gateway| gateway.refresh_tokens(question.0))?.await)
+    let Some(providers) = node.with_gateway(Gateway::policy_state::<Providers>)? else { return Ok(None) };
+    Ok(providers.refresh_for_member(question.0).await)
 }

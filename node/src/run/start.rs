@@ -88,10 +88,11 @@ pub(super) async fn start(
     let lease = proxy.lease.clone();
     let counters = share_rate_limits(&mut proxy, settings.rate_limit_keys, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
-    let (sender, logouts) = mpsc::channel(logouts::WAITING_MAX);
-    proxy.logouts = sender;
-    let (sender, refresh_jobs) = mpsc::channel(refreshes::WAITING_MAX);
-    proxy.refreshes = sender;
+    let (logout_sender, logouts) = mpsc::channel(logouts::WAITING_MAX);
+    let (refresh_sender, refresh_jobs) = mpsc::channel(refreshes::WAITING_MAX);
+    proxy
+        .policy_inputs
+        .insert(gateway::SessionChannels { logouts: logout_sender, refreshes: refresh_sender });
     let (sender, changed_pages) = mpsc::channel(purges::WAITING_MAX);
     proxy.policy_inputs.insert(gateway::ChangedPages(sender));
     let audit_log = watch::Sender::new(gateway::AuditLog::default());

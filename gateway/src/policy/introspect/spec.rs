@@ -118,7 +118,7 @@ impl Spec {
         if violations.len() > 0 {
             return None;
         }
-        let providers = context.providers.cloned().unwrap_or_else(Providers::detached);
+        let providers = Providers::from_context(context);
         let source = KeySource { issuer: self.issuer.as_str().into(), url: None, ca };
         Some(Introspect {
             identity,

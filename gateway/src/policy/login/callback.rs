@@ -59,7 +59,7 @@ impl Login {
             return self.resume(exchange, state);
         }
         if let Some(error) = error {
-            self.identity.stats().count_login(false);
+            self.counts.add(false);
             let error = KNOWN_ERRORS.into_iter().find(|known| *known == error).unwrap_or("unknown error");
             let text = format!("The identity provider did not let you in ({error}).");
             return Err(page::failed(&text, &state.to));
@@ -126,7 +126,7 @@ impl Login {
             }
             Ok(mut session) => self.store(exchange, &mut session, &state.to),
         };
-        self.identity.stats().count_login(stored.is_ok());
+        self.counts.add(stored.is_ok());
         redirect(&state.to, stored?.into_iter().chain(self.count_login(exchange)))
     }
 }

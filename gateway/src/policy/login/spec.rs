@@ -154,7 +154,7 @@ impl Spec {
         let is_offline = self.scopes.iter().any(|scope| scope == "offline_access")
             || self.parameters.get("access_type").is_some_and(|value| value == "offline");
         let credentials = self.client.credentials(&path, context.config, violations)?;
-        let providers = context.providers.cloned().unwrap_or_else(Providers::detached);
+        let providers = Providers::from_context(context);
         let keys = context.config.iter().flat_map(|config| &config.rotating_keys);
         let keys: Vec<_> = keys.filter(|(_, key)| key.spec.policy == *name).collect();
         let newest_key = keys.iter().max_by_key(|(_, key)| key.spec.used_from_s);
@@ -162,6 +162,7 @@ impl Spec {
         let cookies = Cookies::new(name);
         let forwards_token = self.forward == Forward::AccessToken;
         Some(Login {
+            counts: identity.stats().extension(),
             identity,
             provider: providers.watch(KeySource { issuer: self.issuer.as_str().into(), url: None, ca }),
             expected: Expected {

@@ -8,7 +8,6 @@ mod store;
 
 use std::{
     net::SocketAddr,
-    path::PathBuf,
     rc::Rc,
     sync::{Arc, Weak},
     time::Duration,
@@ -19,7 +18,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::credential::hide_in_urls;
 use prometheus::{IntCounterVec, IntGaugeVec, Opts};
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 use self::{
     document::Documents,
@@ -30,7 +29,10 @@ use crate::{
     base::{random, timer},
     message::error::Error,
     observe::metrics::Registry,
-    policy::provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks},
+    policy::{
+        StartContext,
+        provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks, Providers},
+    },
     upstream::names::resolver::Resolver,
 };
 
@@ -43,13 +45,13 @@ const FETCHES_MAX: usize = 16;
 
 /// The metrics of identity providers.
 #[derive(Clone)]
-pub(crate) struct ProviderMetrics {
+struct ProviderMetrics {
     requests: IntCounterVec,
     fetched: IntGaugeVec,
 }
 
 impl ProviderMetrics {
-    pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+    fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let (requests, fetched) = (
             (
                 "phalanx_provider_requests_total",
@@ -83,28 +85,33 @@ impl ProviderMetrics {
     }
 }
 
-/// Starts the thread. It uses these DNS servers, or the system's servers if the list is empty. The
-/// last key sets are stored in `folder`. The thread ends when the sender of `ended` is dropped.
-pub(crate) fn start(
-    tasks: ProviderTasks,
-    servers: Vec<SocketAddr>,
-    folder: Option<PathBuf>,
-    metrics: ProviderMetrics,
-    mut ended: watch::Receiver<()>,
-) -> Result<(), Error> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Worker)?;
-    let thread = std::thread::Builder::new().name("gateway-idp".into());
-    let work = move || {
-        runtime.block_on(async {
-            tokio::select! {
-                () = run(tasks, servers, Store::new(folder), metrics) => {}
-                _ = ended.changed() => {}
-            }
-        });
-    };
-    thread.spawn(work).map_err(Error::Worker)?;
-    Ok(())
+impl Providers {
+    /// Creates the registry of a data plane and starts its thread, unless another policy type has
+    /// done so. The last key sets are stored in the data directory.
+    pub(crate) fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        if node.state.get::<Self>().is_some() {
+            return Ok(());
+        }
+        let (providers, tasks) = Self::new(node.inputs.get().cloned());
+        node.token_source = Some(providers.clone());
+        node.state.insert(providers);
+        let metrics = ProviderMetrics::new(node.registry)?;
+        let (servers, mut shutdown) = (node.dns_servers.to_vec(), node.shutdown.clone());
+        let folder = node.data.map(|data| data.join("keys"));
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Worker)?;
+        let thread = std::thread::Builder::new().name("gateway-idp".into());
+        let work = move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    () = run(tasks, servers, Store::new(folder), metrics) => {}
+                    _ = shutdown.changed() => {}
+                }
+            });
+        };
+        thread.spawn(work).map_err(Error::Worker)?;
+        Ok(())
+    }
 }
 
 /// What all fetches share.

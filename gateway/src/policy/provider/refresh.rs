@@ -132,7 +132,8 @@ impl Providers {
     /// it only after the present tokens have expired: the other node may have done it, too.
     pub(in crate::policy) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
         let (sender, receiver) = oneshot::channel();
-        let is_asked = self.refreshes.try_send((refresh.clone(), sender)).is_ok();
+        let is_asked =
+            self.sessions.as_ref().is_some_and(|to| to.refreshes.try_send((refresh.clone(), sender)).is_ok());
         let providers = self.clone();
         let answer = async move {
             let refreshed = match is_asked {
@@ -182,7 +183,7 @@ impl Providers {
     }
 
     /// Refreshes tokens for another node. Returns `None` if the provider does not answer.
-    pub(crate) async fn refresh_for_member(self: Arc<Self>, refresh: TokenRefresh) -> Option<TokenAnswer> {
+    pub async fn refresh_for_member(self: Arc<Self>, refresh: TokenRefresh) -> Option<TokenAnswer> {
         let response = self.refresh_here(refresh).await?;
         let body = String::from_utf8(response.body().to_vec()).ok()?;
         Some(TokenAnswer { status: response.status().as_u16(), body })

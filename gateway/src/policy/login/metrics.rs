@@ -1,0 +1,33 @@
+//! Counts the logins of each policy.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use model::Name;
+use prometheus::proto::Metric;
+
+use crate::observe::metrics::counter;
+
+pub(super) const LOGINS: (&str, &str) =
+    ("phalanx_logins_total", "Logins of people with a `login` policy: `success` or `failure`.");
+
+/// The logins of a policy, by their outcome.
+#[derive(Debug, Default)]
+pub(super) struct LoginCounts {
+    successes: AtomicU64,
+    failures: AtomicU64,
+}
+
+impl LoginCounts {
+    /// Counts a login.
+    pub(super) fn add(&self, is_successful: bool) {
+        let count = if is_successful { &self.successes } else { &self.failures };
+        count.fetch_add(1, Relaxed);
+    }
+
+    /// Returns the values of [`LOGINS`] for the policy with this name.
+    pub(super) fn metrics(&self, policy: &Name) -> [Metric; 2] {
+        [("success", &self.successes), ("failure", &self.failures)].map(|(outcome, count)| {
+            counter(&[("policy", policy.as_str()), ("outcome", outcome)], count.load(Relaxed))
+        })
+    }
+}
