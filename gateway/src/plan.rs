@@ -7,7 +7,7 @@ pub(crate) mod explain;
 pub(crate) mod install;
 pub(crate) mod metrics;
 pub(crate) mod new_path;
-pub(crate) mod own_routes;
+mod own_routes;
 pub(crate) mod paths;
 mod reroutes;
 pub(crate) mod route;
@@ -25,19 +25,20 @@ use std::{
 
 use ahash::RandomState;
 use aws_lc_rs::hmac;
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
 use model::{Config, Consumer, Name, Revision, key::StoredKey};
 
 use crate::{
     base::{Map, limits::Limits},
     message::{matcher::Head, reading::Reading},
-    plan::{metrics::RouteCounts, router::Router},
+    plan::{metrics::RouteCounts, own_routes::OwnRoutes, router::Router},
     policy::{
         BuildContext, Catalog, GroupedPolicy, Purpose, StateMap,
         caller::AccessToken,
         directory::Directory,
         known_keys::{Digest, KnownKey, KnownKeys},
+        place,
         revocations::Revocations,
         stats::PolicyStats,
     },
@@ -81,9 +82,9 @@ pub struct Plan {
     /// The number of routes with `raw_path`.
     raw_routes: usize,
     /// The routes that the gateway adds itself for policies.
-    own_router: Router,
-    /// True if people can log in, so that requests can have cookies of sessions.
-    pub(crate) has_logins: bool,
+    own_routes: OwnRoutes,
+    /// The prefixes of the private cookies of all policies.
+    private_cookies: Vec<&'static str>,
     revocations: Revocations,
     /// Changes whenever a caller can have lost the access.
     pub(crate) access_version: u64,
@@ -143,8 +144,8 @@ impl Plan {
             rate_secret: (0, 0),
             router: Router::new(hasher.clone()),
             raw_routes: 0,
-            own_router: Router::new(hasher.clone()),
-            has_logins: false,
+            own_routes: OwnRoutes::new(hasher.clone()),
+            private_cookies: Vec::new(),
             revocations: Revocations::new(hasher.clone()),
             access_version: 0,
             certificates: Certificates::new(tickets, hasher.clone()),
@@ -190,7 +191,8 @@ impl Plan {
 
     /// Finds the route of a request in one of its readings.
     fn route_in(&self, head: &Head<'_>, reading: &Reading) -> Option<Matched<'_>> {
-        let own = if own_routes::is_own(head.path) { self.own_router.route(head, reading) } else { None };
+        let own =
+            if self.catalog.has_path(head.path) { self.own_routes.all.route(head, reading) } else { None };
         let (route, index) = own.or_else(|| self.router.route(head, reading))?;
         Some(Matched { route, index })
     }
@@ -271,6 +273,11 @@ impl Directory for Plan {
 
     fn group(&self, name_or_alias: &str) -> Option<&Name> {
         self.config.group(name_or_alias)
+    }
+
+    #[inline]
+    fn remove_private_cookies(&self, headers: &mut HeaderMap) {
+        self.private_cookies.iter().for_each(|prefix| place::remove_cookies_with_prefix(headers, prefix));
     }
 
     fn rate_secret(&self) -> (u64, u64) {

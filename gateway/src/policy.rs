@@ -12,6 +12,7 @@ pub(crate) mod known_keys;
 pub(crate) mod outbound;
 mod policy_type;
 pub(crate) mod remaining_chain;
+mod route;
 mod start_context;
 pub(crate) mod stats;
 
@@ -25,6 +26,7 @@ pub(crate) use self::{
     catalog::{Registration, parse_spec},
     grouped::{GroupedPolicy, build_override},
     policy_type::{BuildResult, Explain, FieldNames, PolicySpec, PolicyType, RequestUse, Stage, parse_part},
+    route::PolicyRoute,
     start_context::{InstalledPolicies, StartContext, StateMap},
 };
 pub use self::{catalog::Catalog, standard::standard_policies};
@@ -61,7 +63,7 @@ pub(crate) mod ip;
 pub(crate) mod jwt;
 pub(crate) mod login;
 mod partition;
-mod place;
+pub(crate) mod place;
 pub(crate) mod provider;
 pub(crate) mod rate_limit;
 mod refused;

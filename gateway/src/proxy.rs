@@ -64,9 +64,9 @@ use crate::{
     },
     policy::{
         caller::{Caller, CallerId},
+        directory::Directory,
         facts::{MessageFacts, NoFacts, RequestCopy},
         hooks::{Hooks, ResponseFacts},
-        login,
     },
     upstream::compiled::CompiledUpstream,
 };
@@ -255,9 +255,7 @@ impl<'a> Flow<'a> {
                 return Ok(*response);
             }
         }
-        if self.plan.has_logins {
-            login::cookies::hide(&mut head.headers);
-        }
+        self.plan.remove_private_cookies(&mut head.headers);
         let weighted = match &route.action {
             Action::Forward(weighted) => weighted,
             Action::Redirect(redirect) => {

@@ -24,7 +24,7 @@ use crate::{
         reason::Reason,
         refusal::Refusal,
     },
-    plan::{Matched, Plan, explain::ParsedRequest, own_routes},
+    plan::{Matched, Plan, explain::ParsedRequest},
     policy::{
         BuildContext, Explain, Policy, Purpose,
         caller::{Caller, CallerFact},
@@ -47,7 +47,7 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
     if let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits)
         && explanation.tcp_route.is_none()
         && let Ok((matched, path)) = plan.find(&parsed.head(), &parsed.path, &mut Reading::default())
-        && !own_routes::is_own(&path)
+        && !plan.catalog.has_path(&path)
     {
         let path = path.into_owned();
         if !settings.limits.underscores_in_headers {

@@ -7,8 +7,8 @@ use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
 
 use crate::{
     base::{packed, violations::Violations},
-    plan::{install, own_routes, sinks::Sinks},
-    policy::{self, BuildContext, Catalog, client_certificate},
+    plan::{install, own_routes::OwnRoutes, sinks::Sinks},
+    policy::{self, BuildContext, Catalog},
     tls,
     upstream::{compiled::TargetHost, token, transport},
 };
@@ -117,7 +117,6 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
         Ok(base) => base,
         Err(more) => return violations.extend(more),
     };
-    violations.extend(client_certificate::check_subjects(name, &entry.spec));
     for (group, spec) in &after.groups {
         if let Some(fields) = spec.spec.policies.get(name)
             && let Err(more) = policy::build_override(name, &entry.spec, group, fields, context)
@@ -141,7 +140,7 @@ fn check_routes_of_policies(
     if put.is_empty() {
         return;
     }
-    if let Err(more) = own_routes::compile(catalog, after) {
+    if let Err(more) = OwnRoutes::compile(catalog, after) {
         violations.extend(more);
     }
     let kind = |config: &Config, name: &Name| Some(config.policies.get(name)?.spec.kind.clone());

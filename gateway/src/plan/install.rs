@@ -11,10 +11,8 @@ use model::{Code, Config, Entry, Name, Violation, objects::Diff};
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
 use crate::{
     base::violations::Violations,
-    plan::{Action, CompiledRoute, Plan, own_routes, route::PolicyKinds, tcp::CompiledTcpRoute},
-    policy::{
-        BuildContext, Catalog, GroupedPolicy, PolicyType, login::LoginPolicy, token_issuer::TokenIssuer,
-    },
+    plan::{Action, CompiledRoute, Plan, own_routes::OwnRoutes, route::PolicyKinds, tcp::CompiledTcpRoute},
+    policy::{BuildContext, Catalog, GroupedPolicy},
     tls,
     upstream::compiled::CompiledUpstream,
 };
@@ -97,11 +95,14 @@ impl Plan {
         next.install_routes(config, &mut violations);
         let has_same_policies = self.config.policies.ptr_eq(&config.policies);
         if !has_same_policies || !self.config.rotating_keys.ptr_eq(&config.rotating_keys) {
-            match own_routes::compile(&self.catalog, config) {
-                Ok(router) => next.own_router = router,
+            match OwnRoutes::compile(&self.catalog, config) {
+                Ok(routes) => next.own_routes = routes,
                 Err(more) => violations.extend(more),
             }
-            next.has_logins = config.policies.values().any(|policy| policy.spec.kind == LoginPolicy::NAME);
+            let is_used = |kind: &str| config.policies.values().any(|policy| policy.spec.kind == kind);
+            let prefixes =
+                self.catalog.iter().filter_map(|kind| kind.private_cookies.filter(|_| is_used(kind.name)));
+            next.private_cookies = prefixes.collect();
         }
         next.install_consumers(config);
         next.install_revocations(config);
@@ -398,15 +399,13 @@ pub(crate) fn compile_route(
 ) -> Result<CompiledRoute, Vec<Violation>> {
     let kinds = PolicyKinds { catalog, config };
     let mut route = CompiledRoute::compile(name, entry, &kinds)?;
-    if let Some(index) =
-        entry.spec.policies.iter().position(|policy| kinds.name(policy) == Some(TokenIssuer::NAME))
-    {
-        let message =
-            "is of the type token-issuer, which needs no route: name a jwt policy that accepts its tokens";
-        return Err(vec![Violation {
-            path: format!("routes.{name}.policies[{index}]"),
-            message: message.to_owned(),
-        }]);
+    for (index, policy) in entry.spec.policies.iter().enumerate() {
+        if let Some(kind) = kinds.get(policy)
+            && let Some(advice) = kind.needs_no_route
+        {
+            let message = format!("is of the type {}, which needs no route: {advice}", kind.name);
+            return Err(vec![Violation { path: format!("routes.{name}.policies[{index}]"), message }]);
+        }
     }
     let missing = route.upstreams().filter(|upstream| !config.upstreams.contains_key(*upstream));
     let missing: Vec<Violation> = missing

@@ -10,7 +10,9 @@ use model::{
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
-use super::{BuildContext, BuildResult, Explain, PolicySpec, PolicyType, RequestUse, Stage, StartContext};
+use super::{
+    BuildContext, BuildResult, Explain, PolicyRoute, PolicySpec, PolicyType, RequestUse, Stage, StartContext,
+};
 use crate::{
     base::violations::Violations,
     message::error::Error,
@@ -34,7 +36,11 @@ pub(crate) struct Registration {
     pub(crate) is_for_steps: bool,
     pub(crate) is_one_per_route: bool,
     pub(crate) offers_operations: bool,
+    pub(crate) needs_no_route: Option<&'static str>,
+    pub(crate) paths: &'static [&'static str],
+    pub(crate) private_cookies: Option<&'static str>,
     pub(crate) explain: Explain,
+    pub(crate) routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
     pub(super) build: fn(&Name, &model::Policy, BuildContext<'_>) -> BuildResult,
     pub(crate) request_use: fn(&Map<String, Value>) -> RequestUse,
     pub(crate) check_object: fn(Kind, &Name, &Config, &mut Violations),
@@ -48,10 +54,16 @@ impl Catalog {
     /// Adds a type, which runs after the types of its stage that the catalog already has.
     ///
     /// # Panics
-    /// If the catalog has a type with the same name, or if the name of a log field is taken or invalid.
+    /// If the catalog has a type with the same name, if the name of a log field is taken or
+    /// invalid, or if a path does not begin with `/.`.
     #[must_use]
     pub(crate) fn with<T: PolicyType>(mut self) -> Self {
         assert!(self.get(T::NAME).is_none(), "two policy types have the name {}", T::NAME);
+        assert!(
+            T::PATHS.iter().all(|path| path.starts_with("/.")),
+            "paths of {} must begin with /.",
+            T::NAME
+        );
         for field in T::LOG_FIELDS {
             let name = field.name();
             let is_valid = !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
@@ -68,7 +80,14 @@ impl Catalog {
             is_for_steps: T::IS_FOR_STEPS,
             is_one_per_route: T::IS_ONE_PER_ROUTE,
             offers_operations: T::OFFERS_OPERATIONS,
+            needs_no_route: T::NEEDS_NO_ROUTE,
+            paths: T::PATHS,
+            private_cookies: T::PRIVATE_COOKIES,
             explain: T::EXPLAIN,
+            routes: |name, policy, config| {
+                parse_spec::<T>(name, policy)
+                    .map_or_else(|_| Vec::new(), |spec| T::routes(name, &spec, config))
+            },
             build: |name, policy, context| T::build(name, parse_spec::<T>(name, policy)?, context),
             request_use: T::request_use,
             check_object: T::check_object,
@@ -95,6 +114,12 @@ impl Catalog {
     /// Returns the types in the order in which they run.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Registration> {
         self.types.iter()
+    }
+
+    /// True if a path can belong to a route of a policy.
+    #[inline]
+    pub(crate) fn has_path(&self, path: &str) -> bool {
+        path.starts_with("/.") && self.iter().flat_map(|one| one.paths).any(|own| path.starts_with(own))
     }
 
     /// Returns the type with this name.

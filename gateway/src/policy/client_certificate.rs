@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use http::HeaderValue;
-use model::{Code, Name, Violation};
+use model::{Code, Config, Kind, Name, Violation};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -100,13 +100,17 @@ impl PolicyType for ClientCertificatePolicy {
             consumer: spec.consumer,
         }))
     }
+
+    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
+        let policy =
+            config.policies.get(name).filter(|entry| kind == Kind::Policy && entry.spec.kind == Self::NAME);
+        violations.extend(policy.map(|entry| check_subjects(name, &entry.spec)).unwrap_or_default());
+    }
 }
 
 /// Checks the subjects of a policy that is about to be stored.
-pub(crate) fn check_subjects(name: &Name, policy: &model::Policy) -> Vec<Violation> {
-    let spec = (policy.kind == ClientCertificatePolicy::NAME)
-        .then(|| super::parse_spec::<ClientCertificatePolicy>(name, policy).ok())
-        .flatten();
+fn check_subjects(name: &Name, policy: &model::Policy) -> Vec<Violation> {
+    let spec = super::parse_spec::<ClientCertificatePolicy>(name, policy).ok();
     let subjects = spec.and_then(|spec| spec.allow).map(|allow| allow.subjects).unwrap_or_default();
     let wrong = subjects.iter().filter(|text| distinguished_name::canonical(text).is_none());
     let violations = wrong.map(|text| Violation {

@@ -1,6 +1,6 @@
 //! What policies can look up in the config.
 
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use model::{Consumer, Name, key::StoredKey};
 
 use super::{caller::AccessToken, known_keys::KnownKey};
@@ -27,6 +27,9 @@ pub(crate) trait Directory {
 
     /// The name of the group with this name or alias.
     fn group(&self, name_or_alias: &str) -> Option<&Name>;
+
+    /// Removes the [cookies that only the gateway may see](super::PolicyType::PRIVATE_COOKIES).
+    fn remove_private_cookies(&self, headers: &mut HeaderMap);
 
     /// The secret under which the keys of rate limits are digests. It is the same on all nodes.
     fn rate_secret(&self) -> (u64, u64);

@@ -18,7 +18,7 @@ use std::sync::{
 
 use http::{HeaderName, HeaderValue, header};
 use model::{
-    Code, Name,
+    Code, Config, Name,
     policy::{CredentialUse, Reference},
 };
 
@@ -30,7 +30,7 @@ use self::{
     token::{Expected, LEEWAY_S, Token},
 };
 use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
+    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
     identity::{self, Identity, WithShared},
     place::{self, Place},
@@ -84,6 +84,7 @@ enum Keys {
 impl PolicyType for JwtPolicy {
     const NAME: &'static str = "jwt";
     const STAGE: Stage = Stage::Authenticate;
+    const PATHS: &'static [&'static str] = &["/.well-known/oauth-"];
     type Spec = WithShared<Spec>;
 
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
@@ -109,6 +110,10 @@ impl PolicyType for JwtPolicy {
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
         Providers::start(node)
+    }
+
+    fn routes(_: &Name, WithShared(spec, _): &Self::Spec, config: &Config) -> Vec<PolicyRoute> {
+        spec.metadata_route(config).into_iter().collect()
     }
 }
 

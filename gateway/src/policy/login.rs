@@ -9,7 +9,7 @@
 //! ```
 
 mod callback;
-pub(crate) mod cookies;
+mod cookies;
 pub(crate) mod fuzzing;
 mod logout;
 mod metrics;
@@ -32,7 +32,7 @@ use compact_str::CompactString;
 use expression::Value;
 use http::{HeaderName, HeaderValue, Method, Response, header};
 use model::{
-    Code, Name,
+    Code, Config, Name,
     policy::{CredentialUse, Reference},
     rotating_key::KeyAlgorithm,
 };
@@ -48,7 +48,7 @@ use self::{
     spec::Spec,
 };
 use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
+    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     identity::{self, Identity, WithShared},
@@ -71,9 +71,6 @@ use crate::{
         hooks::{ResponseFacts, ResponseHook},
     },
 };
-
-/// The paths of the policy itself, below `/.auth/NAME`.
-pub(crate) const PATHS: [&str; 3] = ["/callback", "/logout", "/backchannel-logout"];
 
 /// How often a token is checked again because the keys have changed.
 const CHECKS_MAX: usize = 4;
@@ -132,6 +129,8 @@ struct OpenSession {
 impl PolicyType for LoginPolicy {
     const NAME: &'static str = "login";
     const STAGE: Stage = Stage::Authenticate;
+    const PATHS: &'static [&'static str] = &["/.auth/"];
+    const PRIVATE_COOKIES: Option<&'static str> = Some(cookies::PREFIX);
     type Spec = WithShared<Spec>;
 
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
@@ -158,6 +157,15 @@ impl PolicyType for LoginPolicy {
             policies.with::<LoginCounts>().iter().flat_map(|(name, counts)| counts.metrics(name)).collect()
         })?;
         Providers::start(node)
+    }
+
+    fn routes(name: &Name, _: &Self::Spec, _: &Config) -> Vec<PolicyRoute> {
+        let path = |end: &str| format!("/.auth/{name}/{end}");
+        vec![
+            PolicyRoute::answered_by(name, None, &[path("callback")]).limited(),
+            // Logouts are never limited, because a refusal would keep a session alive.
+            PolicyRoute::answered_by(name, None, &[path("logout"), path("backchannel-logout")]),
+        ]
     }
 }
 

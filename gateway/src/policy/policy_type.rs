@@ -10,7 +10,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::{BuildContext, Policy, StartContext};
+use super::{BuildContext, Policy, PolicyRoute, StartContext};
 use crate::{base::violations::Violations, message::error::Error, observe::access::LogField};
 
 /// A compiled policy, or the errors in its config.
@@ -35,6 +35,14 @@ pub(crate) trait PolicyType: 'static {
     const OFFERS_OPERATIONS: bool = false;
     /// The fields that such policies add to log lines. Their names consist of `a` to `z` and `_`.
     const LOG_FIELDS: &'static [LogField] = &[];
+    /// If routes can't name such policies: what to do instead, as the end of an error message.
+    const NEEDS_NO_ROUTE: Option<&'static str> = None;
+    /// The beginnings of the paths of all [`routes`](Self::routes). Each must begin with `/.`.
+    /// Requests for such paths may contain credentials, so taps never show their bodies.
+    const PATHS: &'static [&'static str] = &[];
+    /// The beginning of the names of cookies that only the gateway may see. While the config has
+    /// such a policy, the cookies are removed from the requests of all routes.
+    const PRIVATE_COOKIES: Option<&'static str> = None;
     /// What `route explain` does with such policies. By default, it runs the stages up to
     /// [`Stage::Authorize`].
     const EXPLAIN: Explain =
@@ -59,6 +67,11 @@ pub(crate) trait PolicyType: 'static {
     /// Returns which credentials a policy accepts and issues, and which keys it needs.
     fn credentials(_name: &Name, _spec: &Self::Spec) -> CredentialUse {
         CredentialUse::default()
+    }
+
+    /// Returns the routes that a policy adds. Only called for types with [`PATHS`](Self::PATHS).
+    fn routes(_name: &Name, _spec: &Self::Spec, _config: &Config) -> Vec<PolicyRoute> {
+        Vec::new()
     }
 
     /// Returns the JSON schema of the config, from which the reference and the checks of editors are made.

@@ -60,9 +60,6 @@ pub(crate) trait RemainingChain {
     /// need no credential.
     fn has_login(&self) -> bool;
 
-    /// True if requests can have sessions of `login` policies, whose cookies no target gets.
-    fn has_sessions(&self) -> bool;
-
     /// Runs the chain once more with another request, and reads the response to its end. The client may
     /// leave in the meantime.
     fn run(&self, request: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>>;
@@ -77,10 +74,6 @@ impl RemainingChain for EmptyChain {
     }
 
     fn has_login(&self) -> bool {
-        false
-    }
-
-    fn has_sessions(&self) -> bool {
         false
     }
 

@@ -1,8 +1,7 @@
 //! Policy `token-issuer`: gives machines short-lived access tokens for their API keys (OAuth 2.0,
 //! client credentials: RFC 6749, section 4.4; RFC 9068). No identity provider is needed.
 //!
-//! Routes don't name this policy. The gateway adds the routes below `/.auth/` itself
-//! ([`own_routes`](crate::plan::own_routes)).
+//! Routes don't name this policy. It adds its own routes below `/.auth/`.
 
 mod credentials;
 pub(crate) mod keys;
@@ -12,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
-use model::{Code, Config, Consumer, Name, policy::CredentialUse};
+use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
 use serde::Serialize;
 use serde_json::json;
 
@@ -21,7 +20,7 @@ use self::{
     keys::SigningKey,
     spec::{AllTerms, Terms},
 };
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
+use super::{BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage};
 use crate::{
     base::helper,
     client::upload::Content,
@@ -45,6 +44,8 @@ pub(crate) struct TokenIssuer {
 impl PolicyType for TokenIssuer {
     const NAME: &'static str = "token-issuer";
     const STAGE: Stage = Stage::Authenticate;
+    const NEEDS_NO_ROUTE: Option<&'static str> = Some("name a jwt policy that accepts its tokens");
+    const PATHS: &'static [&'static str] = &["/.auth/", "/.well-known/oauth-"];
     const OVERRIDABLE: &'static [&'static str] = &["scopes", "lifetime"];
     type Spec = Spec;
 
@@ -67,6 +68,32 @@ impl PolicyType for TokenIssuer {
             issues_tokens: true,
             rotating_keys: Some(spec.key_algorithm()),
         }
+    }
+
+    /// The routes for tokens, for the public keys, and for the discovery documents (RFC 8414,
+    /// section 3; OpenID Connect Discovery, section 4).
+    fn routes(name: &Name, spec: &Spec, config: &Config) -> Vec<PolicyRoute> {
+        let (host, path, issuer) = (spec.host.as_str(), format!("/.auth/{name}"), issuer(&spec.host, name));
+        let discovery = json!({
+            "issuer": issuer,
+            "token_endpoint": format!("{issuer}/token"),
+            "jwks_uri": format!("{issuer}/keys"),
+            "grant_types_supported": ["client_credentials"],
+            "response_types_supported": [],
+            "token_endpoint_auth_methods_supported": ["client_secret_basic", "client_secret_post"],
+        });
+        let discovery_paths = [
+            format!("{path}/.well-known/openid-configuration"),
+            format!("{path}/.well-known/oauth-authorization-server"),
+            format!("/.well-known/oauth-authorization-server{path}"),
+        ];
+        vec![
+            PolicyRoute::answered_by(name, Some(host), &[format!("{path}/token")]).limited(),
+            PolicyRoute::document(host, &[format!("{path}/keys")], &keys::published(config, name)),
+            PolicyRoute::document(host, &discovery_paths, &discovery),
+            // Mistyped requests for tokens contain credentials, which no target must get.
+            PolicyRoute::not_found(Some(host), [PathMatch::Prefix(path)]),
+        ]
     }
 }
 

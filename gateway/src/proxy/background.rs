@@ -53,10 +53,6 @@ impl RemainingChain for RouteChain<'_> {
         !self.connection.logins.is_empty()
     }
 
-    fn has_sessions(&self) -> bool {
-        self.plan.has_logins
-    }
-
     fn run(&self, request: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>> {
         let Matched { route, index } = self.matched;
         let detached = Detached {

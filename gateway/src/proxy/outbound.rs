@@ -11,7 +11,7 @@ use crate::{
     client::upload::RequestBody,
     message::reason::Reason,
     policy::{
-        login,
+        directory::Directory,
         outbound::{Outbound, Outcome},
     },
 };
@@ -19,7 +19,7 @@ use crate::{
 impl Outbound for Rc<Services> {
     fn send(&self, upstream: &Name, mut request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>> {
         // Policies can send the headers of a client.
-        login::cookies::hide(request.headers_mut());
+        self.plan().remove_private_cookies(request.headers_mut());
         let (services, upstream) = (self.clone(), upstream.clone());
         Box::pin(async move {
             let found = services.plan().upstream(&upstream).cloned().ok_or(Reason::NoTarget)?;

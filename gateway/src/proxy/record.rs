@@ -13,7 +13,7 @@ use crate::{
         access::{Entry, ExchangeRecord, Line},
         trace::Trace,
     },
-    plan::{Plan, own_routes},
+    plan::Plan,
 };
 
 impl Services {
@@ -50,7 +50,7 @@ impl Services {
         let mut entry = self.entry(plan, connection, head, id);
         if self.taps.is_active() {
             // The gateway's own routes get passwords and issue tokens.
-            let is_own = path::normalise(head.uri.path()).is_ok_and(|path| own_routes::is_own(&path));
+            let is_own = path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
             entry.capture = self.taps.capture(&head.headers, !is_own);
             if let Some((copy, upload)) =
                 entry.capture.as_ref().and_then(|capture| capture.request_body()).zip(upload)

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     message::{headers, reading},
-    policy::{exchange::Exchange, login, remaining_chain::Effect},
+    policy::{exchange::Exchange, remaining_chain::Effect},
 };
 
 /// A request that the cache handles.
@@ -61,10 +61,8 @@ impl Cache {
         {
             return Err(Unstorable::Request);
         }
-        if exchange.remaining.has_sessions() {
-            // The policy `login` has read them, and the target does not get them.
-            login::cookies::hide(exchange.headers);
-        }
+        // The target does not get them, so they don't make the response personal.
+        exchange.directory.remove_private_cookies(exchange.headers);
         if let Some(query) = &exchange.query {
             let counted = self.settings.query.apply(query);
             if *counted != **query {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use model::{Config, Kind, Name, policy::Reference};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{
     Keys, Rules,
@@ -17,6 +17,7 @@ use crate::{
     base::violations::Violations,
     message::oauth::parse_url,
     policy::{
+        PolicyRoute,
         identity::OwnFields,
         place::{Place, PlacesSpec},
         provider::{KeySource, Providers, TlsSpec},
@@ -113,6 +114,25 @@ impl Spec {
             references.push(Reference::new("keys.secret", Kind::Secret, secret));
         }
         references
+    }
+
+    /// Returns the route for the metadata of the API (RFC 9728, section 3.2), if it has any.
+    pub(super) fn metadata_route(&self, config: &Config) -> Option<PolicyRoute> {
+        let resource = self.resource.as_deref()?;
+        let MetadataPlace { host, path } = MetadataPlace::of(resource).ok()?;
+        let issuer = match &self.issuer {
+            IssuerSpec::Other(issuer) => issuer.clone(),
+            IssuerSpec::Own(own) => token_issuer::find_issuer(config, &own.policy)?,
+        };
+        let mut metadata = json!({
+            "resource": resource,
+            "authorization_servers": [issuer],
+            "bearer_methods_supported": ["header"],
+        });
+        if !self.resource_scopes.is_empty() {
+            metadata["scopes_supported"] = json!(self.resource_scopes);
+        }
+        Some(PolicyRoute::document(&host, &[path], &metadata))
     }
 
     /// Compiles the config. Errors are reported below this path.

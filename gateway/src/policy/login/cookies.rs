@@ -1,14 +1,13 @@
 //! The cookies of logins. The prefix `__Host-` makes browsers keep them for one host, and accept them
 //! only from there.
 
-use http::{HeaderMap, HeaderValue, header};
-use memchr::memmem;
+use http::{HeaderMap, HeaderValue};
 use model::Name;
 
 use crate::policy::place::{Place, cookies};
 
 /// The names of all cookies of logins begin with this.
-const PREFIX: &str = "__Host-auth-";
+pub(super) const PREFIX: &str = "__Host-auth-";
 /// The most cookies for one session.
 const PARTS_MAX: usize = 3;
 /// The longest name and value of a cookie together, in bytes. Browsers accept 4,096 with the attributes.
@@ -83,19 +82,6 @@ impl Cookies {
     pub(super) fn remove(&self, headers: &HeaderMap) -> Vec<HeaderValue> {
         removals(self.session.iter().chain([&self.browser]), headers).collect()
     }
-}
-
-/// Removes the cookies of all logins from a request, so that no target gets them.
-pub(crate) fn hide(headers: &mut HeaderMap) {
-    let has_any = |line: &HeaderValue| memmem::find(line.as_bytes(), PREFIX.as_bytes()).is_some();
-    if !headers.get_all(header::COOKIE).iter().any(has_any) {
-        return;
-    }
-    let is_other = |pair: &&[u8]| !pair.is_empty() && !pair.starts_with(PREFIX.as_bytes());
-    let left: Vec<&[u8]> = cookies(headers).filter(is_other).collect();
-    let left = HeaderValue::from_bytes(&left.join(&b"; "[..])).ok().filter(|left| !left.is_empty());
-    headers.remove(header::COOKIE);
-    headers.extend(left.map(|left| (header::COOKIE, left)));
 }
 
 fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {

@@ -73,7 +73,7 @@ impl Logins {
     #[must_use]
     pub fn hide(cookies: &[u8]) -> Vec<u8> {
         let mut headers = headers(cookies).unwrap_or_default();
-        cookies::hide(&mut headers);
+        place::remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         headers.get(header::COOKIE).map(|left| left.as_bytes().to_vec()).unwrap_or_default()
     }
 }

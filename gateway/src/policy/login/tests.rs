@@ -8,7 +8,7 @@ use super::{
     session::{Grant, Rules, Session},
     *,
 };
-use crate::policy::test::policy;
+use crate::policy::{place::remove_cookies_with_prefix, test::policy};
 
 fn sealer(used_from_s: &[u64], issuer: &str) -> Sealer {
     let key = |from: &u64| RotatingKey {
@@ -68,9 +68,9 @@ fn a_session_has_up_to_three_cookies_and_targets_get_none_of_them() {
         assert!(set.iter().all(|cookie| cookie.len() < 4_096 && cookie.is_sensitive()));
         let mut headers = sent(&set, "theme=dark; caf\u{e9}=1");
         assert_eq!(cookies.session(&headers), Some(sealed));
-        cookies::hide(&mut headers);
+        remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         assert_eq!(headers[header::COOKIE].as_bytes(), "theme=dark; caf\u{e9}=1".as_bytes());
-        cookies::hide(&mut headers);
+        remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         assert_eq!(headers[header::COOKIE].as_bytes(), "theme=dark; caf\u{e9}=1".as_bytes());
     }
     assert_eq!(cookies.store_session(&"a".repeat(12_100), 60, &none), None);

@@ -50,11 +50,6 @@ impl RemainingChain for StepChain<'_> {
         false
     }
 
-    /// The cookies of sessions were removed before the composition began.
-    fn has_sessions(&self) -> bool {
-        false
-    }
-
     fn run(&self, request: BackgroundRequest) -> Pin<Box<dyn Future<Output = ()>>> {
         let detached = Detached {
             services: self.upstreams.services.clone(),

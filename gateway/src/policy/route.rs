@@ -1,0 +1,57 @@
+//! Routes that a policy adds to those of the config.
+
+use model::{
+    Name, Route,
+    route::{Match, PathMatch, Respond},
+};
+use serde_json::Value;
+
+/// A route of a policy. It is found before the routes of the config.
+#[derive(Debug)]
+pub(crate) struct PolicyRoute {
+    /// The route. Its paths must begin with one of the [`PATHS`](super::PolicyType::PATHS) of the type.
+    pub(crate) route: Route,
+    /// True if a request also counts for the early limits of the route of the config that would
+    /// take it otherwise. Users can't add policies to this route, so nothing else protects it.
+    pub(crate) is_limited: bool,
+}
+
+impl PolicyRoute {
+    /// Creates a route that responds with 404. Without a host, it takes requests for all hosts.
+    pub(crate) fn not_found(host: Option<&str>, paths: impl IntoIterator<Item = PathMatch>) -> Self {
+        let route = Route {
+            hosts: host.into_iter().map(str::to_owned).collect(),
+            matches: paths.into_iter().map(|path| Match { path: Some(path), ..Match::ANY }).collect(),
+            respond: Some(Box::new(Respond { status: 404, ..Respond::default() })),
+            ..Route::default()
+        };
+        Self { route, is_limited: false }
+    }
+
+    /// Creates a route on which only this policy runs, so that it can answer the requests.
+    pub(crate) fn answered_by(policy: &Name, host: Option<&str>, paths: &[String]) -> Self {
+        let mut own = Self::not_found(host, paths.iter().cloned().map(PathMatch::Exact));
+        own.route.policies.push(policy.clone());
+        own
+    }
+
+    /// Creates a route that responds with a public JSON document.
+    pub(crate) fn document(host: &str, paths: &[String], document: &Value) -> Self {
+        let mut own = Self::not_found(Some(host), paths.iter().cloned().map(PathMatch::Exact));
+        own.route.matches.iter_mut().for_each(|one| one.methods = vec!["GET".into(), "HEAD".into()]);
+        let headers = [
+            ("content-type", "application/json"),
+            ("cache-control", "public, max-age=300"),
+            ("access-control-allow-origin", "*"),
+        ];
+        let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        own.route.respond = Some(Box::new(Respond { status: 200, headers, body: document.to_string() }));
+        own
+    }
+
+    /// Sets [`is_limited`](Self::is_limited).
+    #[must_use]
+    pub(crate) fn limited(self) -> Self {
+        Self { is_limited: true, ..self }
+    }
+}
