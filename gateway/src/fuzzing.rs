@@ -25,7 +25,7 @@ use crate::{
 
 pub use rustls::server::ProducesTickets;
 
-pub use crate::policy::login::fuzzing::Logins;
+pub use crate::policy::oidc::fuzzing::Logins;
 
 /// True if the token has a valid signature of a key in this set, and its claims can be read.
 #[must_use]

@@ -61,7 +61,7 @@ mod identity;
 mod introspect;
 pub(crate) mod ip;
 pub(crate) mod jwt;
-pub(crate) mod login;
+pub(crate) mod oidc;
 mod partition;
 pub(crate) mod place;
 pub(crate) mod provider;

@@ -2,7 +2,7 @@
 
 use super::{
     Catalog, any_of, api_key, authorize, basic, body_digest, body_limit, cache, client_certificate, compress,
-    concurrency, cors, error_pages, fault, forward_auth, grpc_web, introspect, ip, jwt, login, rate_limit,
+    concurrency, cors, error_pages, fault, forward_auth, grpc_web, introspect, ip, jwt, oidc, rate_limit,
     request_id, soap, token_issuer, transcode, transform, validate, waf,
 };
 
@@ -21,7 +21,7 @@ pub fn standard_policies() -> Catalog {
         .with::<basic::Basic>()
         .with::<jwt::JwtPolicy>()
         .with::<introspect::IntrospectPolicy>()
-        .with::<login::LoginPolicy>()
+        .with::<oidc::LoginPolicy>()
         .with::<any_of::AnyOf>()
         .with::<forward_auth::ForwardAuthPolicy>()
         .with::<authorize::Authorize>()
