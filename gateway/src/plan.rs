@@ -36,9 +36,9 @@ use crate::{
     policy::{
         BuildContext, Catalog, GroupedPolicy, Purpose, StateMap,
         caller::AccessToken,
+        credential_source,
         directory::Directory,
         known_keys::{Digest, KnownKey, KnownKeys},
-        place,
         revocations::Revocations,
         stats::PolicyStats,
     },
@@ -277,7 +277,9 @@ impl Directory for Plan {
 
     #[inline]
     fn remove_private_cookies(&self, headers: &mut HeaderMap) {
-        self.private_cookies.iter().for_each(|prefix| place::remove_cookies_with_prefix(headers, prefix));
+        self.private_cookies
+            .iter()
+            .for_each(|prefix| credential_source::remove_cookies_with_prefix(headers, prefix));
     }
 
     fn rate_secret(&self) -> (u64, u64) {

@@ -14,8 +14,8 @@ use serde::Deserialize;
 use super::{
     BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
+    credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
-    place::{self, Place},
     sentence::list,
     stats::PolicyStats,
 };
@@ -69,9 +69,9 @@ pub(crate) struct AnyOf {
 #[derive(Debug)]
 struct Member {
     policy: Arc<dyn Policy>,
-    places: Vec<Place>,
-    /// The places of the other members. If this one decides, nobody checks the credentials there.
-    other_places: Vec<Place>,
+    sources: Vec<CredentialSource>,
+    /// The sources of the other members. If this one decides, nobody checks the credentials there.
+    other_sources: Vec<CredentialSource>,
     /// The headers that only other members may set.
     other_headers: Arc<[HeaderName]>,
 }
@@ -112,13 +112,13 @@ impl PolicyType for AnyOf {
                 .collect()
         };
         let members = policies.iter().enumerate().map(|(at, policy)| {
-            let places = |policy: &Arc<dyn Policy>| -> Vec<Place> {
-                authenticators(policy).flat_map(|one| one.places()).cloned().collect()
+            let sources = |policy: &Arc<dyn Policy>| -> Vec<CredentialSource> {
+                authenticators(policy).flat_map(|one| one.sources()).cloned().collect()
             };
-            let own = places(policy);
-            let other_places =
-                policies.iter().flat_map(places).filter(|place| !own.contains(place)).collect();
-            Member { policy: policy.clone(), places: own, other_places, other_headers: headers(Some(at)) }
+            let own = sources(policy);
+            let other_sources =
+                policies.iter().flat_map(sources).filter(|source| !own.contains(source)).collect();
+            Member { policy: policy.clone(), sources: own, other_sources, other_headers: headers(Some(at)) }
         });
         Ok(Arc::new(AnyOf {
             name: name.clone(),
@@ -179,7 +179,7 @@ impl Policy for AnyOf {
         };
         // Targets must get no header and no credential that this member does not check.
         exchange.remove_headers(&member.other_headers);
-        place::remove(&member.other_places, exchange);
+        credential_source::remove(&member.other_sources, exchange);
         member.policy.request(exchange)
     }
 
@@ -194,8 +194,8 @@ impl Policy for AnyOf {
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let decider = self.decider(exchange).or_else(|| self.login(exchange));
         let Some(member) = decider.and_then(|at| self.members.get(at)) else {
-            let places = list(self.members.iter().flat_map(|member| &member.places), "or");
-            return Some(format!("the request has no credential in {places}"));
+            let sources = list(self.members.iter().flat_map(|member| &member.sources), "or");
+            return Some(format!("the request has no credential in {sources}"));
         };
         let name = member.policy.name();
         Some(match member.policy.explain(exchange, refused) {
@@ -213,8 +213,8 @@ impl AnyOf {
             if first.is_some_and(|first| first <= at) {
                 break;
             }
-            for place in member.places.iter().filter(|place| place.has_credential(exchange)) {
-                let owner = self.owner(place, at, exchange);
+            for source in member.sources.iter().filter(|source| source.has_credential(exchange)) {
+                let owner = self.owner(source, at, exchange);
                 first = Some(first.map_or(owner, |first| first.min(owner)));
             }
         }
@@ -227,10 +227,10 @@ impl AnyOf {
         self.members.iter().position(asks).filter(|_| self.otherwise == Otherwise::Refuse)
     }
 
-    /// Returns the member to which the credential in a place belongs. `first` is the first member that
+    /// Returns the member to which the credential in a source belongs. `first` is the first member that
     /// looks there. It also gets credentials that fit no member, so that they are refused.
-    fn owner(&self, place: &Place, first: usize, exchange: &Exchange<'_>) -> usize {
-        let rivals = (first..self.members.len()).filter(|at| self.members[*at].places.contains(place));
+    fn owner(&self, source: &CredentialSource, first: usize, exchange: &Exchange<'_>) -> usize {
+        let rivals = (first..self.members.len()).filter(|at| self.members[*at].sources.contains(source));
         if rivals.clone().nth(1).is_none() {
             return first;
         }

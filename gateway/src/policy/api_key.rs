@@ -11,8 +11,8 @@ use serde::Deserialize;
 use super::{
     BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
+    credential_source::{self, CredentialSource, SourceSpec},
     identity::{self, Identity, OwnFields, WithShared},
-    place::{self, Place, PlaceSpec},
     sentence::span,
     stats::PolicyStats,
 };
@@ -35,8 +35,8 @@ const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Where the client sends the key.
-    #[serde(rename = "in", default = "place_default")]
-    place: PlaceSpec,
+    #[serde(rename = "in", default = "source_default")]
+    source: SourceSpec,
     /// Accept only these callers. By default, all callers with a valid key.
     allow: Option<Allow>,
 }
@@ -54,13 +54,13 @@ struct Allow {
     consumers: BTreeSet<Name>,
 }
 
-fn place_default() -> PlaceSpec {
-    PlaceSpec::Header("x-api-key".to_owned())
+fn source_default() -> SourceSpec {
+    SourceSpec::Header("x-api-key".to_owned())
 }
 
 #[derive(Debug)]
 pub(crate) struct ApiKey {
-    places: [Place; 1],
+    sources: [CredentialSource; 1],
     /// The header in which clients send the key.
     reads: Option<HeaderName>,
     allow: Option<Allow>,
@@ -78,7 +78,7 @@ impl PolicyType for ApiKey {
 
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
-        let place = spec.place.compile(&format!("policies.{name}.in"), &mut violations);
+        let source = spec.source.compile(&format!("policies.{name}.in"), &mut violations);
         if let Some(allow) = &spec.allow
             && allow.groups.is_empty()
             && allow.consumers.is_empty()
@@ -89,10 +89,13 @@ impl PolicyType for ApiKey {
             );
         }
         let identity = shared.compile(name, context, &mut violations);
-        match place {
-            Some(place) if violations.len() == 0 => {
-                Ok(Arc::new(ApiKey { reads: place.header(), places: [place], allow: spec.allow, identity }))
-            }
+        match source {
+            Some(source) if violations.len() == 0 => Ok(Arc::new(ApiKey {
+                reads: source.header(),
+                sources: [source],
+                allow: spec.allow,
+                identity,
+            })),
             _ => Err(violations.into_vec()),
         }
     }
@@ -108,10 +111,10 @@ impl Policy for ApiKey {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let found = self.identity.check_request(exchange, &self.places);
+        let found = self.identity.check_request(exchange, &self.sources);
         match found.and_then(|()| self.caller(exchange).map_err(refusal)) {
             Ok(caller) => {
-                self.identity.admit(exchange, caller, &self.places);
+                self.identity.admit(exchange, caller, &self.sources);
                 Ok(Verdict::Pass)
             }
             Err(refusal) => self.identity.refuse(exchange, refusal),
@@ -132,19 +135,19 @@ impl Policy for ApiKey {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let reason = refused?;
-        place::explain(&self.places, exchange, "API key")
-            .or_else(|| explain(exchange, &place::find(&self.places, exchange).ok()?, reason))
+        credential_source::explain(&self.sources, exchange, "API key")
+            .or_else(|| explain(exchange, &credential_source::find(&self.sources, exchange).ok()?, reason))
     }
 }
 
 impl Authenticator for ApiKey {
-    fn places(&self) -> &[Place] {
-        &self.places
+    fn sources(&self) -> &[CredentialSource] {
+        &self.sources
     }
 
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let is_key = |text: &str| text.starts_with(key::PREFIX) || exchange.directory.key(text).is_some();
-        if place::find(&self.places, exchange).is_ok_and(|text| is_key(&text)) {
+        if credential_source::find(&self.sources, exchange).is_ok_and(|text| is_key(&text)) {
             Fit::Good
         } else {
             Fit::Foreign
@@ -175,7 +178,8 @@ pub(super) fn is_denied(reason: Reason) -> bool {
 impl ApiKey {
     /// Returns the consumer who owns the request's key, if the policy permits the consumer.
     fn caller<'a>(&self, exchange: &Exchange<'a>) -> Result<Caller<'a>, Reason> {
-        let credential = place::find(&self.places, exchange).map_err(|problem| problem.with_key())?;
+        let credential =
+            credential_source::find(&self.sources, exchange).map_err(|problem| problem.with_key())?;
         let caller = owner(exchange, &credential)?;
         let is_allowed = self.allow.as_ref().is_none_or(|allow| {
             caller.consumer.as_ref().is_some_and(|name| allow.consumers.contains(name))

@@ -2,15 +2,15 @@
 
 use http::{HeaderName, HeaderValue};
 
-use super::{exchange::Exchange, place::Place};
+use super::{credential_source::CredentialSource, exchange::Exchange};
 
 /// A policy that checks a credential, and that `any-of` policies can name.
 pub(crate) trait Authenticator {
     /// Returns where clients send the credential.
-    fn places(&self) -> &[Place];
+    fn sources(&self) -> &[CredentialSource];
 
     /// Says whether the request's credential was issued for this policy. Only called if several
-    /// policies look for credentials in the same place.
+    /// policies look for credentials in the same source.
     fn fit(&self, exchange: &Exchange<'_>) -> Fit;
 
     /// Returns the challenge for clients that send no credential (RFC 9110, section 11.6.1).

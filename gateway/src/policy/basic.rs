@@ -13,9 +13,9 @@ use super::{
     BuildContext, BuildResult, Policy, PolicyType, Stage, api_key,
     authenticator::{Authenticator, Fit},
     caller::Caller,
+    credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
     identity::{self, Identity, OwnFields, WithShared},
-    place::{self, Place},
     sentence::quoted,
     stats::PolicyStats,
 };
@@ -24,7 +24,7 @@ use crate::{
     message::{reason::Reason, refusal::Refusal},
 };
 
-const PLACES: [Place; 1] = [Place::Basic];
+const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];
 /// A realm is required, but clients only show it.
 const CHALLENGE: HeaderValue = HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#);
 
@@ -63,10 +63,10 @@ impl Policy for Basic {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let found = self.0.check_request(exchange, &PLACES);
+        let found = self.0.check_request(exchange, &SOURCES);
         match found.and_then(|()| find_caller(exchange).map_err(refusal)) {
             Ok(caller) => {
-                self.0.admit(exchange, caller, &PLACES);
+                self.0.admit(exchange, caller, &SOURCES);
                 Ok(Verdict::Pass)
             }
             Err(refusal) => self.0.refuse(exchange, refusal),
@@ -88,13 +88,14 @@ impl Policy for Basic {
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
         let reason = refused?;
-        place::explain(&PLACES, exchange, "user name and API key").or_else(|| explain(exchange, reason))
+        credential_source::explain(&SOURCES, exchange, "user name and API key")
+            .or_else(|| explain(exchange, reason))
     }
 }
 
 impl Authenticator for Basic {
-    fn places(&self) -> &[Place] {
-        &PLACES
+    fn sources(&self) -> &[CredentialSource] {
+        &SOURCES
     }
 
     fn fit(&self, _: &Exchange<'_>) -> Fit {
@@ -108,7 +109,7 @@ impl Authenticator for Basic {
 
 /// Returns the consumer with the user name of the request, if the password is one of its keys.
 fn find_caller<'a>(exchange: &Exchange<'a>) -> Result<Caller<'a>, Reason> {
-    let encoded = place::find(&PLACES, exchange).map_err(|problem| problem.with_key())?;
+    let encoded = credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
     let (user, password) = decode(&encoded).ok_or(Reason::KeyMalformed)?;
     let caller = api_key::owner(exchange, &password)?;
     let named = exchange.directory.consumer(&user).map(|(name, _)| name);
@@ -124,7 +125,7 @@ fn decode(encoded: &str) -> Option<(String, String)> {
 
 /// Says why the user name and the key of a request were refused.
 fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
-    let Some((user, password)) = decode(&place::find(&PLACES, exchange).ok()?) else {
+    let Some((user, password)) = decode(&credential_source::find(&SOURCES, exchange).ok()?) else {
         return Some("the text behind `Basic` is not NAME:KEY in Base64".to_owned());
     };
     if reason != Reason::UserDiffers {

@@ -11,8 +11,8 @@ use serde::Deserialize;
 use super::{
     BuildContext, BuildResult, Explain, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
+    credential_source::CredentialSource,
     csrf,
-    place::Place,
 };
 use crate::{
     base::violations::Violations,
@@ -130,10 +130,10 @@ fn check(name: &Name, allow: &Allow, violations: &mut Violations) {
         violations
             .add(path.clone(), "would refuse every request: name subjects, names or fingerprints".to_owned());
     }
-    for (place, list) in lists {
+    for (field, list) in lists {
         if list.len() > TEXTS_MAX {
             violations.add(
-                format!("{path}.{place}"),
+                format!("{path}.{field}"),
                 format!("has {} entries; at most {TEXTS_MAX} are allowed", list.len()),
             );
         }
@@ -194,7 +194,7 @@ impl Policy for ClientCertificatePolicy {
         if self.allow.as_ref().is_some_and(|allow| !allow.matches(certificate)) {
             return Err(refuse(Code::Denied, Reason::CertificateNotAllowed));
         }
-        csrf::check(self.places(), exchange)?;
+        csrf::check(self.sources(), exchange)?;
         let Some(by) = self.consumer else { return Ok(Verdict::Pass) };
         let text = match by {
             ConsumerBy::CommonName => certificate.common_name.as_deref(),
@@ -219,8 +219,8 @@ impl Policy for ClientCertificatePolicy {
 }
 
 impl Authenticator for ClientCertificatePolicy {
-    fn places(&self) -> &[Place] {
-        &[Place::Certificate]
+    fn sources(&self) -> &[CredentialSource] {
+        &[CredentialSource::Certificate]
     }
 
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {

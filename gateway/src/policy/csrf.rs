@@ -4,7 +4,7 @@
 use http::{HeaderName, HeaderValue, Method, header};
 use model::{Code, route::Scheme};
 
-use super::{exchange::Exchange, place::Place};
+use super::{credential_source::CredentialSource, exchange::Exchange};
 use crate::message::{forwarded, reading, reason::Reason, refusal::Refusal};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -22,19 +22,21 @@ pub(crate) enum OriginAccess {
 }
 
 /// Checks that no page of another origin changes something with a credential that the browser has
-/// added in one of these places.
+/// added in one of these sources.
 ///
 /// # Errors
 /// The response to a forged request.
-pub(super) fn check(places: &[Place], exchange: &Exchange<'_>) -> Result<(), Refusal> {
-    let is_forged = |place: &Place| {
-        matches!(place, Place::Cookie(_) | Place::Basic | Place::Certificate)
-            && is_cross_origin(exchange)
+pub(super) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Result<(), Refusal> {
+    let is_forged = |source: &CredentialSource| {
+        matches!(
+            source,
+            CredentialSource::Cookie(_) | CredentialSource::Basic | CredentialSource::Certificate
+        ) && is_cross_origin(exchange)
             && can_change_state(exchange)
-            && place.has_credential(exchange)
-            && !is_permitted(place, exchange)
+            && source.has_credential(exchange)
+            && !is_permitted(source, exchange)
     };
-    if !places.iter().any(is_forged) {
+    if !sources.iter().any(is_forged) {
         return Ok(());
     }
     let text = "A page of another origin has sent this request, and the route does not allow that origin to use \
@@ -73,11 +75,11 @@ fn can_change_state(exchange: &Exchange<'_>) -> bool {
         || reading::methods(exchange.method.as_str(), exchange.query.as_deref(), exchange.headers).len() > 1
 }
 
-fn is_permitted(place: &Place, exchange: &Exchange<'_>) -> bool {
+fn is_permitted(source: &CredentialSource, exchange: &Exchange<'_>) -> bool {
     match exchange.hooks.origin_access() {
         OriginAccess::None => false,
         // The preflight has forbidden the browser to add credentials, so the page has set this header itself.
-        OriginAccess::WithoutCredentials => *place == Place::Basic && needs_preflight(exchange),
+        OriginAccess::WithoutCredentials => *source == CredentialSource::Basic && needs_preflight(exchange),
         OriginAccess::WithCredentials => true,
     }
 }

@@ -24,9 +24,9 @@ pub(super) use self::{
 };
 use super::{
     caller::Caller,
+    credential_source::{self, CredentialSource},
     csrf,
     exchange::{Exchange, Verdict},
-    place::{self, Place},
     stats::PolicyStats,
 };
 use crate::message::{reason::Reason, refusal::Refusal};
@@ -71,20 +71,24 @@ impl Identity {
         self.is_shadow
     }
 
-    /// Checks that a credential in these places may count for this request, before it is verified.
+    /// Checks that a credential in these sources may count for this request, before it is verified.
     ///
     /// # Errors
     /// If the policy requires that this node can't have missed that access was taken away, and it can.
     /// If a page of another origin has forged the request.
-    pub(super) fn check_request(&self, exchange: &Exchange<'_>, places: &[Place]) -> Result<(), Refusal> {
+    pub(super) fn check_request(
+        &self,
+        exchange: &Exchange<'_>,
+        sources: &[CredentialSource],
+    ) -> Result<(), Refusal> {
         if self.confirmed_within.is_none_or(|time| exchange.lease.holds_for(time)) {
-            return csrf::check(places, exchange);
+            return csrf::check(sources, exchange);
         }
         Err(unavailable(Reason::Isolated, "Credentials can't be checked at the moment. Try again later."))
     }
 
     /// Accepts a request if the config permits this caller: informs the target and later policies.
-    /// The credential is in one of these places.
+    /// The credential is in one of these sources.
     ///
     /// # Errors
     /// Why this caller may not send the request.
@@ -92,7 +96,7 @@ impl Identity {
         &self,
         exchange: &mut Exchange<'_>,
         found: &ClaimedIdentity,
-        places: &[Place],
+        sources: &[CredentialSource],
     ) -> Result<(), Reason> {
         if found.omits_groups {
             return Err(Reason::GroupsOmitted);
@@ -115,21 +119,26 @@ impl Identity {
         }
         caller.add_groups(found.groups.iter().filter_map(|text| directory.group(text)));
         caller.token.get_or_insert_with(|| found.token.clone());
-        self.admit(exchange, caller, places);
+        self.admit(exchange, caller, sources);
         for (name, value) in &found.headers {
             exchange.headers.insert(name.clone(), value.clone());
         }
         Ok(())
     }
 
-    /// Accepts a request of this caller. The credential is in one of these places.
-    pub(super) fn admit<'a>(&self, exchange: &mut Exchange<'a>, mut caller: Caller<'a>, places: &[Place]) {
+    /// Accepts a request of this caller. The credential is in one of these sources.
+    pub(super) fn admit<'a>(
+        &self,
+        exchange: &mut Exchange<'a>,
+        mut caller: Caller<'a>,
+        sources: &[CredentialSource],
+    ) {
         caller.has_checked_authorization |=
-            places.iter().any(|place| place.header().is_some_and(|name| name == header::AUTHORIZATION));
+            sources.iter().any(|source| source.header().is_some_and(|name| name == header::AUTHORIZATION));
         exchange.remove_headers(&self.header_names);
-        place::remove_lookalikes(places, exchange);
+        credential_source::remove_lookalikes(sources, exchange);
         if self.hides_credential {
-            place::remove(places, exchange);
+            credential_source::remove(sources, exchange);
         }
         exchange.set_caller(caller, &self.name);
         self.stats.admit();

@@ -22,9 +22,9 @@ use self::spec::{Client, Spec};
 use super::{
     BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
+    credential_source::{self, CredentialSource},
     identity::{Identity, WithShared},
     jwt::{self, token::Token},
-    place::{self, Place},
     provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers},
     sentence::{list, quoted, span},
     stats::PolicyStats,
@@ -44,7 +44,7 @@ struct Introspect {
     /// The expected `iss`, if the provider sends one.
     issuer: Box<str>,
     audience: Box<[Box<str>]>,
-    places: Box<[Place]>,
+    sources: Box<[CredentialSource]>,
     reads: Vec<HeaderName>,
     provider: Arc<Provider>,
     client: Client,
@@ -92,7 +92,7 @@ impl Policy for IntrospectPolicy {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        match self.0.identity.check_request(exchange, &self.0.places) {
+        match self.0.identity.check_request(exchange, &self.0.sources) {
             Ok(()) if self.0.lacks_url(exchange) => {
                 let policy = self.0.clone();
                 let fetching =
@@ -125,12 +125,12 @@ impl Policy for IntrospectPolicy {
 }
 
 impl Authenticator for Introspect {
-    fn places(&self) -> &[Place] {
-        &self.places
+    fn sources(&self) -> &[CredentialSource] {
+        &self.sources
     }
 
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let Ok(token) = place::find(&self.places, exchange) else { return Fit::Foreign };
+        let Ok(token) = credential_source::find(&self.sources, exchange) else { return Fit::Foreign };
         match jwt::token::issuer(&token) {
             // A provider can also confirm its tokens that others can read.
             Some(issuer) if issuer == *self.issuer => Fit::Related,
@@ -154,11 +154,11 @@ impl Introspect {
     fn lacks_url(&self, exchange: &Exchange<'_>) -> bool {
         self.client.url.is_none()
             && self.provider.endpoints().is_none()
-            && place::find(&self.places, exchange).is_ok()
+            && credential_source::find(&self.sources, exchange).is_ok()
     }
 
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let token = match place::find(&self.places, exchange) {
+        let token = match credential_source::find(&self.sources, exchange) {
             Ok(token) if token.len() <= TOKEN_BYTES_MAX => token.into_owned(),
             Ok(_) => return self.refuse(exchange, Reason::TokenMalformed),
             Err(problem) => return self.refuse(exchange, problem.with_token()),
@@ -276,7 +276,7 @@ impl Introspect {
             Answer::Accepted { expires_s, .. } if jwt::token::is_expired(*expires_s, exchange.now_s()) => {
                 Err(Reason::TokenExpired)
             }
-            Answer::Accepted { identity, .. } => self.identity.accept(exchange, identity, &self.places),
+            Answer::Accepted { identity, .. } => self.identity.accept(exchange, identity, &self.sources),
         };
         match outcome {
             Ok(()) => Ok(Verdict::Pass),
@@ -303,10 +303,10 @@ impl Introspect {
 
     /// Says why the token of a request was refused.
     fn explain(&self, exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
-        if let Some(problem) = place::explain(&self.places, exchange, "access token") {
+        if let Some(problem) = credential_source::explain(&self.sources, exchange, "access token") {
             return Some(problem);
         }
-        let token = place::find(&self.places, exchange).ok()?;
+        let token = credential_source::find(&self.sources, exchange).ok()?;
         Some(match reason {
             Reason::TokenInactive => "the identity provider says that the token is not active".to_owned(),
             Reason::TokenUnsupported => "it is a refresh token, and no access token".to_owned(),

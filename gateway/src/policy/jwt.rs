@@ -32,8 +32,8 @@ use self::{
 use super::{
     BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
+    credential_source::{self, CredentialSource},
     identity::{self, Identity, WithShared},
-    place::{self, Place},
     provider::{Provider, Providers, Refresh},
     stats::PolicyStats,
 };
@@ -64,8 +64,8 @@ pub(crate) struct JwtPolicy(Arc<Jwt>);
 struct Rules {
     expected: Expected,
     keys: Keys,
-    places: Box<[Place]>,
-    /// The headers among the places.
+    sources: Box<[CredentialSource]>,
+    /// The headers among the sources.
     reads: Vec<HeaderName>,
     /// True if a policy of this cluster issues the tokens.
     is_own_issuer: bool,
@@ -123,7 +123,7 @@ impl Policy for JwtPolicy {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        match self.0.identity.check_request(exchange, &self.0.rules.places) {
+        match self.0.identity.check_request(exchange, &self.0.rules.sources) {
             Ok(()) => self.0.decide(exchange, 1),
             Err(refusal) => self.0.identity.refuse(exchange, refusal),
         }
@@ -150,12 +150,12 @@ impl Policy for JwtPolicy {
 }
 
 impl Authenticator for Jwt {
-    fn places(&self) -> &[Place] {
-        &self.rules.places
+    fn sources(&self) -> &[CredentialSource] {
+        &self.rules.sources
     }
 
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
-        let Ok(text) = place::find(&self.rules.places, exchange) else { return Fit::Foreign };
+        let Ok(text) = credential_source::find(&self.rules.sources, exchange) else { return Fit::Foreign };
         match Token::read(&text).and_then(|mut token| token.claims()) {
             Ok(claims) if !claims.is_from(&self.rules.expected) => Fit::Foreign,
             Ok(claims) if claims.is_for(&self.rules.expected) => Fit::Good,
@@ -180,7 +180,7 @@ impl Authenticator for Jwt {
 impl Jwt {
     /// Decides about a request. `checks` counts how often its token was checked, with this time.
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>, checks: usize) -> Result<Verdict, Refusal> {
-        let found = place::find(&self.rules.places, exchange)
+        let found = credential_source::find(&self.rules.sources, exchange)
             .map_err(|problem| Problem::Refused(problem.with_token()));
         let checked = found.and_then(|text| self.check(&text, exchange.now_s()));
         let problem = match checked {
@@ -226,7 +226,7 @@ impl Jwt {
 
     /// True if the token of the request claims to be issued after the keys were fetched.
     fn is_newer(&self, exchange: &Exchange<'_>, provider: &Provider) -> bool {
-        let text = place::find(&self.rules.places, exchange).ok();
+        let text = credential_source::find(&self.rules.sources, exchange).ok();
         let claims = text.and_then(|text| Token::read(&text).and_then(|mut token| token.claims()).ok());
         let issued_s = claims.and_then(|claims| claims.time("iat").ok().flatten());
         issued_s.is_some_and(|issued_s| issued_s.saturating_add(LEEWAY_S) > provider.fetched_s())
@@ -246,13 +246,13 @@ impl Jwt {
     /// Accepts a request with a valid token, if the caller may use it here.
     fn accept(&self, exchange: &mut Exchange<'_>, checked: &CheckedToken) -> Result<(), Reason> {
         let Some(name) = &checked.key else {
-            return self.identity.accept(exchange, &checked.identity, &self.rules.places);
+            return self.identity.accept(exchange, &checked.identity, &self.rules.sources);
         };
         // A token of the cluster ends with the API key that it was issued for.
         if !has_valid_key(exchange, name) {
             return Err(Reason::TokenRevoked);
         }
-        self.identity.accept(exchange, &checked.identity, &self.rules.places)?;
+        self.identity.accept(exchange, &checked.identity, &self.rules.sources)?;
         if let Some(caller) = &mut exchange.caller {
             caller.key.get_or_insert_with(|| name.clone());
         }

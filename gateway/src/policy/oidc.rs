@@ -51,12 +51,12 @@ use super::{
     BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
+    credential_source::CredentialSource,
     identity::{self, Identity, WithShared},
     jwt::{
         check::Problem,
         token::{Claims, Expected, Token},
     },
-    place::Place,
     provider::{Endpoints, Provider, Providers, Refresh, client::Credentials},
     stats::PolicyStats,
 };
@@ -90,7 +90,7 @@ struct Login {
     parameters: String,
     rules: Rules,
     cookies: Cookies,
-    places: [Place; 1],
+    sources: [CredentialSource; 1],
     sealer: Sealer,
     /// The id of the newest key for sessions. It is deleted last, unless all keys are replaced at once.
     newest_key: Option<CompactString>,
@@ -184,7 +184,7 @@ impl Policy for LoginPolicy {
             Some("/backchannel-logout") => return login.log_out_by_provider(exchange),
             _ => {}
         }
-        if let Err(refusal) = login.identity.check_request(exchange, &login.places) {
+        if let Err(refusal) = login.identity.check_request(exchange, &login.sources) {
             return login.identity.refuse(exchange, refusal);
         }
         match login.session(exchange) {
@@ -229,8 +229,8 @@ impl SessionProblem {
 }
 
 impl Authenticator for Login {
-    fn places(&self) -> &[Place] {
-        &self.places
+    fn sources(&self) -> &[CredentialSource] {
+        &self.sources
     }
 
     fn fit(&self, _: &Exchange<'_>) -> Fit {

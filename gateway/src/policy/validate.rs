@@ -18,7 +18,8 @@ use self::{
     response::CheckResponse,
 };
 use super::{
-    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, place, stats::PolicyStats,
+    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, credential_source,
+    stats::PolicyStats,
 };
 use crate::{
     base::{packed, violations::Violations},
@@ -169,9 +170,9 @@ impl Policy for Validate {
 /// A refusal would lock out browsers, which also send the cookies of other applications.
 fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
     let headers: Vec<HeaderName> = operation.header_names().filter_map(|name| name.parse().ok()).collect();
-    place::remove_header_lookalikes(exchange, &headers);
+    credential_source::remove_header_lookalikes(exchange, &headers);
     let cookies: Vec<&str> = operation.cookie_names().collect();
-    place::remove_cookie_lookalikes(exchange.headers, &cookies);
+    credential_source::remove_cookie_lookalikes(exchange.headers, &cookies);
 }
 
 impl Validate {

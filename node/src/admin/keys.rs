@@ -4,8 +4,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use http::StatusCode;
-use model::{PolicyCatalog, 
-    Config, Kind, Name, NodeId, Op,
+use model::{
+    Config, Kind, Name, NodeId, Op, PolicyCatalog,
     api::{IssueKey, NewKey, Object, RotateKey, WriteResult},
     config::Secrets,
     document, key,

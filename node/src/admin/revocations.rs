@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use model::{PolicyCatalog, 
-    Code, Config, Kind, Name, Op, Revocation, RotatingKey,
+use model::{
+    Code, Config, Kind, Name, Op, PolicyCatalog, Revocation, RotatingKey,
     api::{Created, RevokeTokens, RotateIssuer, WriteResult},
     document, revocation,
 };

@@ -15,8 +15,8 @@ use crate::{
     message::oauth::parse_url,
     policy::{
         BuildContext,
+        credential_source::{CredentialSource, SourcesSpec},
         identity::{Identity, OwnFields},
-        place::{Place, PlacesSpec},
         provider::{
             KeySource, Providers, TlsSpec,
             client::{ClientSpec, Credentials},
@@ -37,9 +37,9 @@ pub(crate) struct Spec {
     /// The accepted values of `aud`. By default, the provider alone decides for whom a token is.
     #[serde(default)]
     audience: Vec<String>,
-    /// Where clients send the token: one place, or a list.
+    /// Where clients send the token: one source, or a list.
     #[serde(rename = "in", default)]
-    places: PlacesSpec,
+    sources: SourcesSpec,
     /// The URL for questions about tokens. By default, the provider's discovery document has it.
     url: Option<String>,
     /// How the gateway identifies itself to the provider.
@@ -98,7 +98,7 @@ impl Spec {
         violations: &mut Violations,
     ) -> Option<Introspect> {
         let path = format!("policies.{name}");
-        let places = self.places.compile(&format!("{path}.in"), violations);
+        let sources = self.sources.compile(&format!("{path}.in"), violations);
         let urls = [("issuer", Some(&self.issuer)), ("url", self.url.as_ref())];
         for (field, url) in urls.into_iter().filter_map(|(field, url)| Some((field, url?))) {
             if let Err(problem) = parse_url(url) {
@@ -124,8 +124,8 @@ impl Spec {
             identity,
             issuer: self.issuer.into(),
             audience: self.audience.into_iter().map(Box::from).collect(),
-            reads: places.iter().filter_map(Place::header).collect(),
-            places,
+            reads: sources.iter().filter_map(CredentialSource::header).collect(),
+            sources,
             provider: providers.watch(source),
             client: Client { url: self.url.map(Box::from), credentials },
             providers,

@@ -13,9 +13,9 @@ use super::{
 use crate::{
     message::reason::Reason,
     policy::{
+        credential_source,
         exchange::Exchange,
         identity::Binding,
-        place,
         sentence::{list, quoted, span},
     },
 };
@@ -23,10 +23,10 @@ use crate::{
 impl Jwt {
     /// Says why the token of a request was refused.
     pub(super) fn explain(&self, exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
-        if let Some(problem) = place::explain(&self.rules.places, exchange, "access token") {
+        if let Some(problem) = credential_source::explain(&self.rules.sources, exchange, "access token") {
             return Some(problem);
         }
-        let text = place::find(&self.rules.places, exchange).ok()?;
+        let text = credential_source::find(&self.rules.sources, exchange).ok()?;
         if text.len() > TOKEN_BYTES_MAX {
             return Some(format!("the token has {} bytes; {TOKEN_BYTES_MAX} are possible", text.len()));
         }
@@ -87,7 +87,7 @@ impl Jwt {
 
     /// Says why the token of an accepted request puts the caller in no group.
     pub(super) fn explain_groups(&self, exchange: &Exchange<'_>) -> Option<String> {
-        let (_, claims) = decode(&place::find(&self.rules.places, exchange).ok()?)?;
+        let (_, claims) = decode(&credential_source::find(&self.rules.sources, exchange).ok()?)?;
         self.identity.explain_groups(exchange, &claims.0)
     }
 

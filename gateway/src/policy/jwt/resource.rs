@@ -7,17 +7,17 @@ use crate::message::oauth::parse_url;
 
 /// Where the metadata of an API is.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct MetadataPlace {
+pub(crate) struct MetadataLocation {
     pub(crate) host: String,
     pub(crate) path: String,
 }
 
-impl MetadataPlace {
-    /// Returns the place for the URL of an API (section 3.1).
+impl MetadataLocation {
+    /// Returns the location for the URL of an API (section 3.1).
     ///
     /// # Errors
     /// What is wrong with the URL, as the end of a sentence.
-    pub(crate) fn of(resource: &str) -> Result<Self, &'static str> {
+    pub(crate) fn from_resource(resource: &str) -> Result<Self, &'static str> {
         let uri: Uri = parse_url(resource)?;
         if uri.query().is_some() || resource.contains('#') {
             return Err("must have no query and no fragment");
@@ -34,7 +34,7 @@ impl MetadataPlace {
 /// the scopes to ask for (RFC 6750, section 3).
 pub(super) fn challenge_parameters(resource: &str, scopes: &[String]) -> Option<String> {
     let uri: Uri = resource.parse().ok()?;
-    let MetadataPlace { path, .. } = MetadataPlace::of(resource).ok()?;
+    let MetadataLocation { path, .. } = MetadataLocation::from_resource(resource).ok()?;
     let scope = if scopes.is_empty() { String::new() } else { format!(", scope=\"{}\"", scopes.join(" ")) };
     Some(format!("resource_metadata=\"{}://{}{path}\"{scope}", uri.scheme_str()?, uri.authority()?))
 }
@@ -53,11 +53,13 @@ mod tests {
 
     #[test]
     fn the_metadata_is_below_the_host_of_the_api() {
-        let place = |url: &str| MetadataPlace::of(url).map(|place| format!("{}{}", place.host, place.path));
+        let location = |url: &str| {
+            MetadataLocation::from_resource(url).map(|location| format!("{}{}", location.host, location.path))
+        };
         let path = "/.well-known/oauth-protected-resource";
-        assert_eq!(place("https://Api.example/mcp"), Ok(format!("api.example{path}/mcp")));
-        assert_eq!(place("https://api.example/"), Ok(format!("api.example{path}")));
-        assert!(place("https://api.example/?a").is_err() && place("api.example").is_err());
+        assert_eq!(location("https://Api.example/mcp"), Ok(format!("api.example{path}/mcp")));
+        assert_eq!(location("https://api.example/"), Ok(format!("api.example{path}")));
+        assert!(location("https://api.example/?a").is_err() && location("api.example").is_err());
         let parameter = challenge_parameters("https://api.example:8443/mcp", &[]).unwrap();
         assert_eq!(parameter, format!("resource_metadata=\"https://api.example:8443{path}/mcp\""));
         let extended = |text| extend(&HeaderValue::from_static(text), "a=\"b\"").unwrap();

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{
     Keys, Rules,
     key_set::KeySet,
-    resource::{self, MetadataPlace},
+    resource::{self, MetadataLocation},
     token::{Expected, is_scope},
 };
 use crate::{
@@ -18,8 +18,8 @@ use crate::{
     message::oauth::parse_url,
     policy::{
         PolicyRoute,
+        credential_source::{CredentialSource, SourcesSpec},
         identity::OwnFields,
-        place::{Place, PlacesSpec},
         provider::{KeySource, Providers, TlsSpec},
         token_issuer::{self, keys::published},
     },
@@ -38,9 +38,9 @@ pub(crate) struct Spec {
     /// The accepted values of `aud`.
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     audience: Vec<String>,
-    /// Where clients send the token: one place, or a list.
+    /// Where clients send the token: one source, or a list.
     #[serde(rename = "in", default)]
-    places: PlacesSpec,
+    sources: SourcesSpec,
     /// Where the keys of the provider are. By default, its discovery document tells this.
     keys: Option<KeysSpec>,
     /// How to connect to the provider.
@@ -119,7 +119,7 @@ impl Spec {
     /// Returns the route for the metadata of the API (RFC 9728, section 3.2), if it has any.
     pub(super) fn metadata_route(&self, config: &Config) -> Option<PolicyRoute> {
         let resource = self.resource.as_deref()?;
-        let MetadataPlace { host, path } = MetadataPlace::of(resource).ok()?;
+        let MetadataLocation { host, path } = MetadataLocation::from_resource(resource).ok()?;
         let issuer = match &self.issuer {
             IssuerSpec::Other(issuer) => issuer.clone(),
             IssuerSpec::Own(own) => token_issuer::find_issuer(config, &own.policy)?,
@@ -144,7 +144,7 @@ impl Spec {
         violations: &mut Violations,
     ) -> Option<Rules> {
         let is_own_issuer = self.is_own_issuer();
-        if let Some(Err(problem)) = self.resource.as_deref().map(MetadataPlace::of) {
+        if let Some(Err(problem)) = self.resource.as_deref().map(MetadataLocation::from_resource) {
             violations.add(format!("{path}.resource"), problem.to_owned());
         }
         let scopes = &self.resource_scopes;
@@ -158,7 +158,7 @@ impl Spec {
         if self.audience.is_empty() || self.audience.len() > ENTRIES_MAX {
             violations.add(format!("{path}.audience"), format!("needs 1 to {ENTRIES_MAX} values"));
         }
-        let places = self.places.compile(&format!("{path}.in"), violations);
+        let sources = self.sources.compile(&format!("{path}.in"), violations);
         let (issuer, keys) = match self.issuer {
             IssuerSpec::Own(OwnIssuer { policy }) => {
                 if self.keys.is_some() {
@@ -184,8 +184,8 @@ impl Spec {
                 KeyOrigin::Config(keys) => Keys::Config(Arc::new(keys)),
                 KeyOrigin::Provider(source) => Keys::Provider(providers.watch(source)),
             },
-            reads: places.iter().filter_map(Place::header).collect(),
-            places,
+            reads: sources.iter().filter_map(CredentialSource::header).collect(),
+            sources,
             is_own_issuer,
             metadata: self.resource.as_deref().and_then(|url| resource::challenge_parameters(url, scopes)),
         })

@@ -164,10 +164,10 @@ fn the_claims_must_fit_the_policy_and_the_time() {
 }
 
 #[test]
-fn a_token_is_found_in_its_place_and_removed() {
+fn a_token_is_found_in_its_source_and_removed() {
     let signer = Signer::new();
-    let places = json!(["bearer", {"header": "x-token"}, {"cookie": "t"}, {"query": "access_token"}]);
-    let (policy, token) = (signer.policy(json!({"in": places})), signer.token(json!({})));
+    let sources = json!(["bearer", {"header": "x-token"}, {"cookie": "t"}, {"query": "access_token"}]);
+    let (policy, token) = (signer.policy(json!({"in": sources})), signer.token(json!({})));
     let plan = Plan::empty().install(&config(&[])).unwrap();
     let send = |headers: &[(HeaderName, &str)], query: &str| {
         let prepare = |exchange: &mut Exchange<'_>| {

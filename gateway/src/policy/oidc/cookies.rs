@@ -4,7 +4,7 @@
 use http::{HeaderMap, HeaderValue};
 use model::Name;
 
-use crate::policy::place::{Place, cookies};
+use crate::policy::credential_source::{CredentialSource, cookies};
 
 /// The names of all cookies of logins begin with this.
 pub(super) const PREFIX: &str = "__Host-auth-";
@@ -29,8 +29,8 @@ impl Cookies {
     }
 
     /// Returns where a request has its session.
-    pub(super) fn place(&self) -> Place {
-        Place::Cookie(self.session[0].clone())
+    pub(super) fn source(&self) -> CredentialSource {
+        CredentialSource::Cookie(self.session[0].clone())
     }
 
     /// Returns the encrypted session of a request.

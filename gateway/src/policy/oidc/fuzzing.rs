@@ -7,7 +7,7 @@ use super::{
     cookies::{self, Cookies},
     seal::{Purpose, Sealer},
 };
-use crate::policy::place;
+use crate::policy::credential_source;
 
 const HOST: &str = "shop.example";
 
@@ -62,7 +62,7 @@ impl Logins {
         let sealed = self.sealer.seal(Purpose::Session, HOST, 1, b"{}")?;
         let set = self.cookies.store_session(&sealed, 60, &HeaderMap::new())?;
         let session = set.first()?.as_bytes().split(|byte| *byte == b';').next()?;
-        let others: Vec<&[u8]> = place::cookies(&others).collect();
+        let others: Vec<&[u8]> = credential_source::cookies(&others).collect();
         let with_session = [&[session], &others[..]].concat().join(&b"; "[..]);
         let is_hidden = |cookie: &&[u8]| cookie.is_empty() || cookie.starts_with(b"__Host-auth-");
         let others: Vec<&[u8]> = others.into_iter().filter(|cookie| !is_hidden(cookie)).collect();
@@ -73,7 +73,7 @@ impl Logins {
     #[must_use]
     pub fn hide(cookies: &[u8]) -> Vec<u8> {
         let mut headers = headers(cookies).unwrap_or_default();
-        place::remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
+        credential_source::remove_cookies_with_prefix(&mut headers, cookies::PREFIX);
         headers.get(header::COOKIE).map(|left| left.as_bytes().to_vec()).unwrap_or_default()
     }
 }

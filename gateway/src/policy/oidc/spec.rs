@@ -148,8 +148,8 @@ impl Spec {
         self.check(&path, violations);
         let (idle_s, max_s) = (self.session.idle.as_secs(), self.session.lifetime.as_secs());
         let ca = self.tls.compile(&path, violations);
-        let place = format!("{path}.parameters");
-        let parameters = encode_parameters(&self.parameters, &RESERVED_PARAMETERS, &place, violations);
+        let field = format!("{path}.parameters");
+        let parameters = encode_parameters(&self.parameters, &RESERVED_PARAMETERS, &field, violations);
         // Google has a parameter instead of the scope.
         let is_offline = self.scopes.iter().any(|scope| scope == "offline_access")
             || self.parameters.get("access_type").is_some_and(|value| value == "offline");
@@ -180,7 +180,7 @@ impl Spec {
                 refreshes: forwards_token || is_offline,
             },
             scopes: self.scopes.join(" "),
-            places: [cookies.place()],
+            sources: [cookies.source()],
             cookies,
             sealer,
             newest_key: newest_key.map(|(id, _)| id.as_str().into()),

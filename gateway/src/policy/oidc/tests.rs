@@ -8,7 +8,7 @@ use super::{
     session::{Grant, Rules, Session},
     *,
 };
-use crate::policy::{place::remove_cookies_with_prefix, test::policy};
+use crate::policy::{credential_source::remove_cookies_with_prefix, test::policy};
 
 fn sealer(used_from_s: &[u64], issuer: &str) -> Sealer {
     let key = |from: &u64| RotatingKey {

@@ -18,12 +18,12 @@ use crate::{
     },
 };
 
-/// The most places in a list.
-const PLACES_MAX: usize = 64;
+/// The most sources in a list.
+const SOURCES_MAX: usize = 64;
 
-/// A place for a credential.
+/// A source for a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum CredentialSource {
     /// `Authorization: Bearer` (RFC 6750, section 2.1).
     Bearer,
     /// `Authorization: Basic` (RFC 7617).
@@ -66,11 +66,11 @@ impl NotFound {
     }
 }
 
-/// A place where clients send credentials.
+/// A source where clients send credentials.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(inline)]
-pub(super) enum PlaceSpec {
+pub(super) enum SourceSpec {
     /// In `Authorization: Bearer`.
     Bearer,
     /// In this header.
@@ -81,41 +81,41 @@ pub(super) enum PlaceSpec {
     Query(String),
 }
 
-/// The places where clients send credentials.
+/// The sources where clients send credentials.
 #[derive(Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "a place such as bearer or {cookie: NAME}, or a list of places")]
+#[serde(untagged, expecting = "a source such as bearer or {cookie: NAME}, or a list of sources")]
 #[schemars(inline)]
-pub(super) enum PlacesSpec {
-    One(PlaceSpec),
-    Several(Vec<PlaceSpec>),
+pub(super) enum SourcesSpec {
+    One(SourceSpec),
+    Several(Vec<SourceSpec>),
 }
 
-impl Default for PlacesSpec {
+impl Default for SourcesSpec {
     fn default() -> Self {
-        Self::One(PlaceSpec::Bearer)
+        Self::One(SourceSpec::Bearer)
     }
 }
 
-impl PlaceSpec {
-    /// Compiles the place. Errors are reported below this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<Place> {
+impl SourceSpec {
+    /// Compiles the source. Errors are reported below this path.
+    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<CredentialSource> {
         let is_cookie_name = |name: &str| {
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
         };
         match self {
-            Self::Bearer => Some(Place::Bearer),
+            Self::Bearer => Some(CredentialSource::Bearer),
             Self::Header(name) => {
                 let path = format!("{path}.header");
                 let name = changes::header_name(&name, path.clone(), violations)?;
                 let instead = match name {
                     header::AUTHORIZATION => "bearer",
                     header::COOKIE => "{cookie: NAME}",
-                    _ => return Some(Place::Header(name)),
+                    _ => return Some(CredentialSource::Header(name)),
                 };
                 violations.add(path, format!("write {instead} for a credential in {name}"));
                 None
             }
-            Self::Cookie(name) if is_cookie_name(&name) => Some(Place::Cookie(name.into())),
+            Self::Cookie(name) if is_cookie_name(&name) => Some(CredentialSource::Cookie(name.into())),
             Self::Cookie(name) => {
                 violations.add(format!("{path}.cookie"), format!("{name:?} is not the name of a cookie"));
                 None
@@ -124,36 +124,36 @@ impl PlaceSpec {
                 violations.add(format!("{path}.query"), "must not be empty".to_owned());
                 None
             }
-            Self::Query(name) => Some(Place::Query(name.into())),
+            Self::Query(name) => Some(CredentialSource::Query(name.into())),
         }
     }
 }
 
-impl PlacesSpec {
-    /// Compiles the places. Errors are reported below this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Box<[Place]> {
+impl SourcesSpec {
+    /// Compiles the sources. Errors are reported below this path.
+    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Box<[CredentialSource]> {
         let specs = match self {
             Self::One(spec) => return spec.compile(path, violations).into_iter().collect(),
             Self::Several(specs) => specs,
         };
-        if specs.is_empty() || specs.len() > PLACES_MAX {
-            violations.add(path.to_owned(), format!("needs 1 to {PLACES_MAX} places"));
+        if specs.is_empty() || specs.len() > SOURCES_MAX {
+            violations.add(path.to_owned(), format!("needs 1 to {SOURCES_MAX} sources"));
         }
-        let mut places = Vec::with_capacity(specs.len());
+        let mut sources = Vec::with_capacity(specs.len());
         for (at, spec) in specs.into_iter().enumerate() {
             let path = format!("{path}[{at}]");
-            let Some(place) = spec.compile(&path, violations) else { continue };
-            if places.contains(&place) {
+            let Some(source) = spec.compile(&path, violations) else { continue };
+            if sources.contains(&source) {
                 violations.add(path, "is in the list already".to_owned());
             }
-            places.push(place);
+            sources.push(source);
         }
-        places.into()
+        sources.into()
     }
 }
 
-impl Place {
-    /// Returns the header that clients need for this place and that pages of other origins may only
+impl CredentialSource {
+    /// Returns the header that clients need for this source and that pages of other origins may only
     /// send with permission.
     pub(super) fn header(&self) -> Option<HeaderName> {
         match self {
@@ -163,7 +163,7 @@ impl Place {
         }
     }
 
-    /// True if the request has something in this place, also if that is not valid.
+    /// True if the request has something in this source, also if that is not valid.
     pub(super) fn has_credential(&self, exchange: &Exchange<'_>) -> bool {
         match self {
             Self::Bearer => has_scheme(exchange.headers, BEARER),
@@ -176,7 +176,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for CredentialSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bearer => f.write_str("`Authorization: Bearer`"),
@@ -193,7 +193,10 @@ impl fmt::Display for Place {
 ///
 /// # Errors
 /// If there is none, or more than one.
-pub(super) fn find<'e>(places: &[Place], exchange: &'e Exchange<'_>) -> Result<Cow<'e, str>, NotFound> {
+pub(super) fn find<'e>(
+    sources: &[CredentialSource],
+    exchange: &'e Exchange<'_>,
+) -> Result<Cow<'e, str>, NotFound> {
     let mut found = None;
     let mut add = |text: Cow<'e, [u8]>| {
         if found.is_some() {
@@ -206,22 +209,22 @@ pub(super) fn find<'e>(places: &[Place], exchange: &'e Exchange<'_>) -> Result<C
         found = Some(text.ok_or(NotFound::Malformed)?);
         Ok(())
     };
-    for place in places {
-        match place {
-            Place::Bearer => {
+    for source in sources {
+        match source {
+            CredentialSource::Bearer => {
                 authorization(exchange.headers, BEARER)?.map_or(Ok(()), |text| add(text.into()))?
             }
-            Place::Basic => {
+            CredentialSource::Basic => {
                 authorization(exchange.headers, BASIC)?.map_or(Ok(()), |text| add(text.into()))?
             }
-            Place::Header(name) => {
+            CredentialSource::Header(name) => {
                 exchange.headers.get_all(name).iter().try_for_each(|value| add(value.as_bytes().into()))?;
             }
-            Place::Cookie(name) => {
+            CredentialSource::Cookie(name) => {
                 let mut values = cookies(exchange.headers).filter_map(|pair| cookie_value(pair, name));
                 values.try_for_each(|value| add(value.into()))?;
             }
-            Place::Query(name) => {
+            CredentialSource::Query(name) => {
                 let query = exchange.query.as_deref();
                 parameters(query, name).try_for_each(&mut add)?;
                 // The target could read another credential in `name[]` or `NAME`.
@@ -232,7 +235,7 @@ pub(super) fn find<'e>(places: &[Place], exchange: &'e Exchange<'_>) -> Result<C
                 }
             }
             // A certificate is no text, and was verified in the handshake.
-            Place::Certificate => {}
+            CredentialSource::Certificate => {}
         }
     }
     found.ok_or(NotFound::Missing)
@@ -240,12 +243,12 @@ pub(super) fn find<'e>(places: &[Place], exchange: &'e Exchange<'_>) -> Result<C
 
 /// Says why the request has no credential that can be checked, or returns `None` if it has one. `what`
 /// is what the policy needs.
-pub(super) fn explain(places: &[Place], exchange: &Exchange<'_>, what: &str) -> Option<String> {
-    let problem = find(places, exchange).err()?;
-    let at = list(places, "or");
-    let scheme = places.iter().find_map(|place| match place {
-        Place::Bearer => Some("Bearer"),
-        Place::Basic => Some("Basic"),
+pub(super) fn explain(sources: &[CredentialSource], exchange: &Exchange<'_>, what: &str) -> Option<String> {
+    let problem = find(sources, exchange).err()?;
+    let at = list(sources, "or");
+    let scheme = sources.iter().find_map(|source| match source {
+        CredentialSource::Bearer => Some("Bearer"),
+        CredentialSource::Basic => Some("Basic"),
         _ => None,
     });
     Some(match (problem, scheme) {
@@ -297,33 +300,33 @@ fn cookie_value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
 }
 
 /// Removes the credential from the forwarded request.
-pub(super) fn remove(places: &[Place], exchange: &mut Exchange<'_>) {
-    for place in places {
-        match place {
-            Place::Bearer | Place::Basic => {
-                if place.has_credential(exchange) {
+pub(super) fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+    for source in sources {
+        match source {
+            CredentialSource::Bearer | CredentialSource::Basic => {
+                if source.has_credential(exchange) {
                     exchange.headers.remove(header::AUTHORIZATION);
                 }
             }
-            Place::Header(name) => exchange.remove_headers(slice::from_ref(name)),
-            Place::Cookie(name) => {
+            CredentialSource::Header(name) => exchange.remove_headers(slice::from_ref(name)),
+            CredentialSource::Cookie(name) => {
                 remove_cookies(exchange.headers, |pair| cookie_value(pair, name).is_some())
             }
-            Place::Query(name) => remove_parameters(exchange, name, |_| true),
-            Place::Certificate => {}
+            CredentialSource::Query(name) => remove_parameters(exchange, name, |_| true),
+            CredentialSource::Certificate => {}
         }
     }
 }
 
 /// Removes the headers, trailers, cookies and parameters that some servers take for the credential.
 /// Nobody has checked them.
-pub(super) fn remove_lookalikes(places: &[Place], exchange: &mut Exchange<'_>) {
-    for place in places {
-        match place {
-            Place::Header(name) => remove_header_lookalikes(exchange, slice::from_ref(name)),
-            Place::Cookie(name) => remove_cookie_lookalikes(exchange.headers, &[&**name]),
-            Place::Query(name) => remove_parameters(exchange, name, |sent| sent != &**name),
-            Place::Bearer | Place::Basic | Place::Certificate => {}
+pub(super) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+    for source in sources {
+        match source {
+            CredentialSource::Header(name) => remove_header_lookalikes(exchange, slice::from_ref(name)),
+            CredentialSource::Cookie(name) => remove_cookie_lookalikes(exchange.headers, &[&**name]),
+            CredentialSource::Query(name) => remove_parameters(exchange, name, |sent| sent != &**name),
+            CredentialSource::Bearer | CredentialSource::Basic | CredentialSource::Certificate => {}
         }
     }
 }
