@@ -7,14 +7,15 @@ use serde_json::Value;
 use crate::{Config, Consumer, Kind, Op, Policy};
 
 impl Config {
-    /// True if this operation can't give anybody access, and belongs to a change that ends access.
-    /// `now_s` is the present time, in seconds since the Unix epoch.
+    /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
+    /// current time, in seconds since the Unix epoch.
     pub fn only_ends_access(&self, op: &Op, now_s: u64) -> bool {
         match op {
-            // Only the cluster creates rotating keys. It replaces them to end tokens and sessions.
+            // Only the cluster creates rotating keys. It rotates them to invalidate tokens and
+            // sessions.
             Op::Delete { kind: Kind::Key | Kind::Consumer | Kind::RotatingKey, .. }
             | Op::Put { kind: Kind::RotatingKey, .. } => true,
-            // Revocations that have ended would leave no room for new ones.
+            // Expired revocations must be deleted, or they would use up the limit.
             Op::Delete { kind: Kind::Revocation, name } => {
                 self.revocations.get(name).is_some_and(|old| old.spec.has_ended(now_s))
             }

@@ -46,7 +46,7 @@ pub struct Acme {
     /// The email address to which it sends warnings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contact: Option<String>,
-    /// The CA certificate of its own server in PEM format, for an authority of your company.
+    /// The CA certificate of the ACME server in PEM format, for a private authority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
     /// Your customer account, for authorities that require one, such as ZeroSSL and Google.

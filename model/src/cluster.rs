@@ -52,7 +52,7 @@ pub struct Cluster {
     #[serde(default)]
     pub ticket_secret: Option<Secret<String>>,
     /// The public keys of removed nodes that are still part of the Raft group. These nodes may only
-    /// do what the group still needs from them, such as transferring the leadership.
+    /// make the calls that the group still needs, such as transferring the leadership.
     #[serde(default)]
     pub leaving: BTreeMap<NodeId, String>,
     /// Earlier peppers by their numbers. API keys that were issued with them are still valid.
@@ -170,7 +170,7 @@ pub struct GossipKey {
     pub secret: Secret<String>,
 }
 
-/// The secrets that every member knows. They are replaced whenever a node is removed.
+/// The secrets that every member knows. They are rotated whenever a node is removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberSecrets {
     /// The new gossip key: 64 hexadecimal digits.
@@ -225,7 +225,7 @@ pub enum ClusterChange {
         /// The member's id.
         node_id: NodeId,
     },
-    /// Replace the secrets that removed nodes know. Proposed once the Raft group has released these
+    /// Rotate the secrets that removed nodes know. Proposed once the Raft group has released these
     /// nodes, so that they never receive the new secrets.
     Release {
         /// The removed nodes.
@@ -285,7 +285,7 @@ pub enum ClusterChange {
     },
     /// Only an entry in the audit log, for an action that changes nothing, such as a backup.
     Record,
-    /// Purge cached responses. The purges are stored beside the [`Cluster`], since there are many.
+    /// Purge cached responses. The purges are stored outside the [`Cluster`], since there are many.
     Purge {
         /// The purges.
         purges: Vec<Purge>,
@@ -439,7 +439,7 @@ impl Cluster {
         ))
     }
 
-    /// Replaces the secrets that all members know. The old ones are invalid at once.
+    /// Rotates the secrets that all members know. The old ones are invalid at once.
     fn replace_member_secrets(&mut self, secrets: &MemberSecrets) {
         let id = self.gossip_keys.first().map_or(1, |key| key.id.wrapping_add(1));
         self.gossip_keys = vec![GossipKey { id, secret: secrets.gossip.clone() }];

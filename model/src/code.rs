@@ -21,7 +21,7 @@ pub enum Code {
     Unavailable,
     /// The request took too long.
     Timeout,
-    /// A bug has ended the request.
+    /// The request failed because of a bug.
     Internal,
 }
 

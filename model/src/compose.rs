@@ -17,11 +17,11 @@ pub(crate) const PARALLEL_MAX: u32 = 64;
 /// The name of a variable in expressions.
 pub(crate) const VARIABLE: &str = "^[A-Za-z][A-Za-z0-9_]{0,63}$";
 
-/// Requests to several upstreams, whose responses become one.
+/// Requests to several upstreams, whose responses are combined into one response.
 ///
-/// Texts in braces are expressions (CEL). They know `request`, `caller`, `now`, `body` (the client's
-/// body as JSON), the variables of the route's path template, and the value of each step by its
-/// name.
+/// Texts in braces are expressions (CEL). They can use `request`, `caller`, `now`, `body` (the
+/// client's body as JSON), the variables of the route's path template, and the value of each step
+/// by its name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "a composition, as {steps: {user: {upstream: users, path: \"/users/{id}\"}}}")]
 pub struct Compose {
@@ -33,7 +33,7 @@ pub struct Compose {
     /// The response. By default, it has the status 200 and the values of all steps by name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub respond: Option<ComposedResponse>,
-    /// The largest size of the client's body and all responses together, up to `64MiB`.
+    /// The maximum size of the client's body and all responses together, up to `64MiB`.
     #[serde(
         default = "Compose::max_default",
         rename = "max",
@@ -78,7 +78,7 @@ pub struct Step {
     /// `null` leaves it out: `"{[1, 2]}"`.
     #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
     pub query: BTreeMap<String, String>,
-    /// Headers by name, with values as those of `query`.
+    /// Headers by name. Their values work like the values of `query`.
     #[serde(default, with = "crate::texts::Texts", skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
     /// An expression for the body, which is sent as JSON. `body` alone forwards the client's body
@@ -145,7 +145,7 @@ impl Step {
     }
 }
 
-/// Reads a value that is there, even if it is `null`.
+/// Deserializes a field as `Some`, even if it is `null`.
 fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Value>, D::Error> {
     Value::deserialize(from).map(Some)
 }
@@ -165,11 +165,11 @@ pub struct Each {
     /// the step is a list of responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub add: Option<String>,
-    /// The most requests. With a longer list, the step fails before it sends any.
+    /// The maximum number of requests. With a longer list, the step fails before it sends any.
     #[serde(default = "Each::calls_default")]
     #[schemars(range(min = 1, max = CALLS_MAX))]
     pub max_calls: u32,
-    /// The most requests at the same time.
+    /// The maximum number of concurrent requests.
     #[serde(default = "Each::parallel_default")]
     #[schemars(range(min = 1, max = PARALLEL_MAX))]
     pub parallel: u32,

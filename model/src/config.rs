@@ -227,7 +227,7 @@ impl Config {
         route.is_some()
     }
 
-    /// Returns this configuration with everything of a newer one that can take access away: API keys,
+    /// Returns this configuration with those parts of a newer one that can revoke access: API keys,
     /// consumers, revocations, and the keys for tokens and sessions.
     #[must_use]
     pub fn with_callers_of(&self, newer: &Self) -> Self {
@@ -252,7 +252,7 @@ impl Config {
         self.names_after(kind, "").collect()
     }
 
-    /// Returns the sorted names that follow this text, without those of unreadable objects.
+    /// Returns the sorted names that follow this text, skipping unreadable objects.
     pub fn names_after<'c>(&'c self, kind: Kind, after: &str) -> Box<dyn Iterator<Item = Name> + 'c> {
         let names = (Bound::Excluded(after), Bound::Unbounded);
         with_objects!([&self], kind, map => map.names_after(after),

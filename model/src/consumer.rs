@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 
 use crate::Name;
 
-/// The most aliases of an object.
+/// The maximum number of aliases of an object.
 pub(crate) const ALIASES_MAX: usize = 100;
-/// The longest alias, in bytes.
+/// The maximum length of an alias, in bytes.
 pub(crate) const ALIAS_BYTES_MAX: usize = 256;
 
 /// A client that the gateway identifies, for example by an API key.

@@ -101,7 +101,7 @@ fn for_viewers(path: &[&str], is_item: bool, text: &str) -> String {
             ["path"] => hide_in_path,
             _ => str::to_owned,
         },
-        // Lists have names, such as those of headers to remove.
+        // Lists contain names, for example of headers to remove.
         _ if is_item => hide_in_urls,
         ["policies", "keys", "set", .., "kty" | "kid" | "alg" | "crv" | "use"]
         | ["sinks", "headers", _, "secret"]
@@ -128,7 +128,7 @@ fn for_viewers(path: &[&str], is_item: bool, text: &str) -> String {
     hide(text)
 }
 
-/// Returns a violation for each place in `spec` that contains [`HIDDEN`]. `path` is the path of
+/// Returns a violation for each value in `spec` that contains [`HIDDEN`]. `path` is the path of
 /// `spec`.
 pub(crate) fn hidden(path: &str, spec: &Value) -> Vec<Violation> {
     match spec {

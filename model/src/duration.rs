@@ -9,14 +9,14 @@ use serde::{Deserializer, Serializer, de};
 /// The units with their lengths in milliseconds, longest first.
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// The longest duration: 100 years. Adding it to a point in time never overflows, and its nanoseconds fit
-/// into an `i64`.
+/// The maximum duration: 100 years. Adding it to a point in time never overflows, and its
+/// nanoseconds fit into an `i64`.
 pub const MAX: Duration = Duration::from_secs(36_500 * 86_400);
 
 /// A regular expression for durations, without anchors.
 pub const PATTERN: &str = "([0-9]+(ms|s|m|h|d))+";
 
-/// Parses whole numbers with units, the longest unit first: `90s` or `1m30s`. The result is at most
+/// Parses integers with units, the longest unit first: `90s` or `1m30s`. The result is at most
 /// [`MAX`].
 pub fn parse(text: &str) -> Result<Duration, String> {
     let bad = || {

@@ -8,9 +8,9 @@ use crate::{
     cluster::{ClusterChange, Role},
 };
 
-/// The longest message about a change, in bytes.
+/// The maximum length of a message about a change, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 10;
-/// The most objects that an event names.
+/// The maximum number of objects that an event names.
 pub const OBJECTS_MAX: usize = 100;
 
 /// The program that has sent a request to the admin API.
@@ -23,7 +23,7 @@ pub enum Tool {
     Console,
     /// Another client of the admin API.
     Api,
-    /// The cluster itself, for example when it reverts a change that nobody has confirmed.
+    /// The cluster itself, for example when it reverts an unconfirmed change.
     Cluster,
 }
 
@@ -133,7 +133,7 @@ pub struct Event {
 /// Checks a message about a change.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// A description of the problem.
 pub fn check_message(message: &str) -> Result<(), String> {
     if message.len() > MESSAGE_BYTES_MAX {
         return Err(format!(

@@ -4,11 +4,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of a stored file set.
+/// The maximum number of bytes of a stored file set.
 pub const PACKED_BYTES_MAX: usize = 8 << 20;
-/// The most bytes of all files in a set.
+/// The maximum number of bytes of all files in a set.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
-/// The most sets of one kind in a cluster.
+/// The maximum number of sets of one kind in a cluster.
 pub const SETS_MAX: usize = 64;
 
 /// Files with names and contents. The data plane packs and unpacks them.

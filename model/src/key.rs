@@ -76,7 +76,7 @@ pub fn generate(random: &[u8]) -> Option<String> {
 }
 
 /// Returns true if `credential` has the format of a key and a valid checksum. This detects typing
-/// mistakes and guesses without a lookup.
+/// errors and guesses without a lookup.
 pub fn is_well_formed(credential: &str) -> bool {
     let Some((body, check)) = credential.split_at_checked(PREFIX.len() + RANDOM_DIGITS) else { return false };
     body.strip_prefix(PREFIX).is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_alphanumeric()))

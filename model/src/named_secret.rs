@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Secret;
 
-/// The most secrets in a cluster.
+/// The maximum number of secrets in a cluster.
 pub const SECRETS_MAX: usize = 1_000;
 
 /// A secret, for example the client secret of an identity provider. It is replicated and stored, but

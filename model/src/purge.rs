@@ -32,7 +32,7 @@ impl Purges {
         self.newest
     }
 
-    /// Adds purges. Returns their numbers, and those of the purges that are dropped to make room.
+    /// Adds purges. Returns their numbers, and the numbers of the evicted purges.
     pub fn add(&mut self, purges: &[Purge]) -> (RangeInclusive<u64>, Vec<u64>) {
         let first = self.newest + 1;
         for purge in purges {

@@ -3,11 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The most revocations in a cluster.
+/// The maximum number of revocations in a cluster.
 pub const REVOCATIONS_MAX: usize = 100_000;
-/// The longest claim that a revocation can name, in bytes.
+/// The maximum length of a claim that a revocation can name, in bytes.
 pub const CLAIM_BYTES_MAX: usize = 1_024;
-/// The most revocations that logouts cause. The others are left for people.
+/// The maximum number of revocations that logouts cause. The rest is reserved for operators.
 pub const LOGOUTS_MAX: usize = 80_000;
 /// How much later than on a node a token can seem to be issued, because the clock of another issuer
 /// differs, in seconds. Revocations refuse tokens until this time after they were made.

@@ -55,7 +55,7 @@ pub struct Route {
     #[serde(default, deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = HOSTS_MAX), inner(pattern(pattern::HOST)))]
     pub hosts: Vec<String>,
-    /// A request must fit at least one match. Without any, the route takes every request of its
+    /// A request must match at least one match. Without any, the route takes every request of its
     /// hosts.
     #[serde(default, rename = "match", deserialize_with = "exact", skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = MATCHES_MAX))]
@@ -71,8 +71,8 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("maxProperties" = LABELS_MAX))]
     pub labels: Rare<Labels>,
-    /// Write the requests of this route to the access log of all nodes, or not, or only those for
-    /// which an expression is true. By default, each node decides.
+    /// Whether all nodes write the requests of this route to the access log: `true`, `false`, or an
+    /// expression that selects requests. By default, each node decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLog>,
     /// Names of policies. The gateway decides in which order they run.
@@ -144,20 +144,20 @@ pub enum AccessLog {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "a match, as {path: {prefix: /orders}, methods: [GET]}")]
 pub struct Match {
-    /// The path. By default, all paths fit.
+    /// The path. By default, all paths match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathMatch>,
-    /// The scheme of the URL that the client requested. By default, both fit.
+    /// The scheme of the URL that the client requested. By default, both match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheme: Option<Scheme>,
-    /// The listener at which the request arrived. By default, all fit.
+    /// The listener at which the request arrived. By default, all match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listener: Option<Listener>,
-    /// The port of the listener at which the request arrived. By default, all fit.
+    /// The port of the listener at which the request arrived. By default, all match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub port: Option<u16>,
-    /// The methods, of which the request must have one. By default, all fit.
+    /// The methods, of which the request must have one. By default, all match.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = PREDICATES_MAX), inner(pattern(pattern::METHOD)))]
     pub methods: Vec<String>,
@@ -237,7 +237,7 @@ pub enum PathMatch {
     /// A path that begins with these segments: `/a` takes `/a` and `/a/b`, but not `/ab`. A
     /// trailing `/` makes no difference.
     Prefix(#[schemars(pattern("^/"))] String),
-    /// A regular expression that fits the whole path (crate `regex`: linear time).
+    /// A regular expression that matches the whole path (crate `regex`: linear time).
     Regex(String),
     /// A path in which `{name}` stands for any one segment, and `{name...}` at the end for the
     /// rest.
@@ -250,7 +250,7 @@ pub enum PathMatch {
 pub enum ValueMatch {
     /// Exactly this value.
     Exact(String),
-    /// A regular expression that fits the whole value.
+    /// A regular expression that matches the whole value.
     Regex(String),
     /// `true` if the header or parameter must be there, with any value; `false` if it must not.
     Present(bool),

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Name;
 
-/// The most sinks in a cluster.
+/// The maximum number of sinks in a cluster.
 pub const SINKS_MAX: usize = 16;
-/// The most headers in the requests to a sink.
+/// The maximum number of headers in the requests to a sink.
 pub const HEADERS_MAX: usize = 16;
 
 /// A receiver of traces and log lines.
@@ -36,7 +36,7 @@ pub struct Sink {
     /// Send the audit log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub audit: bool,
-    /// The memory of each node for data that waits. If it is full, new data is dropped.
+    /// The size of each node's buffer for unsent data. If it is full, new data is dropped.
     #[serde(default = "default_buffer", with = "crate::size::Text")]
     pub buffer: u64,
     /// The disk space of each node for data that waits. Such data is also sent after a restart. 0: data

@@ -9,10 +9,10 @@ use serde::{Deserializer, Serializer, de};
 /// The units with their sizes in bytes, largest first (IEC 80000-13).
 const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
 
-/// The largest size in bytes: 1 PiB. Sums and small multiples of sizes never overflow.
+/// The maximum size in bytes: 1 PiB. Sums and small multiples of sizes never overflow.
 pub const MAX: u64 = 1 << 50;
 
-/// Parses a whole number with an optional unit, and returns the number of bytes, at most [`MAX`].
+/// Parses an integer with an optional unit, and returns the number of bytes, at most [`MAX`].
 pub fn parse(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);

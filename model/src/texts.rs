@@ -1,12 +1,13 @@
-//! Texts by name that people may also write as whole numbers, `true` or `false`.
+//! Texts by name that people may also write as integers, `true` or `false`.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Texts with expressions by name, for `#[serde(with = "model::texts::Texts")]`. YAML reads `page: 1`
-/// as a number, but its text is clear. That of `1.10` is not, so such numbers need quotes.
+/// Texts with expressions by name, for `#[serde(with = "model::texts::Texts")]`. YAML reads `page:
+/// 1` as a number, but its text is unambiguous. Numbers such as `1.10` would lose digits, so they
+/// need quotes.
 #[derive(Debug)]
 pub struct Texts;
 
@@ -16,7 +17,7 @@ impl Texts {
         texts.serialize(to)
     }
 
-    /// Reads texts, whole numbers and booleans.
+    /// Reads texts, integers and booleans.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>, D::Error> {
         let texts = BTreeMap::<String, Text>::deserialize(from)?;
         Ok(texts.into_iter().map(|(name, text)| (name, text.0)).collect())

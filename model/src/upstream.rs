@@ -75,7 +75,7 @@ pub struct Upstream {
     /// The targets. At least one.
     #[schemars(length(min = 1, max = TARGETS_MAX))]
     pub targets: Vec<Target>,
-    /// When a failing target is taken out of use.
+    /// Health checks, which decide when a failing target is ejected.
     #[serde(default)]
     pub health: Health,
     /// When a failed request is sent again.
@@ -96,8 +96,8 @@ pub struct Upstream {
     /// TLS settings. Without them, connections to targets are not encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Box<UpstreamTls>>,
-    /// An access token that the gateway gets for itself, and sends to the targets as `Authorization`.
-    /// It replaces what the client has sent there.
+    /// An access token that the gateway gets for itself, and sends to the targets as
+    /// `Authorization`. It replaces the client's header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Box<UpstreamToken>>,
     /// Sends the client's address to targets with the PROXY protocol. Each connection is then used

@@ -154,7 +154,7 @@ impl Usage {
         changed
     }
 
-    /// Returns true if there is no room for another key.
+    /// Returns true if the maximum number of keys is reached.
     pub fn is_full(&self) -> bool {
         self.by_key.len() >= KEYS_MAX
     }

@@ -11,7 +11,7 @@ use crate::{
 const SLOW_START_MAX: Duration = Duration::from_secs(3_600);
 const NAME_BYTES_MAX: usize = 256;
 const PATH_BYTES_MAX: usize = 1_024;
-/// The longest time for which browsers keep a cookie (RFC 6265bis, section 5.5).
+/// The maximum time for which browsers keep a cookie (RFC 6265bis, section 5.5).
 const TTL_MAX: Duration = Duration::from_secs(400 * 86_400);
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {

@@ -4,7 +4,7 @@ use super::{Violations, text};
 use crate::{Acme, Certificate};
 
 const HOSTS_MAX: usize = 1_000;
-/// The most hosts in a certificate of Let's Encrypt.
+/// The maximum number of hosts in a certificate of Let's Encrypt.
 const ACME_HOSTS_MAX: usize = 100;
 
 fn check_acme(certificate: &Certificate, acme: &Acme, violations: &mut Violations) {

@@ -20,11 +20,11 @@ use crate::{
 };
 
 const BYTES_MAX: u64 = 64 << 20;
-/// The most headers, and the most query parameters.
+/// The maximum number of headers, and also of query parameters.
 const VALUES_MAX: usize = 64;
-/// The most requests that one request of a client can cause.
+/// The maximum number of requests that one request of a client can cause.
 const REQUESTS_MAX: u32 = 1_000;
-/// Names that expressions know already, or that have a meaning in logs.
+/// Reserved names: variables of expressions, and words with a meaning in logs.
 const TAKEN: [&str; 7] = ["body", "caller", "now", "request", "respond", "response", "steps"];
 /// Words of the expression language (CEL, section "Syntax").
 const RESERVED: [&str; 21] = [
@@ -107,7 +107,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     }
 }
 
-/// The most requests that a step can send.
+/// The maximum number of requests that a step can send.
 fn requests_max(step: &Step) -> u32 {
     step.each.as_ref().map_or(1, |each| each.max_calls)
 }
@@ -117,7 +117,7 @@ fn takes_get(matching: &Match) -> bool {
     matching.methods.is_empty() || matching.methods.iter().any(|method| matches!(&method[..], "GET" | "HEAD"))
 }
 
-/// Checks that expressions know each name for one thing only.
+/// Checks that no name in expressions is ambiguous.
 fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
     let mut taken = BTreeMap::new();
     for (at, matching) in route.matches.iter().enumerate() {

@@ -33,7 +33,7 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the condition for a path. `place` is its place in the route.
+/// Checks a path condition. `place` is its path within the route.
 pub(super) fn check_match(place: &str, path: &PathMatch, is_raw: bool, violations: &mut Violations) {
     let (field, result) = match path {
         PathMatch::Exact(path) => ("exact", check_path(path, is_raw)),
@@ -97,7 +97,7 @@ fn numbered_group(text: &str) -> Option<char> {
     text.split('$').skip(1).find_map(|rest| rest.chars().next().filter(|next| matches!(next, '1'..='9')))
 }
 
-/// Accepts a regular expression that fits at least one path.
+/// Accepts a regular expression that matches at least one path.
 fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     text::check_regex(regex)?;
     // The crate `regex` has just parsed the same text.
@@ -119,17 +119,17 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     }
 }
 
-/// The parts of paths that a regular expression fits.
+/// The parts of paths that a regular expression matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Fit {
-    /// True if it fits the empty text.
+    /// True if it matches the empty text.
     is_optional: bool,
-    /// True if it fits a text that begins with a slash.
+    /// True if it matches a text that begins with a slash.
     is_absolute: bool,
 }
 
 impl Fit {
-    /// Returns `None` if the expression fits no part of any path.
+    /// Returns `None` if the expression matches no part of any path.
     fn of(expression: &Hir, is_raw: bool) -> Option<Self> {
         const EMPTY: Fit = Fit { is_optional: true, is_absolute: false };
         match expression.kind() {

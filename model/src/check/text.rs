@@ -8,7 +8,8 @@ const HOST_BYTES_MAX: usize = 253;
 const REGEX_BYTES_MAX: usize = 1_024;
 /// The maximum memory of a compiled regular expression in bytes.
 const REGEX_SIZE_MAX: usize = 1 << 20;
-/// The deepest nesting of a regular expression. Compiling takes up to 14 KiB of stack for each level.
+/// The maximum nesting depth of a regular expression. Compiling takes up to 14 KiB of stack for
+/// each level.
 pub const REGEX_LEVELS_MAX: u32 = 64;
 
 /// Accepts an IP address or a DNS name in lower case, without a port.

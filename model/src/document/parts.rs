@@ -13,7 +13,7 @@ use crate::Violation;
 /// Unknown fields are errors, and so are the fields of `B` in `left_out`.
 ///
 /// # Errors
-/// All mistakes in the object.
+/// All errors in the object.
 pub fn read_parts<A: DeserializeOwned, B: DeserializeOwned>(
     path: &str,
     object: &Map<String, Value>,
@@ -50,7 +50,7 @@ fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
     fields
 }
 
-/// Writes down which fields a struct asks for.
+/// Records the field names of a struct.
 struct FieldNames<'n>(&'n mut &'static [&'static str]);
 
 impl<'de> Deserializer<'de> for FieldNames<'_> {

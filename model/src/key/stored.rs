@@ -167,7 +167,7 @@ impl PartialEq for ById {
 
 impl Eq for ById {}
 
-/// Compares keys by their place in memory.
+/// Compares keys by their address.
 #[derive(Clone)]
 struct ByAddress(Arc<StoredKey>);
 
@@ -216,8 +216,8 @@ impl Keys {
     }
 
     /// Returns the differences to a newer set, in a time that is proportional to their number. A
-    /// changed key is removed and added. So is an equal key that was read again from a snapshot,
-    /// so that nobody keeps the old copy in memory.
+    /// changed key is removed and added. So is an equal key that was read again from a snapshot, so
+    /// that the old copy is freed.
     pub fn changes<'k>(&'k self, newer: &'k Self) -> impl Iterator<Item = KeyChange<'k>> {
         let changes = self.0.diff(&newer.0).flat_map(|item| match item {
             DiffItem::Add(_, new) => [None, Some(KeyChange::Added(&new.0))],

@@ -1,12 +1,11 @@
-//! Makes generated schemas shorter, and the messages and hints that editors derive from them
-//! better.
+//! Shortens generated schemas, which also improves the messages and hints in editors.
 
 use schemars::Schema;
 use serde_json::{Map, Value, json};
 
 type Fields = Map<String, Value>;
 
-/// Tidies one schema, without those inside it.
+/// Tidies one schema, but not its subschemas.
 pub(super) fn tidy(schema: &mut Schema) {
     let Some(fields) = schema.as_object_mut() else { return };
     remove_null(fields);

@@ -1,4 +1,4 @@
-//! Health settings: when a target is taken out of use.
+//! The settings of active and passive health checks.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Condition;
 use crate::status::StatusPattern;
 
-/// When a target is taken out of use.
+/// Health checks, which decide when a failing target is ejected.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Health {
     /// Detects failures of normal requests.

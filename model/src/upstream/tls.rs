@@ -17,7 +17,7 @@ pub struct UpstreamTls {
     /// certificate must be valid for. By default, `sni_from` determines it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sni: Option<String>,
-    /// Where the server name comes from if `sni` is not set.
+    /// The source of the server name if `sni` is not set.
     #[serde(skip_serializing_if = "SniFrom::is_default")]
     pub sni_from: SniFrom,
     /// The DNS name or IP address that the target's certificate must be valid for, if it differs
@@ -59,7 +59,7 @@ impl Default for UpstreamTls {
     }
 }
 
-/// Where the server name (SNI) comes from.
+/// The source of the server name (SNI).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum SniFrom {

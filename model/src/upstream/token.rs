@@ -20,7 +20,7 @@ pub struct UpstreamToken {
     /// The scopes that the gateway asks for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<String>,
-    /// The service that the token is for, if the provider must be told, as Auth0.
+    /// The audience of the token, for providers that require it, such as Auth0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audience: Option<String>,
     /// Further parameters of the request for a token, such as `resource`.
