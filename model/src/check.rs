@@ -50,13 +50,13 @@ struct Violations {
 }
 
 impl Violations {
-    /// Adds a violation. `place` is the path within the current object; empty means the object
+    /// Adds a violation. `location` is the path within the current object; empty means the object
     /// itself.
-    fn add(&mut self, place: impl fmt::Display, message: impl Into<String>) {
+    fn add(&mut self, location: impl fmt::Display, message: impl Into<String>) {
         if !self.is_full() {
-            let place = place.to_string();
-            let dot = if place.is_empty() { "" } else { "." };
-            let path = format!("{}{dot}{place}", self.object);
+            let location = location.to_string();
+            let dot = if location.is_empty() { "" } else { "." };
+            let path = format!("{}{dot}{location}", self.object);
             self.list.push(Violation { path, message: message.into() });
         }
     }
@@ -146,9 +146,9 @@ fn check_secret(secret: &NamedSecret, violations: &mut Violations) {
 
 fn check_revocation(revocation: &Revocation, violations: &mut Violations) {
     let claim = revocation.tokens.claim().map(|(name, value)| (format!("tokens.{name}"), value));
-    for (place, text) in [("issuer".to_owned(), &*revocation.issuer)].into_iter().chain(claim) {
+    for (location, text) in [("issuer".to_owned(), &*revocation.issuer)].into_iter().chain(claim) {
         if text.is_empty() || text.len() > revocation::CLAIM_BYTES_MAX {
-            violations.add(place, format!("must have 1 to {} bytes", revocation::CLAIM_BYTES_MAX));
+            violations.add(location, format!("must have 1 to {} bytes", revocation::CLAIM_BYTES_MAX));
         }
     }
 }

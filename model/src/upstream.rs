@@ -67,8 +67,8 @@ pub struct Upstream {
     /// to 1h. 0s, the default, turns this off.
     #[serde(default, with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     pub slow_start: Duration,
-    /// If less than this percentage of the targets (by weight) is in use, requests are sent to all
-    /// targets. From 0 to 100. 0, the default, means: only if none is in use.
+    /// If less than this percentage of the targets (by weight) is healthy, requests are sent to all
+    /// targets. From 0 to 100. 0, the default, means: only if none is healthy.
     #[serde(default, skip_serializing_if = "is_zero")]
     #[schemars(range(max = 100))]
     pub panic_percent: u32,

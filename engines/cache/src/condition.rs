@@ -18,7 +18,9 @@ pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
     let mut tags = request.get_all(header::IF_NONE_MATCH).iter().peekable();
     if tags.peek().is_some() {
         let stored = response.get(header::ETAG).map(opaque_tag);
-        return tags.any(|line| members(line.as_bytes()).any(|tag| tag == b"*" || Some(weak(tag)) == stored));
+        return tags.any(|line| {
+            members(line.as_bytes()).any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored)
+        });
     }
     let Some(since_s) = date::of_header(request, &header::IF_MODIFIED_SINCE) else { return false };
     let changed_s = date::of_header(response, &header::LAST_MODIFIED)
@@ -29,10 +31,10 @@ pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
 /// Returns an ETag without the mark for weak ones, which doesn't count here (RFC 9110, section
 /// 8.8.3.2).
 fn opaque_tag(tag: &HeaderValue) -> &[u8] {
-    weak(tag.as_bytes())
+    strip_weak_prefix(tag.as_bytes())
 }
 
-fn weak(tag: &[u8]) -> &[u8] {
+fn strip_weak_prefix(tag: &[u8]) -> &[u8] {
     tag.strip_prefix(b"W/").unwrap_or(tag)
 }
 

@@ -15,13 +15,13 @@ pub fn parse(text: &str) -> Option<u64> {
     if text.len() > BYTES_MAX || !text.is_ascii() {
         return None;
     }
-    seconds(text).or_else(|| {
+    parse_seconds(text).or_else(|| {
         let text = in_usual_case(text);
-        seconds(&text).or_else(|| with_right_day(&text))
+        parse_seconds(&text).or_else(|| with_right_day(&text))
     })
 }
 
-fn seconds(text: &str) -> Option<u64> {
+fn parse_seconds(text: &str) -> Option<u64> {
     let time = httpdate::parse_http_date(text).ok()?;
     Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())
 }
@@ -31,9 +31,9 @@ fn with_right_day(text: &str) -> Option<u64> {
     let (day, rest) = text.split_at(text.find([',', ' '])?);
     let short = |day: &'static str| &day[..3];
     if DAYS.contains(&day) {
-        DAYS.iter().find_map(|day| seconds(&format!("{day}{rest}")))
+        DAYS.iter().find_map(|day| parse_seconds(&format!("{day}{rest}")))
     } else if DAYS.iter().any(|known| short(known) == day) {
-        DAYS.iter().find_map(|day| seconds(&format!("{}{rest}", short(day))))
+        DAYS.iter().find_map(|day| parse_seconds(&format!("{}{rest}", short(day))))
     } else {
         None
     }

@@ -88,7 +88,7 @@ impl Directives {
             Some(at) => (&member[..at], Some(&member[at + 1..])),
             None => (member, None),
         };
-        self.add(name, value.and_then(seconds));
+        self.add(name, value.and_then(parse_seconds));
     }
 
     /// Adds a directive. `seconds` is `None` if its value is missing or no number.
@@ -129,7 +129,7 @@ impl Directives {
 }
 
 /// Reads a number of seconds (RFC 9111, section 1.2.2). It can be quoted.
-pub(crate) fn seconds(value: &[u8]) -> Option<u32> {
+pub(crate) fn parse_seconds(value: &[u8]) -> Option<u32> {
     let digits = value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;

@@ -111,7 +111,7 @@ pub fn age_s(headers: &HeaderMap, times: Times) -> u32 {
     // Only the first value counts (RFC 9111, section 5.1).
     let reported_s = headers.get(header::AGE).and_then(|value| {
         let first = value.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii();
-        directives::seconds(first)
+        directives::parse_seconds(first)
     });
     let corrected_s = u64::from(reported_s.unwrap_or(0)).saturating_add(delay_s);
     u32::try_from(corrected_s.max(apparent_s)).unwrap_or(u32::MAX).min(directives::SECONDS_MAX)

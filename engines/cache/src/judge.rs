@@ -154,7 +154,7 @@ impl Rules {
         variant::names(headers).ok_or(Unstorable::Varies)?;
         let (lifetime_s, source) =
             self.lifetime(status, headers, times, (&said, is_cdn)).ok_or(Unstorable::NoLifetime)?;
-        let (while_revalidate_s, if_error_s) = self.stale(&said);
+        let (while_revalidate_s, if_error_s) = self.stale_limits(&said);
         let freshness = Freshness {
             received_ms: times.received_ms,
             initial_age_s: age_s(headers, times),
@@ -209,7 +209,7 @@ impl Rules {
 
     /// Returns for how long a stale response can be used while it is validated, and if the target
     /// fails.
-    fn stale(&self, said: &Directives) -> (u32, u32) {
+    fn stale_limits(&self, said: &Directives) -> (u32, u32) {
         let by_policy = (self.while_revalidate_s, self.if_error_s);
         if self.overrides {
             return by_policy;

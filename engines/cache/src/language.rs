@@ -30,7 +30,7 @@ fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
     for line in request.get_all(header::ACCEPT_LANGUAGE) {
         for member in line.to_str().ok()?.split(',') {
             let (language, weight) = match member.split_once(';') {
-                Some((language, weight)) => (language, thousandths(weight.trim().strip_prefix("q=")?)?),
+                Some((language, weight)) => (language, parse_weight(weight.trim().strip_prefix("q=")?)?),
                 None => (member, 1000),
             };
             languages.push((Some(language.trim()).filter(|language| is_language(language))?, weight));
@@ -40,7 +40,7 @@ fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
 }
 
 /// Reads a weight (RFC 9110, section 12.4.2).
-fn thousandths(weight: &str) -> Option<u16> {
+fn parse_weight(weight: &str) -> Option<u16> {
     let (whole, part) = weight.split_once('.').unwrap_or((weight, ""));
     let is_valid =
         matches!(whole, "0" | "1") && part.len() <= 3 && part.bytes().all(|byte| byte.is_ascii_digit());

@@ -118,7 +118,7 @@ impl<'d> Bundle<'d> {
         }
         for (keyword, value) in schema {
             let value = match &**keyword {
-                "required" => self.required(whole, value),
+                "required" => self.required_members(whole, value),
                 "allOf" if value.is_array() => value
                     .as_array()
                     .into_iter()
@@ -162,7 +162,7 @@ impl<'d> Bundle<'d> {
     }
 
     /// Returns the required members that belong to this direction.
-    fn required(&self, schema: &Value, required: &Value) -> Value {
+    fn required_members(&self, schema: &Value, required: &Value) -> Value {
         let Some(names) = required.as_array() else { return required.clone() };
         let is_needed = |name: &&Value| {
             !name.as_str().is_some_and(|name| self.is_excluded(schema, name, PARTS_DEPTH_MAX))

@@ -75,7 +75,7 @@ pub(crate) fn add(
             violations.extend(unexpected.iter().take(left).map(|name| member(name, "is not allowed")));
         }
         ValidationErrorKind::AnyOf { context } | ValidationErrorKind::OneOfNotValid { context } => {
-            match meant(context, error.instance_path()) {
+            match intended_alternative(context, error.instance_path()) {
                 Some(errors) => errors.iter().for_each(|error| add(error, place, violations)),
                 None => {
                     let expected = "must have one of the allowed forms".to_owned();
@@ -89,7 +89,7 @@ pub(crate) fn add(
 
 /// Returns the errors of the alternative that was probably meant, because no other alternative allows
 /// the type of the value.
-fn meant<'e>(
+fn intended_alternative<'e>(
     alternatives: &'e [Vec<ValidationError<'static>>],
     place: &Location,
 ) -> Option<&'e [ValidationError<'static>]> {

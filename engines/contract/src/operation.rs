@@ -113,7 +113,7 @@ impl Operation {
     /// UTF-8.
     pub fn check_body(&self, content_type: Option<&str>, body: &[u8], budget: &dyn Budget) -> Vec<Violation> {
         match &self.rules.body {
-            Some(rules) => metered("body", body.len(), budget, |meter| {
+            Some(rules) => check_metered("body", body.len(), budget, |meter| {
                 rules.check(content_type, body, &self.rules.requests, self.has_body, meter)
             }),
             None => Vec::new(),
@@ -143,7 +143,7 @@ impl Operation {
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
         if let (Some(rules), Some(body)) = (&rules.body, body) {
             let content_type = headers.get(http::header::CONTENT_TYPE).and_then(|own| own.to_str().ok());
-            violations.extend(metered("body", body.len(), budget, |meter| {
+            violations.extend(check_metered("body", body.len(), budget, |meter| {
                 rules.check(content_type, body, &responses.validators, false, meter)
             }));
             violations.truncate(VIOLATIONS_MAX);
@@ -161,7 +161,7 @@ impl Responses {
 }
 
 /// Checks the part of a message at this path, which has this many bytes.
-fn metered(
+fn check_metered(
     place: &str,
     bytes: usize,
     budget: &dyn Budget,
@@ -183,7 +183,7 @@ fn check_parameters(
     }
     let name_bytes: usize = head.query.iter().map(|(name, _)| name.len()).sum();
     let value_bytes: usize = head.query.iter().map(|(_, value)| value.len()).sum();
-    metered("a parameter", name_bytes + value_bytes, budget, |meter| {
+    check_metered("a parameter", name_bytes + value_bytes, budget, |meter| {
         // Each name in the query is compared with each name in the document.
         let names = parameters.len() + parameters.iter().flat_map(Parameter::query_names).count();
         meter.spend(names * (head.query.len() + head.hidden_names.len() + name_bytes / 16) + value_bytes);

@@ -180,7 +180,7 @@ impl Parameter {
         if self.shape.is_object && !self.shape.has_plain() {
             return self.object(&parts).map(Some);
         }
-        Ok(Some(self.shape.value(&self.decode(self.bare(first)))))
+        Ok(Some(self.shape.value(&self.decode(self.strip_style_prefix(first)))))
     }
 
     fn texts<'h>(&self, head: &Head<'h>) -> Vec<&'h str> {
@@ -213,7 +213,7 @@ impl Parameter {
     }
 
     /// Returns a value without the text that its style puts before it.
-    fn bare<'t>(&self, text: &'t str) -> &'t str {
+    fn strip_style_prefix<'t>(&self, text: &'t str) -> &'t str {
         match self.style {
             Style::Label => text.strip_prefix('.').unwrap_or(text),
             Style::Matrix => {
@@ -226,7 +226,7 @@ impl Parameter {
 
     /// Returns the elements in a text.
     fn split<'t>(&self, text: &'t str) -> Vec<&'t str> {
-        let bare = self.bare(text);
+        let bare = self.strip_style_prefix(text);
         if bare.is_empty() {
             return Vec::new();
         }

@@ -92,7 +92,7 @@ impl Validators {
     pub(crate) fn for_schema(mut schema: Value) -> Result<Self, String> {
         let size = Size::prepare(&mut schema, Direction::Request)?;
         let validator = size.with_stack(|| build(&schema, options()));
-        let validator = validator.map_err(|(place, problem)| at(&place, problem))?;
+        let validator = validator.map_err(|(place, problem)| with_location(&place, problem))?;
         Ok(Self { validator: Some(validator), size, is_whole: true })
     }
 
@@ -100,7 +100,8 @@ impl Validators {
     pub(crate) fn for_bundle(bundle: &Bundle<'_>, schema: &mut Value) -> Result<Self, String> {
         let size = Size::prepare(schema, bundle.direction)?;
         let validator = size.with_stack(|| build(schema, options().with_draft(Draft::Draft202012)));
-        let validator = validator.map_err(|(place, problem)| at(&bundle.place(&place), problem))?;
+        let validator =
+            validator.map_err(|(place, problem)| with_location(&bundle.place(&place), problem))?;
         Ok(Self { validator: Some(validator), size, is_whole: false })
     }
 
@@ -219,7 +220,7 @@ fn build(schema: &Value, options: Options) -> Result<Validator<Metered>, (String
     Ok(validator)
 }
 
-fn at(place: &str, problem: String) -> String {
+fn with_location(place: &str, problem: String) -> String {
     if place.is_empty() { problem } else { format!("{place}: {problem}") }
 }
 

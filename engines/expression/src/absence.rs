@@ -114,15 +114,15 @@ impl Check<'_> {
                 self.asks |= self.ask(member)?;
                 Presence::Value
             }
-            Code::Not(operand, _) | Code::Negative(operand, _) => self.present(operand)?,
-            Code::Matches(parts, _) => self.present(&parts.0)?,
+            Code::Not(operand, _) | Code::Negative(operand, _) => self.check_non_null(operand)?,
+            Code::Matches(parts, _) => self.check_non_null(&parts.0)?,
             Code::All(parts, _) | Code::Any(parts, _) => self.decide(parts)?,
             Code::Chain(first, rest, _) => self.chain(first, rest)?,
             Code::Compare(relation, operands, _) => self.compare(*relation, &operands.0, &operands.1)?,
             Code::Choice(parts, _) => {
-                let asks = self.question(&parts.0)?;
-                let yes = self.knowing(asks, &parts.1)?;
-                let no = self.knowing(asks, &parts.2)?;
+                let asks = self.check_condition(&parts.0)?;
+                let yes = self.check_guarded(asks, &parts.1)?;
+                let no = self.check_guarded(asks, &parts.2)?;
                 if yes == Presence::Value { no } else { yes }
             }
             Code::List(elements, _) => {
@@ -136,7 +136,7 @@ impl Check<'_> {
             }
             Code::Object(members, _) => {
                 for (key, value, _) in members {
-                    self.present(key)?;
+                    self.check_non_null(key)?;
                     self.value(value)?;
                 }
                 Presence::Value
@@ -157,11 +157,11 @@ impl Check<'_> {
             Code::Loop(repeat) => self.repeat(repeat)?,
             Code::Bind(parts) => {
                 let value = self.value(&parts.0)?;
-                self.within(&[value], |check| check.value(&parts.1))?
+                self.check_with_variables(&[value], |check| check.value(&parts.1))?
             }
             Code::BindOptional(parts, ..) => {
                 let found = self.value(&parts.0)?;
-                self.within(&[Presence::Value], |check| check.value(&parts.1))?;
+                self.check_with_variables(&[Presence::Value], |check| check.value(&parts.1))?;
                 found
             }
         })
@@ -172,7 +172,7 @@ impl Check<'_> {
     }
 
     /// Checks code whose value must not be null.
-    fn present(&mut self, code: &Code) -> Result<Presence, Fails> {
+    fn check_non_null(&mut self, code: &Code) -> Result<Presence, Fails> {
         if self.value(code)? == Presence::Null { Err(Fails) } else { Ok(Presence::Value) }
     }
 
@@ -194,16 +194,16 @@ impl Check<'_> {
     }
 
     /// Checks a condition. Returns true if it asks whether a value is there.
-    fn question(&mut self, condition: &Code) -> Result<bool, Fails> {
+    fn check_condition(&mut self, condition: &Code) -> Result<bool, Fails> {
         let before = std::mem::take(&mut self.asks);
-        let checked = self.present(condition);
+        let checked = self.check_non_null(condition);
         let asks = self.asks;
         self.asks |= before;
         checked.map(|_| asks)
     }
 
     /// Checks code that runs after a condition, which may have asked for absent values.
-    fn knowing(&mut self, asks: bool, code: &Code) -> Result<Presence, Fails> {
+    fn check_guarded(&mut self, asks: bool, code: &Code) -> Result<Presence, Fails> {
         let before = self.knows;
         self.knows |= asks;
         let found = self.value(code);
@@ -216,7 +216,7 @@ impl Check<'_> {
     fn decide(&mut self, parts: &[Code]) -> Result<Presence, Fails> {
         let (mut asks, mut fails) = (false, false);
         for part in parts {
-            match self.question(part) {
+            match self.check_condition(part) {
                 Ok(asked) => asks |= asked,
                 Err(Fails) => fails = true,
             }
@@ -261,16 +261,16 @@ impl Check<'_> {
         let element = if over == Presence::NullElements { Presence::Null } else { Presence::Value };
         let both = [Presence::Value, element];
         let variables = if repeat.has_pairs { &both[..] } else { &both[1..] };
-        self.within(variables, |check| {
+        self.check_with_variables(variables, |check| {
             let mut asks = false;
             if let Some(condition) = &repeat.condition {
-                asks = check.question(condition)?;
+                asks = check.check_condition(condition)?;
             }
             let before = check.knows;
             check.knows |= asks;
             let (result, asked) = match repeat.purpose {
                 LoopKind::Map | LoopKind::Values | LoopKind::Entries => (check.value(&repeat.result), false),
-                _ => match check.question(&repeat.result) {
+                _ => match check.check_condition(&repeat.result) {
                     Ok(asked) => (Ok(Presence::Value), asked),
                     Err(fails) => (Err(fails), false),
                 },
@@ -293,7 +293,7 @@ impl Check<'_> {
 
     /// Checks code that may use these additional variables. Presence tests on these variables imply
     /// nothing about other values.
-    fn within(
+    fn check_with_variables(
         &mut self,
         variables: &[Presence],
         check: impl FnOnce(&mut Self) -> Result<Presence, Fails>,

@@ -59,7 +59,7 @@ struct Compiler<'c> {
 
 impl<'c> Compiler<'c> {
     /// Records an error. The returned code is never run.
-    fn wrong(&mut self, at: Span, message: impl Into<String>) -> Code {
+    fn report_error(&mut self, at: Span, message: impl Into<String>) -> Code {
         self.errors.push(SourceError::new(at.start.into(), message));
         Code::Constant(Value::null())
     }
@@ -128,7 +128,7 @@ impl<'c> Compiler<'c> {
             if let Code::Constant(key_value) = &code {
                 if keys.contains(key_value) {
                     let name = key_value.to_text().unwrap_or_default().into_owned();
-                    self.wrong(key.at, format!("the member `{name}` occurs twice"));
+                    self.report_error(key.at, format!("the member `{name}` occurs twice"));
                 }
                 keys.push(key_value.clone());
             }
@@ -150,12 +150,12 @@ impl<'c> Compiler<'c> {
             && !self.variables.contains(&name.as_str())
             && !self.scope.names().iter().any(|known| known.root() == name)
         {
-            return self.wrong(tree.at, format!("names of members need quotes: '{name}'"));
+            return self.report_error(tree.at, format!("names of members need quotes: '{name}'"));
         }
         let code = self.code(tree);
         match &code {
             Code::Constant(value) if value.is_key(&mut Cost::unlimited()) != Ok(true) => {
-                self.wrong(tree.at, "the name of a member must be a text, a whole number or a boolean")
+                self.report_error(tree.at, "the name of a member must be a text, a whole number or a boolean")
             }
             _ => code,
         }

@@ -52,7 +52,7 @@ const fn of_value(name: &'static str, min: usize, max: usize, run: Run) -> Funct
 }
 
 /// Returns a function that is called as `name(…)`.
-const fn alone(name: &'static str, min: usize, max: usize, run: Run) -> Function {
+const fn free_function(name: &'static str, min: usize, max: usize, run: Run) -> Function {
     Function { name, style: Style::Global, counts: (min, max), run }
 }
 
@@ -110,12 +110,12 @@ fn list(value: &Value) -> Result<Elements<'_>, Failure> {
 }
 
 /// Returns an integer.
-fn whole(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
+fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
     number(value, cost)?.to_int().ok_or_else(|| Failure::invalid("expected a whole number"))
 }
 
 /// Returns a position in a text or list, which may be its length.
 fn position(value: &Value, length: usize, cost: &mut Cost<'_>) -> Result<usize, Failure> {
-    let position = usize::try_from(whole(value, cost)?).ok().filter(|position| *position <= length);
+    let position = usize::try_from(to_integer(value, cost)?).ok().filter(|position| *position <= length);
     position.ok_or_else(|| Failure::invalid("a position is outside the text or list"))
 }

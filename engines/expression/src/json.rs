@@ -93,7 +93,7 @@ impl Scanner<'_> {
             loop {
                 let byte = self.skip_space();
                 let Some(&open) = self.open.last() else {
-                    return if byte.is_none() { Ok(()) } else { Err(self.wrong("text after the document")) };
+                    return if byte.is_none() { Ok(()) } else { Err(self.error("text after the document")) };
                 };
                 let is_object = self.json[self.tokens[open].start as usize] == b'{';
                 match byte {
@@ -106,8 +106,8 @@ impl Scanner<'_> {
                     }
                     Some(b'}') if is_object => self.close(),
                     Some(b']') if !is_object => self.close(),
-                    None => return Err(self.wrong("unexpected end")),
-                    Some(_) => return Err(self.wrong("expected a comma or the end of the list or object")),
+                    None => return Err(self.error("unexpected end")),
+                    Some(_) => return Err(self.error("expected a comma or the end of the list or object")),
                 }
             }
         }
@@ -117,14 +117,14 @@ impl Scanner<'_> {
     fn value(&mut self) -> Result<bool, InvalidJson> {
         match self.skip_space() {
             Some(b'"') => self.text()?,
-            Some(b'-' | b'0'..=b'9') => self.number()?,
+            Some(b'-' | b'0'..=b'9') => self.scan_number()?,
             Some(b'{') => return self.open(b'}'),
             Some(b'[') => return self.open(b']'),
             Some(b't') => self.literal(b"true")?,
             Some(b'f') => self.literal(b"false")?,
             Some(b'n') => self.literal(b"null")?,
-            Some(_) => return Err(self.wrong("expected a value")),
-            None => return Err(self.wrong("unexpected end")),
+            Some(_) => return Err(self.error("expected a value")),
+            None => return Err(self.error("unexpected end")),
         }
         Ok(true)
     }
@@ -132,7 +132,7 @@ impl Scanner<'_> {
     /// Reads the start of a list or object. Returns true if it is empty, and so has ended.
     fn open(&mut self, end: u8) -> Result<bool, InvalidJson> {
         if self.open.len() == JSON_LEVELS_MAX {
-            return Err(self.wrong("too many levels of lists and objects"));
+            return Err(self.error("too many levels of lists and objects"));
         }
         self.open.push(self.tokens.len());
         self.push(self.at, 0);
@@ -158,11 +158,11 @@ impl Scanner<'_> {
     /// Reads the name of a member, and the colon.
     fn name(&mut self) -> Result<(), InvalidJson> {
         if self.skip_space() != Some(b'"') {
-            return Err(self.wrong("expected the name of a member"));
+            return Err(self.error("expected the name of a member"));
         }
         self.text()?;
         if self.skip_space() != Some(b':') {
-            return Err(self.wrong("expected a colon"));
+            return Err(self.error("expected a colon"));
         }
         self.at += 1;
         Ok(())
@@ -182,8 +182,8 @@ impl Scanner<'_> {
                     escaped = ESCAPED;
                     self.escape()?;
                 }
-                Some(_) => return Err(self.wrong("control character in a text")),
-                None => return Err(self.wrong("unexpected end")),
+                Some(_) => return Err(self.error("control character in a text")),
+                None => return Err(self.error("unexpected end")),
             }
         }
         self.at += 1;
@@ -197,17 +197,17 @@ impl Scanner<'_> {
             Some(b'u') => {
                 let digits = self.json.get(self.at + 2..self.at + 6);
                 if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {
-                    return Err(self.wrong("invalid escape"));
+                    return Err(self.error("invalid escape"));
                 }
                 6
             }
-            _ => return Err(self.wrong("invalid escape")),
+            _ => return Err(self.error("invalid escape")),
         };
         self.at += length;
         Ok(())
     }
 
-    fn number(&mut self) -> Result<(), InvalidJson> {
+    fn scan_number(&mut self) -> Result<(), InvalidJson> {
         let start = self.at;
         self.at += usize::from(self.json[start] == b'-');
         if self.json.get(self.at) == Some(&b'0') {
@@ -233,12 +233,12 @@ impl Scanner<'_> {
         while self.json.get(self.at).is_some_and(u8::is_ascii_digit) {
             self.at += 1;
         }
-        if self.at == start { Err(self.wrong("expected a digit")) } else { Ok(()) }
+        if self.at == start { Err(self.error("expected a digit")) } else { Ok(()) }
     }
 
     fn literal(&mut self, text: &'static [u8]) -> Result<(), InvalidJson> {
         if !self.json[self.at..].starts_with(text) {
-            return Err(self.wrong("expected a value"));
+            return Err(self.error("expected a value"));
         }
         self.push(self.at, position(text.len()));
         self.at += text.len();
@@ -260,7 +260,7 @@ impl Scanner<'_> {
         self.tokens.push(Token { start: position(start), info });
     }
 
-    fn wrong(&self, message: &'static str) -> InvalidJson {
+    fn error(&self, message: &'static str) -> InvalidJson {
         InvalidJson { offset: self.at, message }
     }
 }

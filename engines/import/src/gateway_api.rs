@@ -206,10 +206,10 @@ impl<'m> Manifests<'m> {
 
 /// Returns the hosts that match both the route and its listeners. Returns `None` if there are none.
 fn hosts(spec: &Node, listeners: &[&Node]) -> Option<Vec<String>> {
-    let own: Vec<String> = spec.texts("hostnames").iter().map(|host| host::normal(host)).collect();
+    let own: Vec<String> = spec.texts("hostnames").iter().map(|host| host::normalize(host)).collect();
     let of_listeners: Vec<String> = listeners
         .iter()
-        .map(|listener| listener.text("hostname").map_or_else(|| host::ANY.to_owned(), host::normal))
+        .map(|listener| listener.text("hostname").map_or_else(|| host::ANY.to_owned(), host::normalize))
         .collect();
     if of_listeners.iter().any(|host| host == host::ANY) || of_listeners.is_empty() {
         return Some(own);

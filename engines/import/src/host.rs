@@ -27,7 +27,7 @@ pub(crate) fn rank(pattern: &str) -> (bool, usize) {
 }
 
 /// Converts a host of another gateway: in lower case, and without the port.
-pub(crate) fn normal(host: &str) -> String {
+pub(crate) fn normalize(host: &str) -> String {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) && !name.ends_with(':') => name,
         _ => host,
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn ports_are_removed() {
         for (host, want) in [("A.Example:8443", "a.example"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]")] {
-            assert_eq!(normal(host), want);
+            assert_eq!(normalize(host), want);
         }
         assert!(is_valid("*.a_b.example") && !is_valid("a.*") && !is_valid("$host") && !is_valid(""));
     }

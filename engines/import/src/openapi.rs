@@ -109,7 +109,7 @@ impl Server {
 fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
     if node.get("swagger").is_some() {
         let path = node.text("basePath").unwrap_or_default().trim_end_matches('/').to_owned();
-        return vec![Server { host: node.text("host").map(host::normal), path }];
+        return vec![Server { host: node.text("host").map(host::normalize), path }];
     }
     let mut servers = Vec::new();
     for server in node.list("servers") {
@@ -145,7 +145,7 @@ fn condition(template: &str, rule: &mut Rule) -> Path {
         !segment.contains(['{', '}']) || variable.is_some_and(|name| !name.contains(['{', '}']))
     };
     if !template.split('/').all(is_whole) {
-        return Path::Regex(partial(template));
+        return Path::Regex(template_to_regex(template));
     }
     let segment = |segment: &str| match segment.strip_prefix('{') {
         Some(name) => {
@@ -158,7 +158,7 @@ fn condition(template: &str, rule: &mut Rule) -> Path {
 }
 
 /// Returns an expression for a path in which variables are only parts of segments: `/{name}.json`.
-fn partial(template: &str) -> String {
+fn template_to_regex(template: &str) -> String {
     let mut pattern = String::new();
     let mut rest = template;
     while let Some((literal, after)) = rest.split_once('{') {

@@ -168,16 +168,16 @@ impl Conflict {
             // Both are the same prefix for Phalanx, and only the path itself is left for the loser.
             let exact = Condition { path: Path::Exact(below.clone()), ..loser.clone() };
             rules[self.loser].conditions.remove(self.conditions.1);
-            if let Some(mut copy) = narrowed(&rules[self.loser], &loser, exact) {
+            if let Some(mut copy) = narrow(&rules[self.loser], &loser, exact) {
                 copy.is_extra = rules[self.loser].is_extra || !rules[self.loser].conditions.is_empty();
                 rules.push(copy);
             }
             return;
         }
-        match both(&winner, &loser) {
+        match intersect_conditions(&winner, &loser) {
             Some(condition) if condition == loser => self.remove(rules, findings),
             Some(condition) if condition.rank() > loser.rank() => {
-                match narrowed(&rules[self.winner], &winner, condition) {
+                match narrow(&rules[self.winner], &winner, condition) {
                     Some(mut copy) => {
                         copy.hosts =
                             if self.host == host::ANY { Vec::new() } else { vec![self.host.clone()] };
@@ -245,7 +245,7 @@ fn copy(rule: &Rule) -> Rule {
 
 /// Returns a copy of the rule that takes only requests with this condition, which is more specific
 /// than `from`. Returns `None` if it can't change the path in the same way.
-fn narrowed(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
+fn narrow(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
     let mut copy = copy(rule);
     if matches!(rule.rewrite(), Rewrite::Parts(_)) && to.path != from.path {
         return None;
@@ -269,7 +269,7 @@ fn narrowed(rule: &Rule, from: &Condition, to: Condition) -> Option<Rule> {
 
 /// Returns a condition for the requests that match both. The path of `specific` is at least as
 /// specific.
-fn both(winner: &Condition, specific: &Condition) -> Option<Condition> {
+fn intersect_conditions(winner: &Condition, specific: &Condition) -> Option<Condition> {
     let is_within = match (&winner.path, &specific.path) {
         (one, other) if one == other => true,
         (Path::Below(_) | Path::Inside(_), Path::Below(path) | Path::Exact(path)) => winner.path.takes(path),

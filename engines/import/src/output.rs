@@ -144,7 +144,7 @@ impl Output {
     }
 
     /// True if the document already refers to this outside object.
-    pub(crate) fn refers(&self, kind: Kind, name: &str) -> bool {
+    pub(crate) fn refers_to(&self, kind: Kind, name: &str) -> bool {
         self.outside.iter().any(|(of, known)| *of == kind && known == name)
     }
 

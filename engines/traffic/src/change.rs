@@ -74,7 +74,7 @@ fn more_errors(before: &RequestStats, after: &RequestStats) -> Option<Finding> {
 
 /// Compares the durations in several spans with the durations before. They must have doubled in
 /// each span.
-fn slower(before: &RequestStats, after: &[&RequestStats]) -> Option<Finding> {
+fn find_slowdown(before: &RequestStats, after: &[&RequestStats]) -> Option<Finding> {
     let usual = before.durations.percentile_bucket(99)?;
     let fault = Fault::SlowFrom(usual + BUCKETS_IN_DOUBLE);
     let mut all = crate::Histogram::default();
@@ -93,7 +93,7 @@ fn slower(before: &RequestStats, after: &[&RequestStats]) -> Option<Finding> {
 
 /// Returns whether a route has become worse: see [`find_changes`].
 fn find_change(hour: &RequestStats, earlier: &RequestStats, last: &RequestStats) -> Option<Finding> {
-    more_errors(hour, last).or_else(|| slower(hour, &[earlier, last]))
+    more_errors(hour, last).or_else(|| find_slowdown(hour, &[earlier, last]))
 }
 
 /// Returns the routes that have become worse, the clearest changes first.
@@ -279,7 +279,7 @@ pub fn compare(before: &Counts, after: &Counts) -> Vec<Comparison> {
         .chain(gone)
         .map(|(route, _)| {
             let (before, after) = (before.route(route).unwrap_or(&none), after.route(route).unwrap_or(&none));
-            let found = more_errors(before, after).or_else(|| slower(before, &[after]));
+            let found = more_errors(before, after).or_else(|| find_slowdown(before, &[after]));
             let worse = found.map(|(worse, ..)| worse);
             Comparison { route: route.to_owned(), before: before.into(), after: after.into(), worse }
         })

@@ -90,10 +90,10 @@ impl Span<'_> {
             if let Some(parent) = &self.parent {
                 bytes(to, 4, parent);
             }
-            words(to, 5, self.name);
+            write_words(to, 5, self.name);
             to.extend_from_slice(&[tag(6, VARINT), self.kind as u8]);
-            fixed(to, 7, self.start_ns);
-            fixed(to, 8, self.end_ns);
+            write_fixed64(to, 7, self.start_ns);
+            write_fixed64(to, 8, self.end_ns);
             attributes(&mut Attributes { to, field: 9 });
             if let Some((trace, span)) = &self.link {
                 message(to, 13, |to| {
@@ -114,9 +114,9 @@ impl LogRecord<'_> {
         const INFO: u8 = 9;
         const ERROR: u8 = 17;
         message(to, ITEM, |to| {
-            fixed(to, 1, self.time_ns);
+            write_fixed64(to, 1, self.time_ns);
             to.extend_from_slice(&[tag(2, VARINT), if self.is_error { ERROR } else { INFO }]);
-            message(to, 5, |to| words(to, 1, self.body));
+            message(to, 5, |to| write_words(to, 1, self.body));
             attributes(&mut Attributes { to, field: 6 });
             if let Some((trace, span)) = &self.span {
                 bytes(to, 9, trace);
@@ -162,7 +162,7 @@ impl Attributes<'_> {
     /// Adds any other number.
     pub fn double(&mut self, key: &str, value: f64) {
         self.begin(key, 9);
-        fixed(self.to, 4, value.to_bits());
+        write_fixed64(self.to, 4, value.to_bits());
     }
 
     /// Writes a `KeyValue` up to the content of its `AnyValue`, which has this size.
@@ -254,7 +254,7 @@ fn bytes(to: &mut Vec<u8>, field: u8, content: &[u8]) {
 }
 
 /// Writes a text that consists of these words, with spaces between them.
-fn words(to: &mut Vec<u8>, field: u8, words: &[&str]) {
+fn write_words(to: &mut Vec<u8>, field: u8, words: &[&str]) {
     head(to, field, words.iter().map(|word| word.len() + 1).sum::<usize>().saturating_sub(1));
     for (at, word) in words.iter().enumerate() {
         if at > 0 {
@@ -265,7 +265,7 @@ fn words(to: &mut Vec<u8>, field: u8, words: &[&str]) {
 }
 
 #[inline]
-fn fixed(to: &mut Vec<u8>, field: u8, number: u64) {
+fn write_fixed64(to: &mut Vec<u8>, field: u8, number: u64) {
     to.push(tag(field, FIXED64));
     to.extend_from_slice(&number.to_le_bytes());
 }

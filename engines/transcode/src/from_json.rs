@@ -155,7 +155,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
         let has_value = token != Token::Null
             || field.shape == Shape::Single
                 && (field.is_null_value() || self.types.of_field(field).is_some_and(is_value));
-        self.see(message, index, has_value || own.is_some(), seen)?;
+        self.mark_seen(message, index, has_value || own.is_some(), seen)?;
         match own {
             None if !has_value => Ok(()),
             Some(own) if !has_value => self.parameter(field, own),
@@ -176,7 +176,13 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Records that the request names a field. Refuses a second value for the field or for its `oneof`.
-    fn see(&mut self, message: &Message, index: usize, has_value: bool, seen: &mut SeenFields) -> Result {
+    fn mark_seen(
+        &mut self,
+        message: &Message,
+        index: usize,
+        has_value: bool,
+        seen: &mut SeenFields,
+    ) -> Result {
         self.output.spend(seen.len())?;
         let oneof = message.fields[index].oneof.filter(|_| has_value);
         for &(other, other_has_value) in seen.iter() {
@@ -201,7 +207,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
     ) -> Result {
         for (&index, own) in &parameters.fields {
             if seen.iter().all(|(other, _)| *other != index) {
-                self.see(message, index, true, seen).map_err(|error| error.about(&own.subject))?;
+                self.mark_seen(message, index, true, seen).map_err(|error| error.about(&own.subject))?;
                 self.parameter(&message.fields[index], own)?;
             }
         }
@@ -216,7 +222,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
                 self.nested(field, |this| this.unseen_parameters(message, own, &mut SeenFields::new()))
             }
             ([text], _) if field.shape == Shape::Single => {
-                self.single(field, self.token_for_text(field, text), json, &NONE)
+                self.append_value(field, self.token_for_text(field, text), json, &NONE)
             }
             (texts, _) => {
                 let mut tokens =
@@ -229,7 +235,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
 
     fn field(&mut self, field: &Field, token: Token<'_>, json: &mut Tokens<'_>, own: &Parameters) -> Result {
         match (field.shape, token) {
-            (Shape::Single, token) => self.single(field, token, json, own),
+            (Shape::Single, token) => self.append_value(field, token, json, own),
             (Shape::List, Token::List) => self.list(field, json, Tokens::next),
             (Shape::List, _) => Err(Violation::must_be("a list")),
             (Shape::Map, Token::Object) => self.map(field, json),
@@ -238,7 +244,13 @@ impl<'e, 'b> Encoder<'e, 'b> {
     }
 
     /// Appends a single value, or an element of a list, with its key.
-    fn single(&mut self, field: &Field, token: Token<'_>, json: &mut Tokens<'_>, own: &Parameters) -> Result {
+    fn append_value(
+        &mut self,
+        field: &Field,
+        token: Token<'_>,
+        json: &mut Tokens<'_>,
+        own: &Parameters,
+    ) -> Result {
         if let Some(message) = self.types.of_field(field) {
             return self.nested(field, |this| this.content(message, token, json, own));
         }
@@ -266,7 +278,7 @@ impl<'e, 'b> Encoder<'e, 'b> {
             }
             let written = match packed_start {
                 Some(_) => self.scalar(field, &token).map(drop),
-                None => self.single(field, token, json, &NONE),
+                None => self.append_value(field, token, json, &NONE),
             };
             written.map_err(|error| error.in_element(index))?;
             index += 1;
@@ -282,13 +294,15 @@ impl<'e, 'b> Encoder<'e, 'b> {
         while let Some((name, token)) = self.next_member(json)? {
             let written = self.nested(field, |this| {
                 let key_token = this.token_for_text(key, &name);
-                this.single(key, key_token, &mut Tokens::default(), &NONE).map_err(|error| match error {
-                    Violation::Value { predicate, .. } => {
-                        Violation::new(format!("has a key that {predicate}"))
-                    }
-                    other @ Violation::Other(_) => other,
-                })?;
-                this.single(value, token, json, &NONE)
+                this.append_value(key, key_token, &mut Tokens::default(), &NONE).map_err(
+                    |error| match error {
+                        Violation::Value { predicate, .. } => {
+                            Violation::new(format!("has a key that {predicate}"))
+                        }
+                        other @ Violation::Other(_) => other,
+                    },
+                )?;
+                this.append_value(value, token, json, &NONE)
             });
             written.map_err(|error| error.in_member(&name))?;
         }

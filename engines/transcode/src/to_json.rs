@@ -222,7 +222,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
     /// Appends the value of a field. Returns true if it is the default value.
     fn field(&mut self, field: &Field, runs: &[Run<'_>]) -> Result<bool> {
         let (open, close) = match field.shape {
-            Shape::Single => return self.single(field, runs),
+            Shape::Single => return self.append_value(field, runs),
             Shape::List => (b"[", b"]"),
             Shape::Map => (b"{", b"}"),
         };
@@ -250,7 +250,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
     }
 
     /// Appends a single value. Returns true if it is the default value.
-    fn single(&mut self, field: &Field, runs: &[Run<'_>]) -> Result<bool> {
+    fn append_value(&mut self, field: &Field, runs: &[Run<'_>]) -> Result<bool> {
         if field.message.is_some() {
             return self.read_field(field, runs, Self::message).map(|()| false);
         }
@@ -269,7 +269,7 @@ impl<'d, 'b> Decoder<'d, 'b> {
             self.push(b"\"")?;
         }
         self.push(b":")?;
-        self.single(value, runs_of(runs, entry.index(2))).map(drop)
+        self.append_value(value, runs_of(runs, entry.index(2))).map(drop)
     }
 
     /// Ends a list or an object, and removes the comma after its last value.

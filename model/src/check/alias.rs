@@ -31,16 +31,16 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
             violations.add("aliases", format!("may have {ALIASES_MAX} entries at most"));
         }
         for (at, alias) in aliases.iter().enumerate() {
-            let place = format!("aliases[{at}]");
+            let location = format!("aliases[{at}]");
             if alias.is_empty() || alias.len() > ALIAS_BYTES_MAX || alias.contains(char::is_control) {
                 let message = format!(
                     "must have 1 to {ALIAS_BYTES_MAX} bytes, and no line breaks or control characters"
                 );
-                violations.add(place, message);
+                violations.add(location, message);
             } else if let Some(holder) = other_holder(known, alias, name) {
-                violations.add(place, format!("{alias:?} is an alias of the {kind} {holder} already"));
+                violations.add(location, format!("{alias:?} is an alias of the {kind} {holder} already"));
             } else if is_name(alias) {
-                violations.add(place, format!("{alias:?} is the name of a {kind}"));
+                violations.add(location, format!("{alias:?} is the name of a {kind}"));
             }
         }
     }

@@ -16,7 +16,7 @@ const TTL_MAX: Duration = Duration::from_secs(400 * 86_400);
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Balance::Maglev(hashing) = &upstream.balance {
-        let (place, report_error) = match &hashing.by {
+        let (location, report_error) = match &hashing.by {
             HashKey::Address => ("address", Ok(())),
             HashKey::Header(name) => ("header", text::parse_header_name(name).map(drop)),
             HashKey::Cookie(name) => ("cookie", check_cookie_name(name)),
@@ -26,7 +26,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             HashKey::Query(_) => ("query", Ok(())),
         };
         if let Err(error) = report_error {
-            violations.add(format!("balance.maglev.by.{place}"), error);
+            violations.add(format!("balance.maglev.by.{location}"), error);
         }
     }
     if let Some(sticky) = &upstream.sticky {

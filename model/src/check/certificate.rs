@@ -23,9 +23,9 @@ fn check_acme(certificate: &Certificate, acme: &Acme, violations: &mut Violation
 pub(super) fn check(certificate: &Certificate, violations: &mut Violations) {
     let client = certificate.client.as_ref().map(|client| ("client.ca", &client.ca));
     let own = [("chain", &certificate.chain), ("key", &certificate.key.0)];
-    for (place, pem) in own.into_iter().chain(client) {
+    for (location, pem) in own.into_iter().chain(client) {
         if !pem.contains("-----BEGIN ") {
-            violations.add(place, "is not in PEM format: a line -----BEGIN …----- is missing");
+            violations.add(location, "is not in PEM format: a line -----BEGIN …----- is missing");
         }
     }
     if let Some(acme) = &certificate.acme {

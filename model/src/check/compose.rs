@@ -66,15 +66,15 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     check_names(compose, route, violations);
     let known: Vec<&str> = steps.keys().map(String::as_str).collect();
     for (name, step) in steps {
-        let place = format!("compose.steps.{name}");
-        check_step(&place, step, violations);
-        check_length(&format!("{place}.after"), step.after.len(), STEPS_MAX, violations);
+        let location = format!("compose.steps.{name}");
+        check_step(&location, step, violations);
+        check_length(&format!("{location}.after"), step.after.len(), STEPS_MAX, violations);
         for (at, other) in step.after.iter().enumerate().take(STEPS_MAX) {
-            let place = format!("{place}.after[{at}]");
+            let location = format!("{location}.after[{at}]");
             if other == name {
-                violations.add(place, "is this step itself: write the names of other steps");
+                violations.add(location, "is this step itself: write the names of other steps");
             } else if !steps.contains_key(other) {
-                violations.add(place, unknown_word(other, &known));
+                violations.add(location, unknown_word(other, &known));
             }
         }
         if !step.is_safe()
@@ -82,7 +82,7 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
         {
             let of = if route.matches.is_empty() { "the route".to_owned() } else { format!("match[{at}]") };
             violations.add(
-                &place,
+                &location,
                 format!(
                     "writes with {}, but {of} also takes GET, which must change nothing: set match[{at}].methods to \
                      [POST], or safe to true if this request only reads",
@@ -134,8 +134,8 @@ fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
     taken.extend(compose.steps.keys().map(|name| (name.as_str(), format!("the step {name}"))));
     for (name, step) in &compose.steps {
         if let Some(each) = &step.each {
-            let place = format!("compose.steps.{name}.each.as");
-            report_error(place, check_name(&each.item, &taken), violations);
+            let location = format!("compose.steps.{name}.each.as");
+            report_error(location, check_name(&each.item, &taken), violations);
         }
     }
 }
@@ -160,48 +160,52 @@ fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> 
     }
 }
 
-fn check_step(place: &str, step: &Step, violations: &mut Violations) {
-    report_error(format!("{place}.method"), text::check_method(&step.method), violations);
+fn check_step(location: &str, step: &Step, violations: &mut Violations) {
+    report_error(format!("{location}.method"), text::check_method(&step.method), violations);
     // Few servers read the body of a GET request (RFC 9110, section 9.3.1).
     if step.body.is_some() && matches!(step.method.as_str(), "GET" | "HEAD") {
         let message = format!(
             "can't be sent with {}: also set method, as POST, and safe to true if the request changes nothing",
             step.method
         );
-        violations.add(format!("{place}.body"), message);
+        violations.add(format!("{location}.body"), message);
     }
     if !step.path.starts_with('/') {
-        violations.add(format!("{place}.path"), format!("{:?} must begin with /", step.path));
+        violations.add(format!("{location}.path"), format!("{:?} must begin with /", step.path));
     }
-    check_length(&format!("{place}.query"), step.query.len(), VALUES_MAX, violations);
-    check_length(&format!("{place}.headers"), step.headers.len(), VALUES_MAX, violations);
-    check_length(&format!("{place}.pick"), step.pick.len(), PICK_MAX, violations);
-    check_length(&format!("{place}.send"), step.send.len(), SEND_MAX, violations);
-    check_policies(&format!("{place}.policies"), &step.policies, violations);
+    check_length(&format!("{location}.query"), step.query.len(), VALUES_MAX, violations);
+    check_length(&format!("{location}.headers"), step.headers.len(), VALUES_MAX, violations);
+    check_length(&format!("{location}.pick"), step.pick.len(), PICK_MAX, violations);
+    check_length(&format!("{location}.send"), step.send.len(), SEND_MAX, violations);
+    check_policies(&format!("{location}.policies"), &step.policies, violations);
     for name in step.headers.keys().filter(|name| !name.eq_ignore_ascii_case("host")) {
-        report_error(format!("{place}.headers.{name}"), text::check_header_is_changeable(name), violations);
+        report_error(
+            format!("{location}.headers.{name}"),
+            text::check_header_is_changeable(name),
+            violations,
+        );
     }
     for (at, name) in step.pick.iter().enumerate() {
-        report_error(format!("{place}.pick[{at}]"), check_member(name), violations);
+        report_error(format!("{location}.pick[{at}]"), check_member(name), violations);
     }
     for (at, name) in step.send.iter().enumerate() {
-        let place = format!("{place}.send[{at}]");
+        let location = format!("{location}.send[{at}]");
         match text::check_header_is_changeable(name) {
             Err(_) if name.eq_ignore_ascii_case("host") => {
-                violations.add(place, "can't be host: write headers: {host: \"{request.host}\"}");
+                violations.add(location, "can't be host: write headers: {host: \"{request.host}\"}");
             }
-            checked => report_error(place, checked, violations),
+            checked => report_error(location, checked, violations),
         }
     }
     if let Some(each) = &step.each {
-        check_each(&format!("{place}.each"), each, violations);
+        check_each(&format!("{location}.each"), each, violations);
     }
     let timeout = step.timeout.unwrap_or(TOTAL_MAX);
     if timeout == Duration::ZERO || timeout > TOTAL_MAX {
-        violations.add(format!("{place}.timeout"), "must be from 1ms to 1d; leave it out for no limit");
+        violations.add(format!("{location}.timeout"), "must be from 1ms to 1d; leave it out for no limit");
     }
     if step.default.is_some() && !step.optional && step.when.is_none() {
-        violations.add(format!("{place}.default"), "has no effect: also set optional to true, or when");
+        violations.add(format!("{location}.default"), "has no effect: also set optional to true, or when");
     }
     let why = match (step.optional, &step.each) {
         (true, _) => Some("has no effect on an optional step: remove pass_errors or optional"),
@@ -209,19 +213,19 @@ fn check_step(place: &str, step: &Step, violations: &mut Violations) {
         _ => None,
     };
     if let Some(why) = why.filter(|_| step.pass_errors) {
-        violations.add(format!("{place}.pass_errors"), why);
+        violations.add(format!("{location}.pass_errors"), why);
     }
 }
 
-fn check_each(place: &str, each: &Each, violations: &mut Violations) {
+fn check_each(location: &str, each: &Each, violations: &mut Violations) {
     if !(1..=CALLS_MAX).contains(&each.max_calls) {
-        violations.add(format!("{place}.max_calls"), format!("must be from 1 to {CALLS_MAX}"));
+        violations.add(format!("{location}.max_calls"), format!("must be from 1 to {CALLS_MAX}"));
     }
     if !(1..=PARALLEL_MAX).contains(&each.parallel) {
-        violations.add(format!("{place}.parallel"), format!("must be from 1 to {PARALLEL_MAX}"));
+        violations.add(format!("{location}.parallel"), format!("must be from 1 to {PARALLEL_MAX}"));
     }
     if let Some(name) = &each.add {
-        report_error(format!("{place}.add"), check_member(name), violations);
+        report_error(format!("{location}.add"), check_member(name), violations);
     }
 }
 
@@ -247,7 +251,7 @@ fn check_respond(respond: &ComposedResponse, violations: &mut Violations) {
     }
     check_length("compose.respond.headers", respond.headers.len(), VALUES_MAX, violations);
     for name in respond.headers.keys() {
-        let place = format!("compose.respond.headers.{name}");
-        report_error(place, text::check_header_is_changeable(name), violations);
+        let location = format!("compose.respond.headers.{name}");
+        report_error(location, text::check_header_is_changeable(name), violations);
     }
 }

@@ -64,9 +64,9 @@ fn check_active(active: &Active, upstream: &Upstream, violations: &mut Violation
     if active.timeout.is_zero() || active.timeout > active.interval {
         violations.add("health.active.timeout", "must be from 1ms to the interval");
     }
-    for (place, count) in [("healthy", active.healthy), ("unhealthy", active.unhealthy)] {
+    for (location, count) in [("healthy", active.healthy), ("unhealthy", active.unhealthy)] {
         if !(1..=IN_A_ROW_MAX).contains(&count) {
-            violations.add(format!("health.active.{place}"), "must be from 1 to 100");
+            violations.add(format!("health.active.{location}"), "must be from 1 to 100");
         }
     }
     if active.checkers > CHECKERS_MAX {

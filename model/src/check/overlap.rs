@@ -15,7 +15,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         let Some(entry) = after.routes.get(*name) else { continue };
         violations.set_object(Kind::Route, name);
         for claim in claims::route_claims(&entry.spec) {
-            for other in others(&after.claims, claim.hash, name, &put) {
+            for other in other_routes(&after.claims, claim.hash, name, &put) {
                 if violations.is_full() {
                     return;
                 }
@@ -28,7 +28,7 @@ pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations
         let Some(entry) = after.tcp_routes.get(*name) else { continue };
         violations.set_object(Kind::TcpRoute, name);
         for claim in claims::tcp_route_claims(&entry.spec) {
-            for other in others(&after.tcp_claims, claim.hash, name, &put) {
+            for other in other_routes(&after.tcp_claims, claim.hash, name, &put) {
                 if violations.is_full() {
                     return;
                 }
@@ -48,7 +48,7 @@ fn put(change: &Change, wanted: Kind) -> HashSet<&Name> {
 }
 
 /// Returns the other routes that may have the same claim as the new route `name`.
-fn others<'c>(
+fn other_routes<'c>(
     claims: &'c Claims,
     hash: u64,
     name: &Name,

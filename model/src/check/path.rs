@@ -33,15 +33,15 @@ pub(super) fn check_path(text: &str, is_raw: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks a path condition. `place` is its path within the route.
-pub(super) fn check_match(place: &str, path: &PathMatch, is_raw: bool, violations: &mut Violations) {
+/// Checks a path condition. `location` is its path within the route.
+pub(super) fn check_match(location: &str, path: &PathMatch, is_raw: bool, violations: &mut Violations) {
     let (field, result) = match path {
         PathMatch::Exact(path) => ("exact", check_path(path, is_raw)),
         PathMatch::Prefix(path) => ("prefix", check_path(path, is_raw)),
         PathMatch::Regex(regex) => ("regex", check_regex(regex, is_raw)),
         PathMatch::Template(path) => ("template", check_template(path, is_raw)),
     };
-    report_error(format!("{place}.{field}"), result, violations);
+    report_error(format!("{location}.{field}"), result, violations);
 }
 
 fn check_template(path: &str, is_raw: bool) -> Result<(), String> {
@@ -52,7 +52,7 @@ fn check_template(path: &str, is_raw: bool) -> Result<(), String> {
 
 /// Checks a new path, which may have expressions and a query.
 pub(super) fn check_rewrite(
-    place: &str,
+    location: &str,
     rewrite: Option<&PathRewrite>,
     route: &Route,
     violations: &mut Violations,
@@ -65,26 +65,26 @@ pub(super) fn check_rewrite(
                 template::without_expressions(path),
                 template::without_expressions(query.unwrap_or_default()),
             );
-            let place = format!("{place}.full");
-            report_error(&place, check_path(&path, route.raw_path), violations);
+            let location = format!("{location}.full");
+            report_error(&location, check_path(&path, route.raw_path), violations);
             let has_regex = route.matches.iter().any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
             if let Some(digit) = numbered_group(&path).or(numbered_group(&query)).filter(|_| has_regex) {
                 let message = format!(
                     "${digit} is not replaced: write {{request.params['{digit}']}} for this group of the \
                      regular expression, or %24 for a dollar sign"
                 );
-                violations.add(&place, message);
+                violations.add(&location, message);
             }
             if let Some(bad) = query.chars().find(|c| !c.is_ascii_graphic() || "#\"<>".contains(*c)) {
-                violations.add(place, format!("{text:?} contains {bad:?}, which must be percent-encoded"));
+                violations.add(location, format!("{text:?} contains {bad:?}, which must be percent-encoded"));
             }
         }
         Some(PathRewrite::Prefix(path)) => {
-            report_error(format!("{place}.prefix"), check_path(path, route.raw_path), violations);
+            report_error(format!("{location}.prefix"), check_path(path, route.raw_path), violations);
             let prefix = |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
             if !route.matches.iter().all(prefix) {
                 violations.add(
-                    format!("{place}.prefix"),
+                    format!("{location}.prefix"),
                     "replaces the matched prefix, so every match of the route must have a prefix path",
                 );
             }
@@ -102,8 +102,8 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
     text::check_regex(regex)?;
     // The crate `regex` has just parsed the same text.
     let Ok(parsed) = regex_syntax::parse(regex) else { return Ok(()) };
-    match Fit::of(&parsed, is_raw) {
-        None if Fit::of(&parsed, true).is_some() => Err(format!(
+    match PathMatches::from_hir(&parsed, is_raw) {
+        None if PathMatches::from_hir(&parsed, true).is_some() => Err(format!(
             "{regex:?} fits no path: double slashes, encoded slashes and encoded control characters only \
              occur in routes with raw_path"
         )),
@@ -112,7 +112,7 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
              their encoded form, such as %20 and %C3%BC. Escapes are in upper case, and letters, digits \
              and - . _ ~ are never encoded"
         )),
-        Some(Fit { is_absolute: false, .. }) => {
+        Some(PathMatches { is_absolute: false, .. }) => {
             Err(format!("{regex:?} fits no path: it must fit the whole path, which begins with /"))
         }
         Some(_) => Ok(()),
@@ -121,17 +121,17 @@ fn check_regex(regex: &str, is_raw: bool) -> Result<(), String> {
 
 /// The parts of paths that a regular expression matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Fit {
+struct PathMatches {
     /// True if it matches the empty text.
     is_optional: bool,
     /// True if it matches a text that begins with a slash.
     is_absolute: bool,
 }
 
-impl Fit {
+impl PathMatches {
     /// Returns `None` if the expression matches no part of any path.
-    fn of(expression: &Hir, is_raw: bool) -> Option<Self> {
-        const EMPTY: Fit = Fit { is_optional: true, is_absolute: false };
+    fn from_hir(expression: &Hir, is_raw: bool) -> Option<Self> {
+        const EMPTY: PathMatches = PathMatches { is_optional: true, is_absolute: false };
         match expression.kind() {
             HirKind::Empty | HirKind::Look(_) => Some(EMPTY),
             HirKind::Literal(literal) => {
@@ -151,20 +151,20 @@ impl Fit {
                 let fits = (0..=127).any(|byte| is_in_path(byte) && has(byte));
                 fits.then(|| Self { is_optional: false, is_absolute: has(b'/') })
             }
-            HirKind::Repetition(repetition) => match Self::of(&repetition.sub, is_raw) {
+            HirKind::Repetition(repetition) => match Self::from_hir(&repetition.sub, is_raw) {
                 Some(sub) => Some(Self { is_optional: sub.is_optional || repetition.min == 0, ..sub }),
                 None => (repetition.min == 0).then_some(EMPTY),
             },
-            HirKind::Capture(capture) => Self::of(&capture.sub, is_raw),
+            HirKind::Capture(capture) => Self::from_hir(&capture.sub, is_raw),
             HirKind::Concat(parts) => parts.iter().try_fold(EMPTY, |before, part| {
-                let part = Self::of(part, is_raw)?;
+                let part = Self::from_hir(part, is_raw)?;
                 Some(Self {
                     is_optional: before.is_optional && part.is_optional,
                     is_absolute: before.is_absolute || before.is_optional && part.is_absolute,
                 })
             }),
             HirKind::Alternation(parts) => {
-                parts.iter().filter_map(|part| Self::of(part, is_raw)).reduce(|one, other| Self {
+                parts.iter().filter_map(|part| Self::from_hir(part, is_raw)).reduce(|one, other| Self {
                     is_optional: one.is_optional || other.is_optional,
                     is_absolute: one.is_absolute || other.is_absolute,
                 })

@@ -52,103 +52,103 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
             format!("needs matches for both http and https: remove match[{at}].scheme or https_redirect"),
         );
     }
-    for (place, timeout) in [("request", route.timeout.request), ("attempt", route.timeout.attempt)] {
+    for (location, timeout) in [("request", route.timeout.request), ("attempt", route.timeout.attempt)] {
         if timeout.is_some_and(|timeout| timeout > TOTAL_MAX) {
-            violations.add(format!("timeout.{place}"), "must be at most 1d; 0s means no limit");
+            violations.add(format!("timeout.{location}"), "must be at most 1d; 0s means no limit");
         }
     }
 }
 
 /// Checks the changes that a route makes to all requests and responses, or to those for an upstream.
 fn check_changes(
-    place: &str,
+    location: &str,
     request: &RequestChanges,
     response: &ResponseChanges,
     route: &Route,
     violations: &mut Violations,
 ) {
-    check_header_changes(&format!("{place}request.headers"), &request.headers, violations);
-    check_header_changes(&format!("{place}response.headers"), &response.headers, violations);
+    check_header_changes(&format!("{location}request.headers"), &request.headers, violations);
+    check_header_changes(&format!("{location}response.headers"), &response.headers, violations);
     if let Some(host) = &request.host {
         let name = host
             .rsplit_once(':')
             .filter(|(_, port)| port.parse::<u16>().is_ok())
             .map_or(&host[..], |(name, _)| name);
-        report_error(format!("{place}request.host"), text::check_host(name), violations);
+        report_error(format!("{location}request.host"), text::check_host(name), violations);
     }
-    path::check_rewrite(&format!("{place}request.path"), request.path.as_ref(), route, violations);
+    path::check_rewrite(&format!("{location}request.path"), request.path.as_ref(), route, violations);
 }
 
 pub(super) fn report_error(
-    place: impl std::fmt::Display,
+    location: impl std::fmt::Display,
     result: Result<(), String>,
     violations: &mut Violations,
 ) {
     if let Err(error) = result {
-        violations.add(place, error);
+        violations.add(location, error);
     }
 }
 
-pub(super) fn check_length(place: &str, have: usize, most: usize, violations: &mut Violations) {
-    if have > most {
-        violations.add(place, format!("has {have} items, but at most {most} are allowed"));
+pub(super) fn check_length(location: &str, count: usize, max: usize, violations: &mut Violations) {
+    if count > max {
+        violations.add(location, format!("has {count} items, but at most {max} are allowed"));
     }
 }
 
-pub(super) fn check_policies(place: &str, policies: &[Name], violations: &mut Violations) {
-    check_length(place, policies.len(), POLICIES_MAX, violations);
+pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
+    check_length(location, policies.len(), POLICIES_MAX, violations);
     for (at, policy) in policies.iter().enumerate() {
         if policies[..at].contains(policy) {
-            violations.add(format!("{place}[{at}]"), format!("{policy} occurs twice"));
+            violations.add(format!("{location}[{at}]"), format!("{policy} occurs twice"));
         }
     }
 }
 
 fn check_match(at: usize, matching: &Match, is_raw: bool, violations: &mut Violations) {
-    let place = |rest: &str| format!("match[{at}].{rest}");
+    let location = |rest: &str| format!("match[{at}].{rest}");
     if let Some(condition) = &matching.path {
-        path::check_match(&place("path"), condition, is_raw, violations);
+        path::check_match(&location("path"), condition, is_raw, violations);
     }
     if matching.port == Some(0) {
-        violations.add(place("port"), "must be 1 to 65535");
+        violations.add(location("port"), "must be 1 to 65535");
     }
     for (n, method) in matching.methods.iter().enumerate() {
-        report_error(place(&format!("methods[{n}]")), text::check_method(method), violations);
+        report_error(location(&format!("methods[{n}]")), text::check_method(method), violations);
     }
-    check_length(&place("methods"), matching.methods.len(), PREDICATES_MAX, violations);
-    check_values(&place("headers"), &matching.headers, true, violations);
-    check_values(&place("query"), &matching.query, false, violations);
+    check_length(&location("methods"), matching.methods.len(), PREDICATES_MAX, violations);
+    check_values(&location("headers"), &matching.headers, true, violations);
+    check_values(&location("query"), &matching.query, false, violations);
 }
 
 fn check_values(
-    place: &str,
+    location: &str,
     values: &BTreeMap<String, ValueMatch>,
     headers: bool,
     violations: &mut Violations,
 ) {
-    check_length(place, values.len(), PREDICATES_MAX, violations);
+    check_length(location, values.len(), PREDICATES_MAX, violations);
     let mut seen = std::collections::BTreeSet::new();
     for (name, value) in values {
-        let place = format!("{place}.{name}");
+        let location = format!("{location}.{name}");
         if headers {
-            report_error(&place, text::parse_header_name(name).map(drop), violations);
+            report_error(&location, text::parse_header_name(name).map(drop), violations);
             if !seen.insert(name.to_ascii_lowercase()) {
-                violations.add(&place, "occurs twice, with different upper and lower case");
+                violations.add(&location, "occurs twice, with different upper and lower case");
             }
             if *value != ValueMatch::Present(false) && text::is_for_one_connection(name) {
                 violations.add(
-                    &place,
+                    &location,
                     "fits no request: the gateway removes this header before it looks for a route",
                 );
             }
             if matches!(value, ValueMatch::Exact(text) if text.trim_matches([' ', '\t']).len() < text.len()) {
-                violations.add(&place, "fits no request: header values have no white space at their ends");
+                violations.add(&location, "fits no request: header values have no white space at their ends");
             }
         } else if name.is_empty() {
-            violations.add(&place, "the name of a query parameter must not be empty");
+            violations.add(&location, "the name of a query parameter must not be empty");
         }
         if let ValueMatch::Regex(regex) = value {
-            report_error(format!("{place}.regex"), text::check_regex(regex), violations);
+            report_error(format!("{location}.regex"), text::check_regex(regex), violations);
         }
     }
 }
@@ -236,24 +236,24 @@ fn check_respond(respond: &Respond, violations: &mut Violations) {
     }
 }
 
-fn check_header_changes(place: &str, changes: &HeaderChanges, violations: &mut Violations) {
+fn check_header_changes(location: &str, changes: &HeaderChanges, violations: &mut Violations) {
     check_length(
-        place,
+        location,
         changes.remove.len() + changes.set.len() + changes.add.len(),
         CHANGES_MAX,
         violations,
     );
     for (at, name) in changes.remove.iter().enumerate() {
-        report_error(format!("{place}.remove[{at}]"), text::check_header_is_changeable(name), violations);
+        report_error(format!("{location}.remove[{at}]"), text::check_header_is_changeable(name), violations);
     }
     for (verb, values) in [("set", &changes.set), ("add", &changes.add)] {
         for (name, value) in values {
             report_error(
-                format!("{place}.{verb}.{name}"),
+                format!("{location}.{verb}.{name}"),
                 text::check_header_is_changeable(name),
                 violations,
             );
-            report_error(format!("{place}.{verb}.{name}"), text::check_header_value(value), violations);
+            report_error(format!("{location}.{verb}.{name}"), text::check_header_value(value), violations);
         }
     }
 }

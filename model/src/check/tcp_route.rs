@@ -14,8 +14,8 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
         ("hosts", route.hosts.len(), HOSTS_MAX),
         ("upstreams", route.upstreams.len(), UPSTREAMS_MAX),
     ];
-    for (place, have, most) in lengths.into_iter().filter(|(_, have, most)| have > most) {
-        violations.add(place, format!("has {have} items, but at most {most} are allowed"));
+    for (location, count, max) in lengths.into_iter().filter(|(_, count, max)| count > max) {
+        violations.add(location, format!("has {count} items, but at most {max} are allowed"));
     }
     if route.listeners.is_empty() && route.hosts.is_empty() {
         violations.add("", "matches no connections: set listeners, hosts or both");
@@ -49,8 +49,8 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
         violations.add("idle_timeout", "must be at most 1d; 0s means no limit");
     }
     if route.connections_max > CONNECTIONS_MAX {
-        let have = route.connections_max;
-        violations.add("connections_max", format!("is {have}, but must be at most {CONNECTIONS_MAX}"));
+        let count = route.connections_max;
+        violations.add("connections_max", format!("is {count}, but must be at most {CONNECTIONS_MAX}"));
     }
 }
 

@@ -101,13 +101,13 @@ fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) 
             format!("is {}, but must be from {least} to {most}", http2.streams_max),
         );
     }
-    for (place, bytes, range) in
+    for (location, bytes, range) in
         [("stream_window", http2.stream_window, STREAM_WINDOW), ("frame_max", http2.frame_max, FRAME)]
     {
         if !range.contains(&bytes) {
             let [bytes, least, most] = [bytes, *range.start(), *range.end()].map(crate::size::format);
             violations
-                .add(format!("http2.{place}"), format!("is {bytes}, but must be from {least} to {most}"));
+                .add(format!("http2.{location}"), format!("is {bytes}, but must be from {least} to {most}"));
         }
     }
     if http2.stream_window.saturating_mul(u64::from(http2.streams_max)) > WINDOWS_MAX {

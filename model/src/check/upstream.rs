@@ -51,9 +51,9 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 }
 
 fn check_retry(retry: &Retry, violations: &mut Violations) {
-    let mut check_max = |place: &str, have: u32, most: u32| {
+    let mut check_max = |location: &str, have: u32, most: u32| {
         if have > most {
-            violations.add(format!("retry.{place}"), format!("is {have}, but must be at most {most}"));
+            violations.add(format!("retry.{location}"), format!("is {have}, but must be at most {most}"));
         }
     };
     check_max("attempts", retry.attempts, ATTEMPTS_MAX);
@@ -113,32 +113,34 @@ fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) 
 }
 
 fn check_timeout(timeout: &Timeout, violations: &mut Violations) {
-    for (place, timeout) in [("connect", timeout.connect), ("response", timeout.response)] {
+    for (location, timeout) in [("connect", timeout.connect), ("response", timeout.response)] {
         if timeout.is_zero() || timeout > TIMEOUT_MAX {
-            violations.add(format!("timeout.{place}"), "must be from 1ms to 1h");
+            violations.add(format!("timeout.{location}"), "must be from 1ms to 1h");
         }
     }
     if timeout.keep_alive > TIMEOUT_MAX {
         violations.add("timeout.keep_alive", "must be at most 1h; 0s means that connections are used once");
     }
-    for (place, timeout, most) in [
+    for (location, timeout, most) in [
         ("attempt", timeout.attempt, TIMEOUT_MAX),
         ("idle", timeout.idle, TOTAL_MAX),
         ("request", timeout.request, TOTAL_MAX),
     ] {
         if timeout > most {
             let most = crate::duration::format(most);
-            violations.add(format!("timeout.{place}"), format!("must be at most {most}; 0s means no limit"));
+            violations
+                .add(format!("timeout.{location}"), format!("must be at most {most}; 0s means no limit"));
         }
     }
 }
 
 fn check_limits(limits: &Limits, violations: &mut Violations) {
-    for (place, limit) in
+    for (location, limit) in
         [("requests", limits.requests), ("connections", limits.connections), ("pending", limits.pending)]
     {
         if limit > LIMIT_MAX {
-            violations.add(format!("limits.{place}"), format!("is {limit}, but must be at most {LIMIT_MAX}"));
+            violations
+                .add(format!("limits.{location}"), format!("is {limit}, but must be at most {LIMIT_MAX}"));
         }
     }
 }

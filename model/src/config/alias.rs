@@ -14,8 +14,8 @@ impl Aliases {
     pub(crate) fn insert(&mut self, name: &Name, aliases: &[String]) {
         for alias in aliases {
             let holders = self.0.entry(alias.as_str().into()).or_default();
-            if let Err(place) = holders.binary_search(name) {
-                holders.insert(place, name.clone());
+            if let Err(index) = holders.binary_search(name) {
+                holders.insert(index, name.clone());
             }
         }
     }

@@ -93,9 +93,9 @@ impl<'c> Compiler<'c> {
         let message = if function::method(name).is_some() || LOOPS.iter().any(|(known, ..)| *known == name) {
             format!("write `{name}` after the value: VALUE.{name}(…)")
         } else {
-            unknown(name)
+            unknown_function_message(name)
         };
-        self.wrong(at, message)
+        self.report_error(at, message)
     }
 
     fn method(&mut self, target: &'c Tree, name: &str, arguments: &'c [Tree], at: Span) -> Code {
@@ -108,9 +108,9 @@ impl<'c> Compiler<'c> {
         let message = if function::global(name).is_some() {
             format!("write `{name}` before the value: {name}(VALUE)")
         } else {
-            unknown(name)
+            unknown_function_message(name)
         };
-        self.wrong(at, message)
+        self.report_error(at, message)
     }
 
     fn check_count(&mut self, name: &str, count: usize, (min, max): (usize, usize), at: Span) {
@@ -124,7 +124,7 @@ impl<'c> Compiler<'c> {
             _ if min == max => format!("{min} arguments"),
             _ => format!("{min} to {max} arguments"),
         };
-        self.wrong(at, format!("`{name}` needs {needs}, not {count}"));
+        self.report_error(at, format!("`{name}` needs {needs}, not {count}"));
     }
 
     /// Compiles `has(a.b)`.
@@ -134,7 +134,7 @@ impl<'c> Compiler<'c> {
         {
             return Code::Has(self.boxed(tree));
         }
-        self.wrong(at, "`has` needs a member, such as has(body.note)")
+        self.report_error(at, "`has` needs a member, such as has(body.note)")
     }
 
     /// Compiles `text.matches('regex')`. The regex must be fixed, so that it is compiled only once.
@@ -145,19 +145,22 @@ impl<'c> Compiler<'c> {
             _ => None,
         };
         let Some(pattern) = pattern else {
-            return self.wrong(at, "`matches` needs one regular expression in quotes: matches('^a+$')");
+            return self
+                .report_error(at, "`matches` needs one regular expression in quotes: matches('^a+$')");
         };
         let mut builder = RegexBuilder::new(&pattern);
         builder.size_limit(REGEX_SIZE_MAX).dfa_size_limit(REGEX_SIZE_MAX).nest_limit(REGEX_LEVELS_MAX);
         match builder.build() {
             Ok(regex) => Code::Matches(Box::new((target, regex, ticks_for_16_bytes(&pattern))), at),
-            Err(regex::Error::CompiledTooBig(_)) => self.wrong(at, "this regular expression is too large"),
+            Err(regex::Error::CompiledTooBig(_)) => {
+                self.report_error(at, "this regular expression is too large")
+            }
             Err(error) => {
                 // The last line of the error has the reason. The others mark the position.
                 let reason = error.to_string();
                 let reason =
                     reason.lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned();
-                self.wrong(at, format!("invalid regular expression: {reason}"))
+                self.report_error(at, format!("invalid regular expression: {reason}"))
             }
         }
     }
@@ -167,14 +170,14 @@ impl<'c> Compiler<'c> {
         match &tree.form {
             Form::Name(name) => name,
             _ => {
-                self.wrong(tree.at, "expected the name of a variable");
+                self.report_error(tree.at, "expected the name of a variable");
                 ""
             }
         }
     }
 
     /// Compiles code that may use these additional variables.
-    fn within(&mut self, variables: &[&'c str], tree: &'c Tree) -> Code {
+    fn compile_with_variables(&mut self, variables: &[&'c str], tree: &'c Tree) -> Code {
         self.variables.extend(variables);
         let code = self.code(tree);
         self.variables.truncate(self.variables.len() - variables.len());
@@ -196,13 +199,16 @@ impl<'c> Compiler<'c> {
         let (names, rest) = arguments.split_at(if has_pairs { 2 } else { 1 });
         let names: Vec<&str> = names.iter().map(|tree| self.variable(tree)).collect();
         if self.loops == LOOPS_MAX {
-            return self.wrong(at, format!("at most {LOOPS_MAX} loops can be nested"));
+            return self.report_error(at, format!("at most {LOOPS_MAX} loops can be nested"));
         }
         self.loops += 1;
         let (condition, result) = match rest {
-            [condition, result] => (Some(self.within(&names, condition)), self.within(&names, result)),
-            [result, ..] => (None, self.within(&names, result)),
-            [] => (None, self.wrong(at, "the loop needs a result")),
+            [condition, result] => (
+                Some(self.compile_with_variables(&names, condition)),
+                self.compile_with_variables(&names, result),
+            ),
+            [result, ..] => (None, self.compile_with_variables(&names, result)),
+            [] => (None, self.report_error(at, "the loop needs a result")),
         };
         self.loops -= 1;
         Code::Loop(Box::new(Loop { purpose, over, has_pairs, condition, result, at }))
@@ -211,24 +217,24 @@ impl<'c> Compiler<'c> {
     /// Compiles `cel.bind(name, value, result)`.
     fn bind(&mut self, arguments: &'c [Tree], at: Span) -> Code {
         let [name, value, result] = arguments else {
-            return self.wrong(at, "write cel.bind(NAME, VALUE, RESULT)");
+            return self.report_error(at, "write cel.bind(NAME, VALUE, RESULT)");
         };
         let name = self.variable(name);
-        Code::Bind(Box::new((self.code(value), self.within(&[name], result))))
+        Code::Bind(Box::new((self.code(value), self.compile_with_variables(&[name], result))))
     }
 
     /// Compiles `optional.optMap(name, result)` and `optFlatMap`.
     fn bind_optional(&mut self, target: &'c Tree, macro_name: &str, arguments: &'c [Tree], at: Span) -> Code {
         let [name, result] = arguments else {
-            return self.wrong(at, format!("write VALUE.{macro_name}(NAME, RESULT)"));
+            return self.report_error(at, format!("write VALUE.{macro_name}(NAME, RESULT)"));
         };
         let name = self.variable(name);
-        let parts = (self.code(target), self.within(&[name], result));
+        let parts = (self.code(target), self.compile_with_variables(&[name], result));
         Code::BindOptional(Box::new(parts), macro_name == "optFlatMap", at)
     }
 }
 
-fn unknown(name: &str) -> String {
+fn unknown_function_message(name: &str) -> String {
     match nearest(name, function_names()) {
         Some(meant) => format!("unknown function `{name}`; did you mean `{meant}`?"),
         None => format!("unknown function `{name}`"),

@@ -22,13 +22,13 @@ enum Meaning {
 impl<'c> Compiler<'c> {
     /// Compiles a name, a member or an index.
     pub(super) fn selection(&mut self, tree: &'c Tree) -> Code {
-        let meaning = self.meaning(tree);
+        let meaning = self.resolve(tree);
         self.value_of(meaning, tree.at)
     }
 
     /// Compiles `key in of`.
     pub(super) fn contains(&mut self, key: &'c Tree, of: &'c Tree, at: Span) -> Code {
-        match self.meaning(of) {
+        match self.resolve(of) {
             Meaning::Lookup(index) => {
                 let key = self.boxed(key);
                 Code::Has(Box::new(Code::Entry(self.name(index), key, of.at)))
@@ -45,20 +45,20 @@ impl<'c> Compiler<'c> {
             Meaning::Value(code) => code,
             Meaning::Lookup(index) => {
                 let name = self.scope.names()[index].as_str();
-                self.wrong(at, format!("`{name}` is only for one entry at a time: {name}['NAME']"))
+                self.report_error(at, format!("`{name}` is only for one entry at a time: {name}['NAME']"))
             }
             Meaning::Group(name) => {
                 let members = self.members(&name).join(", ");
-                self.wrong(at, format!("`{name}` has no value; use one of its members: {members}"))
+                self.report_error(at, format!("`{name}` has no value; use one of its members: {members}"))
             }
         }
     }
 
-    fn meaning(&mut self, tree: &'c Tree) -> Meaning {
+    fn resolve(&mut self, tree: &'c Tree) -> Meaning {
         let at = tree.at;
         match &tree.form {
             Form::Name(name) => self.root(name, at),
-            Form::Member { of, name, is_optional } => match self.meaning(of) {
+            Form::Member { of, name, is_optional } => match self.resolve(of) {
                 Meaning::Value(of) => {
                     optional(Code::Member(Box::new(of), name.as_str().into(), at), *is_optional)
                 }
@@ -68,7 +68,7 @@ impl<'c> Compiler<'c> {
                 }
                 Meaning::Group(group) => self.member_of_group(&group, name, *is_optional, at),
             },
-            Form::Index { of, key, is_optional } => match self.meaning(of) {
+            Form::Index { of, key, is_optional } => match self.resolve(of) {
                 Meaning::Value(of) => {
                     let code = match self.code(key) {
                         Code::Constant(value) if value.as_text().is_some() => {
@@ -89,7 +89,7 @@ impl<'c> Compiler<'c> {
                     }
                     _ => {
                         let message = format!("the members of `{group}` need fixed names: {group}.NAME");
-                        Meaning::Value(self.wrong(at, message))
+                        Meaning::Value(self.report_error(at, message))
                     }
                 },
             },
@@ -101,19 +101,19 @@ impl<'c> Compiler<'c> {
         if let Some(index) = self.variables.iter().rposition(|variable| *variable == name) {
             return Meaning::Value(Code::Variable(index));
         }
-        if let Some(meaning) = self.known(name, at) {
+        if let Some(meaning) = self.resolve_name(name, at) {
             return meaning;
         }
         if let Some(known) = Type::from_name(name) {
             return Meaning::Value(Code::Constant(Value(Kind::Type(known))));
         }
         let message = self.unknown_name(name, at);
-        Meaning::Value(self.wrong(at, message))
+        Meaning::Value(self.report_error(at, message))
     }
 
     fn member_of_group(&mut self, group: &str, name: &str, is_optional: bool, at: Span) -> Meaning {
         let full = format!("{group}.{name}");
-        match self.known(&full, at) {
+        match self.resolve_name(&full, at) {
             Some(Meaning::Value(code)) => return optional(code, is_optional),
             Some(meaning) => return meaning,
             None => {}
@@ -123,11 +123,11 @@ impl<'c> Compiler<'c> {
             Some(meant) => format!("did you mean `{group}.{meant}`?"),
             None => format!("its members are {}", members.join(", ")),
         };
-        Meaning::Value(self.wrong(at, format!("`{group}` has no member `{name}`; {hint}")))
+        Meaning::Value(self.report_error(at, format!("`{group}` has no member `{name}`; {hint}")))
     }
 
     /// Returns the meaning of a full name or of the first parts of names.
-    fn known(&mut self, full: &str, at: Span) -> Option<Meaning> {
+    fn resolve_name(&mut self, full: &str, at: Span) -> Option<Meaning> {
         let names = self.scope.names();
         if let Some(name) = names.iter().find(|name| name.as_str() == full) {
             return Some(match name.is_lookup() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Function, alone, number, of_value, wrong_type};
+use super::{Function, free_function, number, of_value, wrong_type};
 use crate::{
     Failure, Value,
     cost::Cost,
@@ -10,16 +10,16 @@ use crate::{
 };
 
 pub(super) const FUNCTIONS: [Function; 10] = [
-    alone("bool", 1, 1, to_bool),
-    alone("bytes", 1, 1, to_bytes),
-    alone("double", 1, 1, to_double),
-    alone("dyn", 1, 1, |values, _| Ok(values[0].clone())),
-    alone("int", 1, 1, to_int),
-    alone("uint", 1, 1, to_uint),
-    alone("size", 1, 1, size),
+    free_function("bool", 1, 1, to_bool),
+    free_function("bytes", 1, 1, to_bytes),
+    free_function("double", 1, 1, to_double),
+    free_function("dyn", 1, 1, |values, _| Ok(values[0].clone())),
+    free_function("int", 1, 1, to_int),
+    free_function("uint", 1, 1, to_uint),
+    free_function("size", 1, 1, size),
     of_value("size", 0, 0, size),
-    alone("string", 1, 1, to_string),
-    alone("type", 1, 1, |values, _| Ok(Value(Kind::Type(values[0].type_of())))),
+    free_function("string", 1, 1, to_string),
+    free_function("type", 1, 1, |values, _| Ok(Value(Kind::Type(values[0].type_of())))),
 ];
 
 #[cold]

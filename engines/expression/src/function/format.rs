@@ -36,7 +36,7 @@ fn format(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         let Some(argument) = arguments.next() else {
             return Err(Failure::invalid("the list has too few values for this format"));
         };
-        let formatted = one(verb, precision, &argument, cost)?;
+        let formatted = format_value(verb, precision, &argument, cost)?;
         cost.spend_memory(formatted.len())?;
         result.push_str(&formatted);
     }
@@ -54,7 +54,7 @@ fn precision(rest: &mut &str) -> Result<usize, Failure> {
     precision.ok_or_else(|| Failure::invalid("the precision must be a number from 0 to 100"))
 }
 
-fn one(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
+fn format_value(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
     let integer = |cost: &mut Cost<'_>| match number(value, cost)? {
         Number::Int(value) => Ok((value < 0, value.unsigned_abs())),
         Number::Uint(value) => Ok((false, value)),
@@ -66,7 +66,7 @@ fn one(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>) -> Resu
     let signed =
         |(is_negative, digits): (bool, String)| if is_negative { format!("-{digits}") } else { digits };
     Ok(match verb {
-        's' => plain(value, cost)?,
+        's' => format_as_string(value, cost)?,
         'd' => signed(integer(cost).map(|(sign, size)| (sign, size.to_string()))?),
         'b' if value.as_bool().is_some() => {
             String::from(if value.as_bool() == Some(true) { "1" } else { "0" })
@@ -84,7 +84,7 @@ fn one(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>) -> Resu
         'f' | 'e' => {
             let value = number(value, cost)?.to_double();
             if !value.is_finite() {
-                return plain(&value.into(), cost);
+                return format_as_string(&value.into(), cost);
             }
             cost.spend(ticks_to_format(value, precision))?;
             if verb == 'f' { format!("{value:.precision$}") } else { exponent(value, precision) }
@@ -94,7 +94,7 @@ fn one(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>) -> Resu
 }
 
 /// Returns the text for `%s`. Lists and objects are written as JSON.
-fn plain(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
+fn format_as_string(value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
     if let Some(text) = value.read_plain(cost)? {
         cost.spend_memory(text.len())?;
         return Ok(text.into_owned());

@@ -1,6 +1,6 @@
 //! Functions for lists.
 
-use super::{Function, alone, list, of_value, position, whole};
+use super::{Function, free_function, list, of_value, position, to_integer};
 use crate::{
     Failure, Value,
     cost::Cost,
@@ -15,7 +15,7 @@ pub(super) const FUNCTIONS: [Function; 8] = [
         cost.spend_search(list(&values[0])?.size())?;
         Ok(Value::optional(list(&values[0])?.last()))
     }),
-    alone("lists.range", 1, 1, range),
+    free_function("lists.range", 1, 1, range),
     of_value("reverse", 0, 0, reverse),
     of_value("slice", 2, 2, slice),
     of_value("sort", 0, 0, sort),
@@ -39,7 +39,7 @@ fn distinct(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let levels = values.get(1).map_or(Ok(1), |levels| whole(levels, cost))?;
+    let levels = values.get(1).map_or(Ok(1), |levels| to_integer(levels, cost))?;
     let mut levels = u8::try_from(levels).map_err(|_| Failure::invalid("expected up to 255 levels"))?;
     let mut elements = copy(&values[0], cost)?;
     while levels > 0 && elements.iter().any(|element| element.list().is_some()) {
@@ -63,7 +63,7 @@ fn flatten(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 }
 
 fn range(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
-    let end = whole(&values[0], cost)?;
+    let end = to_integer(&values[0], cost)?;
     let size = usize::try_from(end).map_err(|_| Failure::invalid("expected a positive number"))?;
     cost.spend_memory(size.saturating_mul(size_of::<Value>()))?;
     Ok((0..end).collect())

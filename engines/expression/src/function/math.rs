@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Function, alone, list, number, of_value, whole};
+use super::{Function, free_function, list, number, of_value, to_integer};
 use crate::{
     Failure, Value,
     cost::Cost,
@@ -10,27 +10,33 @@ use crate::{
 };
 
 pub(super) const FUNCTIONS: [Function; 19] = [
-    alone("math.abs", 1, 1, absolute),
-    alone("math.bitAnd", 2, 2, |values, cost| bits(values, cost, |a, b| a & b)),
-    alone("math.bitNot", 1, 1, |values, cost| match number(&values[0], cost)? {
+    free_function("math.abs", 1, 1, absolute),
+    free_function("math.bitAnd", 2, 2, |values, cost| bits(values, cost, |a, b| a & b)),
+    free_function("math.bitNot", 1, 1, |values, cost| match number(&values[0], cost)? {
         Number::Uint(value) => Ok(Number::Uint(!value).into()),
-        _ => Ok((!whole(&values[0], cost)?).into()),
+        _ => Ok((!to_integer(&values[0], cost)?).into()),
     }),
-    alone("math.bitOr", 2, 2, |values, cost| bits(values, cost, |a, b| a | b)),
-    alone("math.bitShiftLeft", 2, 2, |values, cost| shift(values, cost, u64::checked_shl)),
-    alone("math.bitShiftRight", 2, 2, |values, cost| shift(values, cost, u64::checked_shr)),
-    alone("math.bitXor", 2, 2, |values, cost| bits(values, cost, |a, b| a ^ b)),
-    alone("math.ceil", 1, 1, |values, cost| round(values, cost, f64::ceil)),
-    alone("math.floor", 1, 1, |values, cost| round(values, cost, f64::floor)),
-    alone("math.greatest", 1, usize::MAX, |values, cost| extreme(values, Ordering::Greater, cost)),
-    alone("math.isFinite", 1, 1, |values, cost| Ok(number(&values[0], cost)?.to_double().is_finite().into())),
-    alone("math.isInf", 1, 1, |values, cost| Ok(number(&values[0], cost)?.to_double().is_infinite().into())),
-    alone("math.isNaN", 1, 1, |values, cost| Ok(number(&values[0], cost)?.to_double().is_nan().into())),
-    alone("math.least", 1, usize::MAX, |values, cost| extreme(values, Ordering::Less, cost)),
-    alone("math.round", 1, 1, |values, cost| round(values, cost, f64::round)),
-    alone("math.sign", 1, 1, sign),
-    alone("math.sqrt", 1, 1, |values, cost| Ok(number(&values[0], cost)?.to_double().sqrt().into())),
-    alone("math.trunc", 1, 1, |values, cost| round(values, cost, f64::trunc)),
+    free_function("math.bitOr", 2, 2, |values, cost| bits(values, cost, |a, b| a | b)),
+    free_function("math.bitShiftLeft", 2, 2, |values, cost| shift(values, cost, u64::checked_shl)),
+    free_function("math.bitShiftRight", 2, 2, |values, cost| shift(values, cost, u64::checked_shr)),
+    free_function("math.bitXor", 2, 2, |values, cost| bits(values, cost, |a, b| a ^ b)),
+    free_function("math.ceil", 1, 1, |values, cost| round(values, cost, f64::ceil)),
+    free_function("math.floor", 1, 1, |values, cost| round(values, cost, f64::floor)),
+    free_function("math.greatest", 1, usize::MAX, |values, cost| min_or_max(values, Ordering::Greater, cost)),
+    free_function("math.isFinite", 1, 1, |values, cost| {
+        Ok(number(&values[0], cost)?.to_double().is_finite().into())
+    }),
+    free_function("math.isInf", 1, 1, |values, cost| {
+        Ok(number(&values[0], cost)?.to_double().is_infinite().into())
+    }),
+    free_function("math.isNaN", 1, 1, |values, cost| {
+        Ok(number(&values[0], cost)?.to_double().is_nan().into())
+    }),
+    free_function("math.least", 1, usize::MAX, |values, cost| min_or_max(values, Ordering::Less, cost)),
+    free_function("math.round", 1, 1, |values, cost| round(values, cost, f64::round)),
+    free_function("math.sign", 1, 1, sign),
+    free_function("math.sqrt", 1, 1, |values, cost| Ok(number(&values[0], cost)?.to_double().sqrt().into())),
+    free_function("math.trunc", 1, 1, |values, cost| round(values, cost, f64::trunc)),
     of_value("sum", 0, 0, sum),
 ];
 
@@ -68,7 +74,7 @@ fn bits(values: &[Value], cost: &mut Cost<'_>, operation: fn(u64, u64) -> u64) -
     if let (Value(Kind::Uint(a)), Value(Kind::Uint(b))) = (&values[0], &values[1]) {
         return Ok(Number::Uint(operation(*a, *b)).into());
     }
-    let (a, b) = (whole(&values[0], cost)?, whole(&values[1], cost)?);
+    let (a, b) = (to_integer(&values[0], cost)?, to_integer(&values[1], cost)?);
     Ok(operation(a.cast_unsigned(), b.cast_unsigned()).cast_signed().into())
 }
 
@@ -77,17 +83,17 @@ fn shift(
     cost: &mut Cost<'_>,
     operation: fn(u64, u32) -> Option<u64>,
 ) -> Result<Value, Failure> {
-    let by = whole(&values[1], cost)?;
+    let by = to_integer(&values[1], cost)?;
     let by = u32::try_from(by).map_err(|_| Failure::invalid("expected a positive number of bits"))?;
     if let Value(Kind::Uint(value)) = &values[0] {
         return Ok(Number::Uint(operation(*value, by).unwrap_or(0)).into());
     }
-    let value = whole(&values[0], cost)?.cast_unsigned();
+    let value = to_integer(&values[0], cost)?.cast_unsigned();
     Ok(operation(value, by).unwrap_or(0).cast_signed().into())
 }
 
 /// Returns the greatest or least of the arguments, or of the elements of a list.
-fn extreme(values: &[Value], wanted: Ordering, cost: &mut Cost<'_>) -> Result<Value, Failure> {
+fn min_or_max(values: &[Value], wanted: Ordering, cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let elements = match values {
         [one] => one.list(),
         _ => None,

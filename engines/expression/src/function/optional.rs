@@ -1,13 +1,13 @@
 //! Optional values, as `body.?note` returns them.
 
-use super::{Function, alone, of_value, wrong_type};
+use super::{Function, free_function, of_value, wrong_type};
 use crate::{Failure, Value, cost::Cost, value::Kind};
 
 pub(super) const FUNCTIONS: [Function; 7] = [
     of_value("hasValue", 0, 0, |values, _| Ok(inner(&values[0])?.is_some().into())),
-    alone("optional.none", 0, 0, |_, _| Ok(Value::optional(None))),
-    alone("optional.of", 1, 1, |values, _| Ok(Value::optional(Some(values[0].clone())))),
-    alone("optional.ofNonZeroValue", 1, 1, |values, cost| {
+    free_function("optional.none", 0, 0, |_, _| Ok(Value::optional(None))),
+    free_function("optional.of", 1, 1, |values, _| Ok(Value::optional(Some(values[0].clone())))),
+    free_function("optional.ofNonZeroValue", 1, 1, |values, cost| {
         Ok(Value::optional((!is_empty(&values[0], cost)?).then(|| values[0].clone())))
     }),
     of_value("or", 1, 1, |values, _| Ok(values[usize::from(inner(&values[0])?.is_none())].clone())),

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::{Function, alone, list, of_value, position, text, whole, wrong_type};
+use super::{Function, free_function, list, of_value, position, text, to_integer, wrong_type};
 use crate::{Failure, Value, cost::Cost};
 
 pub(super) const FUNCTIONS: [Function; 14] = [
@@ -16,7 +16,7 @@ pub(super) const FUNCTIONS: [Function; 14] = [
     of_value("replace", 2, 3, replace),
     of_value("split", 1, 2, split),
     of_value("startsWith", 1, 1, |values, cost| search(values, cost, |text, part| text.starts_with(part))),
-    alone("strings.quote", 1, 1, |values, cost| change(values, cost, quote)),
+    free_function("strings.quote", 1, 1, |values, cost| change(values, cost, quote)),
     of_value("substring", 1, 2, substring),
     of_value("trim", 0, 0, |values, cost| change(values, cost, |text| text.trim().to_owned())),
     of_value("upperAscii", 0, 0, |values, cost| change(values, cost, |text| text.to_ascii_uppercase())),
@@ -96,7 +96,7 @@ fn join(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 
 /// Returns a limit in an argument. A negative one means no limit.
 fn limit(value: Option<&Value>, cost: &mut Cost<'_>) -> Result<usize, Failure> {
-    Ok(usize::try_from(value.map_or(Ok(-1), |limit| whole(limit, cost))?).unwrap_or(usize::MAX))
+    Ok(usize::try_from(value.map_or(Ok(-1), |limit| to_integer(limit, cost))?).unwrap_or(usize::MAX))
 }
 
 fn replace(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {

@@ -48,8 +48,8 @@ impl<'t> Lexer<'t> {
         let rest = &self.text[start..];
         let kind = match rest.bytes().next() {
             None => Kind::End,
-            Some(b'0'..=b'9') => self.number()?,
-            Some(b'.') if rest[1..].starts_with(|next: char| next.is_ascii_digit()) => self.number()?,
+            Some(b'0'..=b'9') => self.scan_number()?,
+            Some(b'.') if rest[1..].starts_with(|next: char| next.is_ascii_digit()) => self.scan_number()?,
             Some(b'`') => {
                 let name = rest[1..].split_once('`').map(|(name, _)| name);
                 let name =
@@ -104,7 +104,7 @@ impl<'t> Lexer<'t> {
         Err(SourceError::new(self.at, format!("unexpected `{}`{hint}", character.escape_debug())))
     }
 
-    fn number(&mut self) -> Result<Kind<'t>, SourceError> {
+    fn scan_number(&mut self) -> Result<Kind<'t>, SourceError> {
         let start = self.at;
         let rest = &self.text[start..];
         let wrong = |message: &str| Err(SourceError::new(start, message));

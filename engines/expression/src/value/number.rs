@@ -63,9 +63,9 @@ impl Number {
         match self {
             Self::Int(value) => Some(value),
             Self::Uint(value) => value.try_into().ok(),
-            Self::Double(value) => {
-                whole(value).filter(|_| value.fract() == 0.0).and_then(|whole| whole.try_into().ok())
-            }
+            Self::Double(value) => to_exact_integer(value)
+                .filter(|_| value.fract() == 0.0)
+                .and_then(|whole| whole.try_into().ok()),
         }
     }
 
@@ -74,7 +74,7 @@ impl Number {
         match self {
             Self::Int(value) => value.try_into().ok(),
             Self::Uint(value) => Some(value),
-            Self::Double(value) => whole(value).and_then(|whole| whole.try_into().ok()),
+            Self::Double(value) => to_exact_integer(value).and_then(|whole| whole.try_into().ok()),
         }
     }
 
@@ -199,7 +199,7 @@ fn double_text(value: f64) -> String {
 
 /// Returns a double without its fraction, or `None` if it is not finite or has more than 127 bits.
 #[expect(clippy::cast_possible_truncation, reason = "checked")]
-fn whole(value: f64) -> Option<i128> {
+fn to_exact_integer(value: f64) -> Option<i128> {
     (value.abs() < 1e38).then_some(value as i128)
 }
 
@@ -207,7 +207,7 @@ fn compare_whole(a: i128, b: f64) -> Option<Ordering> {
     if b.is_nan() {
         return None;
     }
-    let Some(whole) = whole(b) else {
+    let Some(whole) = to_exact_integer(b) else {
         return Some(if b > 0.0 { Ordering::Less } else { Ordering::Greater });
     };
     Some(a.cmp(&whole).then_with(|| 0.0_f64.total_cmp(&(b.fract() + 0.0))))

@@ -64,7 +64,7 @@ impl Kong<'_> {
     /// Returns whether requests without credentials pass, given the anonymous consumers of the plugins.
     /// The usual way to accept one of several credentials is an anonymous consumer whose requests are
     /// terminated. Returns `None` if such a consumer has other rules.
-    fn accepts_strangers(&self, anonymous: &[String]) -> Option<bool> {
+    fn allows_anonymous(&self, anonymous: &[String]) -> Option<bool> {
         let mut accepts = !anonymous.is_empty();
         for name in anonymous {
             let consumer =
@@ -82,7 +82,7 @@ impl Kong<'_> {
     /// Adds the policies that check credentials to the route.
     pub(super) fn require(&mut self, logins: Logins, rule: &mut Rule) {
         let Logins { plugins, anonymous, keys, position: Some(position) } = logins else { return };
-        let Some(accepts_strangers) = self.accepts_strangers(&anonymous) else {
+        let Some(accepts_strangers) = self.allows_anonymous(&anonymous) else {
             let text =
                 "the anonymous consumer has groups or plugins. Use the policies `any-of` and `authorize`";
             return rule.close(&position, text);

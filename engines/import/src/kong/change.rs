@@ -181,7 +181,12 @@ impl Kong<'_> {
     }
 
     /// Kong recognises bots by a long list of names. Nearly all names contain the same few words.
-    pub(super) fn bots(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
+    pub(super) fn translate_bot_detection(
+        &mut self,
+        position: &SourcePosition,
+        config: &Node,
+        rule: &mut Rule,
+    ) {
         let agent = "request.headers[?'user-agent'].orValue('')";
         let denied = [config.texts("deny"), config.texts("blacklist")].concat();
         let patterns = std::iter::once("(?i)bot|crawl|spider|slurp".to_owned()).chain(denied);

@@ -88,7 +88,7 @@ impl Kong<'_> {
                     ));
                 }
                 let name = text::name(&format!("jwt-{consumer}-{issuer}"));
-                if !self.output.refers(Kind::Secret, &name) {
+                if !self.output.refers_to(Kind::Secret, &name) {
                     self.output.refer(Kind::Secret, &name);
                     self.output.add_credential(&format!("gwctl secret set {name}"), secret);
                 }

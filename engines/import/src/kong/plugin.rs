@@ -79,23 +79,26 @@ impl<'k> Plugin<'k> {
 }
 
 /// Returns the plugins in an object.
-fn own(node: &Node) -> impl Iterator<Item = Plugin<'_>> {
+fn plugins_of(node: &Node) -> impl Iterator<Item = Plugin<'_>> {
     node.list("plugins").iter().filter_map(Plugin::new)
 }
 
 /// Returns all plugins that are switched on.
 pub(super) fn collect(root: &Node) -> Vec<Plugin<'_>> {
-    let mut plugins: Vec<Plugin<'_>> = own(root).collect();
+    let mut plugins: Vec<Plugin<'_>> = plugins_of(root).collect();
     let services = root.list("services").iter();
     for service in services.clone() {
-        plugins.extend(own(service).map(|plugin| Plugin { service: Some(Owner::Node(service)), ..plugin }));
+        plugins.extend(
+            plugins_of(service).map(|plugin| Plugin { service: Some(Owner::Node(service)), ..plugin }),
+        );
     }
     for route in root.list("routes").iter().chain(services.flat_map(|service| service.list("routes"))) {
-        plugins.extend(own(route).map(|plugin| Plugin { route: Some(Owner::Node(route)), ..plugin }));
+        plugins.extend(plugins_of(route).map(|plugin| Plugin { route: Some(Owner::Node(route)), ..plugin }));
     }
     for consumer in root.list("consumers").iter().chain(root.list("consumer_groups")) {
-        plugins
-            .extend(own(consumer).map(|plugin| Plugin { consumer: Some(Owner::Node(consumer)), ..plugin }));
+        plugins.extend(
+            plugins_of(consumer).map(|plugin| Plugin { consumer: Some(Owner::Node(consumer)), ..plugin }),
+        );
     }
     plugins
 }
@@ -153,7 +156,7 @@ impl<'k> Kong<'k> {
             "response-transformer" | "response-transformer-advanced" => {
                 self.change_response(position, &config, rule)
             }
-            "bot-detection" => self.bots(position, &config, rule),
+            "bot-detection" => self.translate_bot_detection(position, &config, rule),
             "request-termination" => self.terminate(&config, rule),
             "redirect" => self.redirect(position, &config, rule),
             "grpc-web" => {

@@ -98,7 +98,7 @@ impl<'k> Kong<'k> {
         condition.methods = route.texts("methods").iter().map(|method| method.to_ascii_uppercase()).collect();
         let hosts = route.texts("hosts");
         rule.hosts =
-            hosts.iter().map(|host| host::normal(host)).filter(|host| host::is_valid(host)).collect();
+            hosts.iter().map(|host| host::normalize(host)).filter(|host| host::is_valid(host)).collect();
         if rule.hosts.len() < hosts.len() {
             let text = "only the first label of a host can be a wildcard. Name the other hosts";
             rule.close(&route.position, text);
@@ -150,7 +150,7 @@ impl<'k> Kong<'k> {
             let (is_stripped, base) = if keeps_path { (is_stripped, base.as_str()) } else { (false, "") };
             let (path, rewrite) = match is_regex(text, self.expects_tilde()) {
                 true => regex(text.trim_start_matches('~'), is_stripped, base, &mut rule),
-                false => plain(text, is_stripped, base, &mut rule),
+                false => translate_plain_path(text, is_stripped, base, &mut rule),
             };
             if keeps_path {
                 rule.treatment.rewrite = rewrite;
@@ -176,7 +176,7 @@ fn header(values: &[String]) -> Value {
     }
 }
 
-fn plain(text: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
+fn translate_plain_path(text: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
     if !path::is_normal(text) {
         let position = rule.position.clone();
         rule.close(&position, format!("no request has the path `{text}` after it was normalised"));

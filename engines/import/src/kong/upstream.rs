@@ -48,7 +48,7 @@ impl Kong<'_> {
             return "unknown".to_owned();
         };
         let mut upstream = address.upstream();
-        if let Some(balanced) = self.balanced(&address.host) {
+        if let Some(balanced) = self.find_upstream(&address.host) {
             upstream.extend(self.pool(balanced));
         }
         let tls = upstream.get_mut("tls").and_then(Value::as_object_mut);
@@ -85,7 +85,7 @@ impl Kong<'_> {
     }
 
     /// Returns the upstream of Kong with this name.
-    fn balanced(&self, name: &str) -> Option<&Node> {
+    fn find_upstream(&self, name: &str) -> Option<&Node> {
         let upstreams = self.root.list("upstreams").iter();
         upstreams
             .into_iter()
@@ -95,7 +95,7 @@ impl Kong<'_> {
     /// Returns the `Host` that Kong sends to a service.
     pub(super) fn host_of(&self, service: &Node) -> Option<String> {
         let address = address(service)?;
-        let Some(upstream) = self.balanced(&address.host) else { return Some(address.authority()) };
+        let Some(upstream) = self.find_upstream(&address.host) else { return Some(address.authority()) };
         let only_target = || match upstream.list("targets") {
             [target] => target.text("target").map(str::to_owned),
             _ => None,

@@ -22,7 +22,12 @@ enum Branch {
 impl<'n> Nginx<'n> {
     /// Returns a rule for each `if` in the innermost block, for requests with this path. An `if` without
     /// an equivalent closes `rule`.
-    pub(super) fn conditional(&mut self, rule: &mut Rule, path: &Path, scope: &Scope<'n>) -> Vec<Rule> {
+    pub(super) fn translate_conditions(
+        &mut self,
+        rule: &mut Rule,
+        path: &Path,
+        scope: &Scope<'n>,
+    ) -> Vec<Rule> {
         let mut rules = Vec::new();
         for block in scope.own().iter().filter(|directive| directive.name == "if") {
             let is_reply = |directive: &Directive| {

@@ -117,7 +117,7 @@ impl<'n> Nginx<'n> {
             };
             let path = condition(kind, &text, parent, &mut rule);
             let inner = scope.within(&location.block);
-            let mut rules = self.conditional(&mut rule, &path, &inner);
+            let mut rules = self.translate_conditions(&mut rule, &path, &inner);
             rule.conditions = vec![Condition::new(path.clone())];
             let bare = rule.clone();
             self.content(location, &mut rule, &inner);

@@ -16,7 +16,7 @@ const OTHER_PROTOCOLS: [&str; 4] = ["fastcgi_pass", "uwsgi_pass", "scgi_pass", "
 const KEEP: &str = "Run a web server for it as an upstream, or import again with `--old-gateway URL`";
 
 /// Returns the location with a name such as `@app`.
-fn named<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
+fn find_named_location<'n>(name: &str, scope: &Scope<'n>) -> Option<&'n Directive> {
     let mut all = scope.blocks().flatten().filter(|directive| directive.name == "location");
     all.find(|location| location.first() == name)
 }
@@ -68,7 +68,7 @@ impl<'n> Nginx<'n> {
             rule.close(&location.position, "nodes have metrics of their own, at `/metrics` of the admin API");
         } else if let Some(files) = own("try_files") {
             let fallback = files.arguments.last().filter(|name| name.starts_with('@'));
-            let named = fallback.and_then(|name| named(name, scope));
+            let named = fallback.and_then(|name| find_named_location(name, scope));
             if let Some(pass) = named.and_then(|named| named.all("proxy_pass").last()) {
                 self.pass(pass, rule, scope);
             }

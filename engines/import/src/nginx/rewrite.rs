@@ -44,7 +44,7 @@ pub(super) fn redirect(rewrite: &Directive) -> Option<(u16, String)> {
 
 /// Returns the paths of a location that match the expression of a `rewrite`, if there is a
 /// condition for them.
-fn fitting(found: &str, location: &Path) -> Option<Path> {
+fn matching_paths(found: &str, location: &Path) -> Option<Path> {
     let whole = Path::Regex(pattern::whole(found, false).filter(|_| found.starts_with('^'))?);
     (*location == Path::ANY || location.covers(&whole)).then_some(whole)
 }
@@ -124,7 +124,7 @@ fn new_path(rewrite: &Directive, location: &Path) -> Option<(Path, Rewrite, bool
     if is_for_all(rewrite) && !to.contains('$') {
         return Some((location.clone(), parts, true));
     }
-    let path = fitting(found, location)?;
+    let path = matching_paths(found, location)?;
     let is_all = path == *location;
     Some((path, parts, is_all))
 }
@@ -145,7 +145,7 @@ impl Nginx<'_> {
         for rewrite in before_return.filter(|directive| directive.name == "rewrite") {
             let forwards = rule.treatment.action.contains_key("upstream") && !proxy::has_own_path(scope);
             let translated = match redirect(rewrite) {
-                Some(_) => self.redirecting(rewrite, bare, location, scope),
+                Some(_) => self.redirect_rule(rewrite, bare, location, scope),
                 None => new_path(rewrite, location).filter(|_| forwards).map(|(path, change, is_all)| {
                     let mut other = Rule { conditions: vec![Condition::new(path)], ..rule.clone() };
                     other.treatment.rewrite = change;
@@ -171,7 +171,7 @@ impl Nginx<'_> {
     }
 
     /// Returns the rule for a `rewrite` that redirects, and whether it takes all paths of the location.
-    fn redirecting(
+    fn redirect_rule(
         &mut self,
         rewrite: &Directive,
         bare: &Rule,
@@ -179,7 +179,7 @@ impl Nginx<'_> {
         scope: &Scope<'_>,
     ) -> Option<(Rule, bool)> {
         let is_all = is_for_all(rewrite);
-        let path = if is_all { location.clone() } else { fitting(rewrite.first(), location)? };
+        let path = if is_all { location.clone() } else { matching_paths(rewrite.first(), location)? };
         let mut rule = Rule { conditions: vec![Condition::new(path)], ..bare.clone() };
         self.reply(rewrite, &mut rule, scope);
         Some((rule, is_all))

@@ -237,7 +237,7 @@ impl<'n> Nginx<'n> {
             && !server.hosts.is_empty()
             && server.hosts.iter().all(has_tls_server);
         self.report_tls(server, &scope, &name, &mut base);
-        let mut rules = self.conditional(&mut base, &Path::ANY, &scope);
+        let mut rules = self.translate_conditions(&mut base, &Path::ANY, &scope);
         rules.extend(self.locations(server.node, &base, &scope));
         if !is_replaced && !rules.iter().any(location::is_for_all) {
             let text = "nginx serves files for paths without a location. Here they get 404";

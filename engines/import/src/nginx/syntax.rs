@@ -74,7 +74,7 @@ impl Lexer<'_> {
             Some('{') => Token::Open,
             Some('}') => Token::Close,
             Some(quote @ ('"' | '\'')) => Token::Word(self.quoted(quote)?),
-            Some(first) => Token::Word(self.word(first)),
+            Some(first) => Token::Word(self.read_word(first)),
             None => return Ok(None),
         };
         Ok(Some((token, line)))
@@ -97,7 +97,7 @@ impl Lexer<'_> {
         }
     }
 
-    fn word(&mut self, first: char) -> String {
+    fn read_word(&mut self, first: char) -> String {
         let mut text = String::from(first);
         while let Some(&char) = self.rest.peek() {
             let is_variable = char == '{' && text.ends_with('$');

@@ -3,7 +3,7 @@
 
 use serde_json::{Map, json};
 
-use super::{copy, narrowed};
+use super::{copy, narrow};
 use crate::{
     host,
     output::Output,
@@ -85,7 +85,7 @@ fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut 
         };
         if !is_settled {
             let to = Condition { path: exact.path.clone(), ..condition.clone() };
-            let Some(mut copy) = narrowed(other, &from, to) else { break };
+            let Some(mut copy) = narrow(other, &from, to) else { break };
             let shared = other
                 .patterns()
                 .flat_map(|one| rule.patterns().filter_map(move |two| host::intersect(one, two)));

@@ -60,7 +60,7 @@ impl Output {
         if rule.treatment.https_redirect {
             route.insert("https_redirect".to_owned(), json!(true));
         }
-        let action = forwarding(&rule);
+        let action = forwarding_fields(&rule);
         if rule.problems.is_empty() {
             route.extend(action);
         } else {
@@ -136,7 +136,7 @@ fn resolve_https_redirect(rule: &mut Rule) {
 }
 
 /// Returns the fields of a route that define how it handles requests.
-fn forwarding(rule: &Rule) -> Map<String, Value> {
+fn forwarding_fields(rule: &Rule) -> Map<String, Value> {
     let treatment = &rule.treatment;
     let mut fields = treatment.action.clone();
     if !treatment.policies.is_empty() {

@@ -37,7 +37,7 @@ impl Traefik<'_> {
             for (kind, config) in middleware.fields() {
                 match kind {
                     "chain" => names.extend(texts(config, "middlewares").into_iter().rev()),
-                    _ => self.one(&plain, kind, config, rule),
+                    _ => self.translate_middleware(&plain, kind, config, rule),
                 }
             }
         }
@@ -75,7 +75,7 @@ impl Traefik<'_> {
         rule.treatment.policies.push(self.output.share(Kind::Policy, name, policy, &config.position));
     }
 
-    fn one(&mut self, name: &str, kind: &str, config: &Node, rule: &mut Rule) {
+    fn translate_middleware(&mut self, name: &str, kind: &str, config: &Node, rule: &mut Rule) {
         let position = &config.position;
         match kind {
             "stripprefix" | "addprefix" | "replacepath" | "replacepathregex" => {

@@ -165,7 +165,7 @@ fn function(name: &str, arguments: &[String]) -> Result<Vec<Alternative>, String
     let mut one = Alternative::any();
     match name {
         "host" => {
-            one.hosts = arguments.iter().map(|host| host::normal(host)).collect();
+            one.hosts = arguments.iter().map(|host| host::normalize(host)).collect();
             if !one.hosts.iter().all(|host| host::is_valid(host)) {
                 return Err("this host".to_owned());
             }

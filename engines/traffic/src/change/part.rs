@@ -24,7 +24,7 @@ impl SubAssign for Part {
 }
 
 /// Returns the term of a cell in the G-test.
-fn term(seen: f64, expected: f64) -> f64 {
+fn g_test_term(seen: f64, expected: f64) -> f64 {
     if seen > 0.0 { seen * (seen / expected).ln() } else { 0.0 }
 }
 
@@ -50,7 +50,8 @@ impl Part {
             return 0.0;
         }
         let share = (bad + earlier_bad) / (all + earlier_all);
-        let one = |bad: f64, all: f64| term(bad, share * all) + term(all - bad, (1.0 - share) * all);
+        let one =
+            |bad: f64, all: f64| g_test_term(bad, share * all) + g_test_term(all - bad, (1.0 - share) * all);
         (2.0 * (one(bad, all) + one(earlier_bad, earlier_all))).max(0.0).sqrt()
     }
 }

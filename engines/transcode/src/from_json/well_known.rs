@@ -32,7 +32,7 @@ impl Encoder<'_, '_> {
         let start = self.output.len();
         self.descend(|this| match message.form {
             Form::Object => this.members(message, json, &NONE, true),
-            _ => this.wrapped(message, json),
+            _ => this.append_wrapped(message, json),
         })?;
         Ok(wire::insert_length(self.output, start)?)
     }
@@ -55,7 +55,7 @@ impl Encoder<'_, '_> {
     }
 
     /// Appends a well-known type in an `Any`, where it is the member `value`.
-    fn wrapped(&mut self, message: &Message, json: &mut Tokens<'_>) -> Result {
+    fn append_wrapped(&mut self, message: &Message, json: &mut Tokens<'_>) -> Result {
         let (mut has_type, mut has_value) = (false, false);
         while let Some((name, token)) = self.next_member(json)? {
             match &*name {
@@ -81,7 +81,7 @@ impl Encoder<'_, '_> {
             Token::Object => 5,
             Token::List => 6,
         };
-        self.single(value.field(number).ok_or_else(|| wrong_form(value))?, token, json, &NONE)
+        self.append_value(value.field(number).ok_or_else(|| wrong_form(value))?, token, json, &NONE)
     }
 
     /// Appends the content of a `Timestamp` or a `Duration`.

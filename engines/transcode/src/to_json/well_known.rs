@@ -43,7 +43,7 @@ impl Decoder<'_, '_> {
     pub(super) fn value(&mut self, value: &Message, runs: &[Run<'_>]) -> Result {
         let Some(run) = runs.first() else { return self.push(b"null") };
         let (field, start) = (&value.fields[run.field], self.output.len());
-        self.single(field, runs_of(runs, Some(run.field)))?;
+        self.append_value(field, runs_of(runs, Some(run.field)))?;
         // NaN and infinity are written as texts, which a `Value` would read as texts again.
         if field.number == NUMBER_VALUE && self.output.get(start) == Some(&b'"') {
             return Err(InvalidReply::Message);
