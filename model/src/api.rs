@@ -152,7 +152,7 @@ impl FromIterator<Verb> for Counts {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ObjectChange")]
 pub struct Step {
-    /// What happens to the object.
+    /// The change to the object.
     pub verb: Verb,
     /// Kind of the object.
     pub kind: Kind,
@@ -166,7 +166,7 @@ pub struct Step {
     pub after: Option<Value>,
 }
 
-/// What happens to an object.
+/// The kind of change to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verb {

@@ -2,8 +2,8 @@
 //! apply`.
 //!
 //! They are generated from the types that read the config, with the doc comments as descriptions. A
-//! schema is stricter than the reader in one point: a field without a value (`tls:`) is a mistake,
-//! because its author is not done with it.
+//! schema is stricter than the reader in one point: a field without a value (`tls:`) is an error,
+//! because it is probably unfinished.
 
 mod tidy;
 
@@ -26,7 +26,7 @@ const COMPONENTS: &str = "/components/schemas";
 /// A type of policy.
 #[derive(Debug, Clone, Copy)]
 pub struct PolicyType {
-    /// What a config calls it, as `api-key`.
+    /// The name of the type in a config, such as `api-key`.
     pub name: &'static str,
     /// Returns the schema of its fields, without `type`.
     pub schema: fn(&mut SchemaGenerator) -> Schema,
@@ -168,8 +168,8 @@ fn object(kind: Kind, generator: &mut SchemaGenerator, policies: &[PolicyType]) 
     }
 }
 
-/// A policy has the fields of its type. `if` and `then` let validators report what is wrong with
-/// these fields; with `oneOf` they would only say that no type fits.
+/// A policy has the fields of its type. `if` and `then` let validators report the errors in these
+/// fields; with `oneOf` they would only say that no type matches.
 fn policy(generator: &mut SchemaGenerator, policies: &[PolicyType]) -> Schema {
     let (mut names, mut descriptions, mut types) = (Vec::new(), Vec::new(), Vec::new());
     for PolicyType { name, schema } in policies {

@@ -11,7 +11,7 @@ crate::operations! {
     /// Show how the nodes use their caches.
     GetCacheReport: GET "/v1/cache", Viewer => 200 CacheReport;
 
-    /// Show what the nodes have cached for a URL, or why nothing is cached.
+    /// Show the cached responses for a URL, or why nothing is cached.
     GetStoredPages {
         /// The URL, such as `https://api.example/products/42`.
         pub url: String,
@@ -26,7 +26,7 @@ crate::operations! {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgeRequest {
-    /// Responses with one of these tags.
+    /// Responses with any of these tags.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
     /// Pages, with all their queries and variants, as `https://api.example/products/42`.
@@ -75,25 +75,26 @@ pub struct CacheUsage {
     pub pages: u64,
     /// How many pages were removed because there was no room for them.
     pub evictions: u64,
-    /// The number of requests by what the cache has done for them, as `hit` and `miss`.
+    /// The number of requests by cache status, such as `hit` and `miss`.
     pub requests: BTreeMap<String, u64>,
 }
 
-/// The most pages that a node reports for a URL. Any client can add pages with other queries.
+/// The maximum number of pages that a node reports for a URL. Any client can add pages with other
+/// queries.
 pub const STORED_PAGES_MAX: usize = 100;
 
 /// `GET /v1/cache/pages?url=URL`: what all nodes have stored for a URL.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredPages {
-    /// What each node has stored: a page for each query, and for each caller with its own copy. If there
-    /// are too many, the pages with the shortest URLs.
+    /// The cached pages of each node: one for each query, and for each caller with its own copy. If
+    /// there are too many, the pages with the shortest URLs.
     pub nodes: BTreeMap<NodeId, Vec<StoredPage>>,
     /// Nodes that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<NodeId>,
 }
 
-/// What a node knows of a page.
+/// A cached page of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredPage {
     /// The route. Empty if no route takes the URL.
@@ -125,7 +126,7 @@ pub struct StoredVariant {
     pub age_s: u32,
     /// For how many seconds it is still fresh. Negative if it is stale.
     pub fresh_for_s: i64,
-    /// What decided how long it is fresh.
+    /// The source of its freshness lifetime.
     pub decided_by: String,
     /// The memory that it needs.
     pub bytes: u64,

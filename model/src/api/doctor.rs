@@ -54,9 +54,9 @@ pub struct FoundProblem {
     /// The affected part, for example the name of an upstream. Empty if there is only one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub subject: String,
-    /// What is wrong, in one sentence.
+    /// The problem, in one sentence.
     pub what: String,
-    /// What clients notice.
+    /// The effect on clients.
     pub clients: String,
     /// The next step.
     pub next: String,

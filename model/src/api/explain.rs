@@ -13,8 +13,8 @@ crate::operations! {
     ExplainTcp: POST "/v1/explain/tcp", Viewer, TcpExplainRequest => 200 TcpExplanation;
 }
 
-/// `POST /v1/explain`: finds the route that would take a request, explains why the others do not, and
-/// what the policies of the route decide.
+/// `POST /v1/explain`: finds the route that would take a request, explains why the others do not,
+/// and reports the decisions of the route's policies.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainRequest {
     /// The method.
@@ -61,7 +61,7 @@ pub struct Explanation {
     /// The policies of that route, in the order in which they run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<ExplainedPolicy>,
-    /// What the route does with the request, in words.
+    /// A description of the route's action.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
     /// The requests of a route with `compose`, in an order in which they can run.
@@ -76,7 +76,7 @@ pub struct Explanation {
     pub candidates_left_out: usize,
 }
 
-/// A policy of a route, and what it decides about a request.
+/// A policy of a route, with its decision about a request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedPolicy {
     /// The name of the policy.
@@ -84,7 +84,7 @@ pub struct ExplainedPolicy {
     /// The type of the policy.
     #[serde(rename = "type")]
     pub kind: String,
-    /// What the policy decides.
+    /// The decision of the policy.
     pub result: PolicyResult,
     /// The status of the response, if the policy refuses or answers the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,12 +95,12 @@ pub struct ExplainedPolicy {
     /// Why the policy decides like this, in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
-    /// Who sends the request, if the policy has found out something about it.
+    /// The caller, if the policy has identified one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller: Option<ExplainedCaller>,
 }
 
-/// What a policy decides about a request.
+/// The decision of a policy about a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum PolicyResult {
@@ -118,13 +118,13 @@ pub enum PolicyResult {
     NotReached,
 }
 
-/// Who sends a request, as far as the policies have found out.
+/// The caller, as far as the policies have identified it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedCaller {
     /// The consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub consumer: Option<Name>,
-    /// The groups of the consumer, and those that its token names.
+    /// The groups of the consumer, and the groups in its token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<Name>,
     /// The name of the API key.
@@ -150,7 +150,7 @@ pub struct ExplainedStep {
     /// The steps that must finish before this one starts.
     #[serde(default)]
     pub waits_for: Vec<String>,
-    /// The most requests that the step can send, without retries.
+    /// The maximum number of requests that the step can send, without retries.
     pub requests_max: u32,
     /// True if the gateway responds without this step when it fails.
     #[serde(default)]
@@ -209,7 +209,7 @@ pub struct TcpExplanation {
     /// The TCP route that takes the connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<Name>,
-    /// A description of what happens to the connection.
+    /// A description of how the connection is handled.
     pub action: String,
     /// The TCP routes of the listener in order of precedence, at most 100. The route that takes the
     /// connection is included.

@@ -114,7 +114,7 @@ pub struct UnconfirmedChange {
 /// `GET /v1/history/{revision}`: one change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeReport {
-    /// Who has made the change.
+    /// The audit event of the change.
     pub event: Event,
     /// The number of changed objects in documents.
     pub counts: Counts,

@@ -80,7 +80,7 @@ crate::operations! {
 
     /// Export the whole config as a document, without keys and certificates.
     ExportConfig {
-        /// Export the config as it was at this revision.
+        /// Export the config of this revision.
         pub revision: Option<Revision>,
         /// The format of the response. The default is `json`.
         pub format: Option<ExportFormat>,

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use crate::{Violation, cluster::Role, document};
 
-/// An operation of the admin API. The fields of the type are its parameters: those that the path
-/// names are in the path, and the others are in the query. Declare it with [`crate::operations`].
+/// An operation of the admin API. The fields of the type are its parameters: path parameters if the
+/// path names them, and query parameters otherwise. Declare it with [`crate::operations`].
 pub trait Operation: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static {
     /// The body of the request.
     type Body: RequestBody;
@@ -62,7 +62,7 @@ macro_rules! operations {
     )*};
 }
 
-/// Who may call an operation: everybody, or callers with at least this [`Role`].
+/// The access that an operation requires: none, or at least a [`Role`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// No token is needed. Neither the query nor the body of such a request is read.

@@ -20,7 +20,8 @@ pub const CLUSTER_WRITE: &[&str] = &["timeout", "message"];
 /// All characters but the unreserved ones (RFC 3986, section 2.3).
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Query parameters that many operations share. [`Declaration::common`] lists those of an operation.
+/// Query parameters that many operations share. [`Declaration::common`] lists the ones that an
+/// operation accepts.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CommonParameters {
     /// Which config the node reads. The default is `local`.

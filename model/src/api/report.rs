@@ -90,7 +90,7 @@ pub struct TargetHealth {
     pub target: String,
     /// `in_use`, `ejected` (requests failed) or `unhealthy` (health checks failed).
     pub state: String,
-    /// Why the target is not in use.
+    /// Why the target is unhealthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// The time until the ejection ends, in milliseconds.

@@ -46,7 +46,7 @@ pub struct Session {
     pub name: String,
     /// The role of the caller.
     pub role: Role,
-    /// True if a cookie identifies the caller, who can therefore log out.
+    /// True if the caller has a session cookie, and so can log out.
     pub has_cookie: bool,
     /// The name of the context. Only `gwctl console` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

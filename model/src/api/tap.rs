@@ -25,7 +25,7 @@ crate::operations! {
     }: GET "/v1/tap", Viewer => 200 TapLine, media_type = "application/x-ndjson";
 }
 
-/// What a tap shows.
+/// Selects the requests that a tap shows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TapFilter {
     /// Only requests for which this expression is true. It can use the fields of a log line.
@@ -37,11 +37,11 @@ pub struct TapFilter {
 }
 
 impl TapFilter {
-    /// The longest time that a tap can run.
+    /// The maximum duration of a tap.
     pub const DURATION_MAX: Duration = Duration::from_secs(600);
-    /// The most bytes of a body that a tap can show.
+    /// The maximum number of body bytes that a tap can show.
     pub const BODY_BYTES_MAX: usize = 64 << 10;
-    /// The most requests that a tap shows of one node in a second.
+    /// The maximum number of requests per second that a tap shows for each node.
     pub const REQUESTS_PER_S_MAX: u32 = 100;
 
     /// True if the tap shows more than log lines.

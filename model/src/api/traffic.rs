@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Name, NodeId, Revision, duration::OptionalText};
 
 crate::operations! {
-    /// Show who calls what, and what fails.
+    /// Show requests and errors by route, consumer or target.
     #[derive(Default)]
     GetTraffic {
         /// The period of the report.
@@ -63,7 +63,7 @@ pub struct TrafficPeriod {
     pub to_s: Option<u64>,
 }
 
-/// `GET /v1/traffic`: who calls what, and what fails.
+/// `GET /v1/traffic`: requests and errors by route, consumer or target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficReport {
     /// The beginning of the numbers. It is later than asked for if no node has older numbers, and earlier
@@ -132,7 +132,7 @@ pub struct Quantiles {
 pub struct WorseRoute {
     /// The route.
     pub route: String,
-    /// What has changed.
+    /// The kind of regression.
     pub change: Worse,
     /// Since when. Missing if it is not clear.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,7 +140,7 @@ pub struct WorseRoute {
     /// The revision that was installed shortly before.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Revision>,
-    /// Who has made that revision.
+    /// The author of that revision.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
     /// The author's reason for that revision.

@@ -1,4 +1,4 @@
-//! Trials: what a route would do with a request.
+//! Trials: test runs of a request through a route.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::CONFIG_READ;
 use crate::Name;
 
 crate::operations! {
-    /// Show what a route does with a request and its response.
+    /// Show how a route handles a request and its response.
     TryRequest: POST "/v1/try", Operator, TrialRequest => 200 Trial, common = CONFIG_READ, has_document = true;
 }
 
@@ -27,7 +27,7 @@ pub struct TrialRequest {
     /// The body.
     #[serde(default)]
     pub body: String,
-    /// Responses that are used in place of those of targets: by the name of the step of a
+    /// Mock responses that replace the targets' responses: by the name of the step of a
     /// composition, or `""` for the target of any other route.
     #[serde(default)]
     pub responses: BTreeMap<String, TrialResponse>,
@@ -69,7 +69,7 @@ pub struct Trial {
     /// Why expressions, transformations or steps have failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
-    /// What the client gets.
+    /// The response that the client gets.
     pub response: TrialMessage,
 }
 
@@ -85,7 +85,7 @@ pub struct TrialCall {
     pub target: String,
     /// The headers and the body of the request.
     pub sent: TrialMessage,
-    /// Where the response comes from.
+    /// The source of the response.
     pub source: TrialSource,
     /// The response. `None` if the request was not sent, or if no response came in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -94,7 +94,7 @@ pub struct TrialCall {
     pub duration_ms: f64,
 }
 
-/// Where the response to a request of a trial comes from.
+/// The source of a response in a trial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TrialSource {

@@ -1,4 +1,4 @@
-//! What firewalls have found in requests.
+//! The firewall's findings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +34,7 @@ pub struct AttackReports {
 /// `GET /v1/waf/exceptions`: the exceptions that would let recent requests pass.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SuggestedExceptions {
-    /// The exceptions, those for the most requests first.
+    /// The exceptions, sorted by their number of requests, descending.
     pub items: Vec<SuggestedException>,
     /// Nodes that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -54,7 +54,7 @@ pub struct SuggestedException {
     pub requests: u64,
 }
 
-/// What a policy of the type `waf` has found in a request.
+/// The findings of a `waf` policy for a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttackReport {
     /// The id of the request.
@@ -65,7 +65,7 @@ pub struct AttackReport {
     pub route: Name,
     /// When the request was inspected, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What the policy has decided.
+    /// The decision of the policy.
     pub outcome: WafOutcome,
     /// The sum of the scores of all findings.
     pub score: u32,
@@ -75,7 +75,7 @@ pub struct AttackReport {
     pub findings: Vec<ReportedFinding>,
 }
 
-/// What a policy of the type `waf` has decided about a request.
+/// The decision of a `waf` policy about a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum WafOutcome {
@@ -101,7 +101,7 @@ pub struct ReportedFinding {
     pub matched: String,
     /// How much the finding adds to the score.
     pub score: u32,
-    /// What the rule finds.
+    /// The description of the rule.
     #[serde(default)]
     pub message: String,
     /// True if the message has macros, so that it can contain parts of the request.

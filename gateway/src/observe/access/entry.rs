@@ -19,7 +19,8 @@ use crate::{
     observe::{tap::Capture, trace::Trace},
 };
 
-/// The longest host, path and header value in a line, in bytes; the rest is cut off.
+/// The maximum length of the host, the path and header values in a log record, in bytes. Longer
+/// values are truncated.
 const HOST_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
 const HEADER_BYTES_MAX: usize = 512;
@@ -140,7 +141,7 @@ impl Entry {
         }
     }
 
-    /// Records the place of the request in a trace.
+    /// Records the trace context of the request.
     pub(crate) fn set_trace(&mut self, trace: Trace) {
         self.trace = Some(trace);
     }
@@ -180,7 +181,7 @@ impl From<Box<Entry>> for ExchangeRecord {
 }
 
 impl ExchangeRecord {
-    /// True if nobody wants to know about the request.
+    /// True if no log, trace or tap records the request.
     pub(crate) fn is_off(&self) -> bool {
         self.0.is_none()
     }
