@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_found() {
+    fn errors_are_found() {
         use Segment::{Literal, Rest, Variable};
         assert_eq!(parse("/a/{id}/{more...}"), Ok(vec![Literal("a"), Variable("id"), Rest("more")]));
         for (template, message) in [

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn all_mistakes_are_found_and_any_field_can_be_suggested() {
+    fn all_errors_are_found_and_any_field_can_be_suggested() {
         let found = read(json!({"in": 1, "hide": 2, "gruops": "c", "isuer": "a"}), &[]).unwrap_err();
         let want = [
             "p.gruops: there is no such field: did you mean groups?",

@@ -4,7 +4,7 @@
 //! serde stops at the first error. So the value is deserialized again without the wrong part, until
 //! no more errors are found.
 
-mod mistake;
+mod error;
 
 use std::cell::RefCell;
 
@@ -17,8 +17,8 @@ use serde::{
 };
 use serde_json::Value;
 
-use self::mistake::Mistake;
-pub use self::mistake::{unknown_field, unknown_word};
+use self::error::ReadError;
+pub use self::error::{unknown_field, unknown_word};
 use super::violation;
 use crate::Violation;
 
@@ -34,11 +34,11 @@ pub fn read_as<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, Vec<
 pub(super) fn read<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, (Vec<Violation>, Value)> {
     let state = ReadState { path, skipped: RefCell::default(), violations: RefCell::default() };
     for _ in 0..ERRORS_MAX {
-        match T::deserialize(Reader { value, place: &Place::Top, fields: &[], state: &state }) {
+        match T::deserialize(Reader { value, location: &Location::Top, fields: &[], state: &state }) {
             Ok(read) if state.violations.borrow().is_empty() => return Ok(read),
             Ok(_) => break,
-            Err(mistake) => {
-                if !state.skip(mistake, value) {
+            Err(error) => {
+                if !state.skip(error, value) {
                     break;
                 }
             }
@@ -91,12 +91,12 @@ impl<'v> ReadState<'v> {
 
     /// Adds the error and skips the wrong value from now on. Returns `false` if nothing would be
     /// left.
-    fn skip(&self, mistake: Mistake<'v>, top: &'v Value) -> bool {
-        let (path, wrong) = mistake.place.unwrap_or_else(|| (self.path.to_owned(), top));
+    fn skip(&self, error: ReadError<'v>, top: &'v Value) -> bool {
+        let (path, wrong) = error.location.unwrap_or_else(|| (self.path.to_owned(), top));
         // A required field may only be missing because it was skipped before.
-        let left_out = mistake.missing.and_then(|field| wrong.get(field));
+        let left_out = error.missing.and_then(|field| wrong.get(field));
         if !left_out.is_some_and(|field| self.is_skipped(field)) {
-            self.add(path, mistake.message);
+            self.add(path, error.message);
         }
         self.skipped.borrow_mut().push(wrong);
         !std::ptr::eq(wrong, top)
@@ -105,13 +105,13 @@ impl<'v> ReadState<'v> {
 
 /// The path of a value within the deserialized value.
 #[derive(Clone, Copy)]
-enum Place<'r> {
+enum Location<'r> {
     Top,
-    Field(&'r Place<'r>, &'r str),
-    Item(&'r Place<'r>, usize),
+    Field(&'r Location<'r>, &'r str),
+    Item(&'r Location<'r>, usize),
 }
 
-impl Place<'_> {
+impl Location<'_> {
     fn write(&self, path: &mut String) {
         match self {
             Self::Top => {}
@@ -134,7 +134,7 @@ impl Place<'_> {
 #[derive(Clone, Copy)]
 struct Reader<'v, 'r> {
     value: &'v Value,
-    place: &'r Place<'r>,
+    location: &'r Location<'r>,
     /// The fields of the struct that this value is a field of.
     fields: &'static [&'static str],
     state: &'r ReadState<'v>,
@@ -143,15 +143,15 @@ struct Reader<'v, 'r> {
 impl<'v> Reader<'v, '_> {
     fn path(&self) -> String {
         let mut path = self.state.path.to_owned();
-        self.place.write(&mut path);
+        self.location.write(&mut path);
         path
     }
 
     /// Deserializes this value. An error without a path belongs to this value.
-    fn read<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, Mistake<'v>> {
-        seed.deserialize(self).map_err(|mut mistake| {
-            mistake.place.get_or_insert_with(|| (self.path(), self.value));
-            mistake
+    fn read<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
+        seed.deserialize(self).map_err(|mut error| {
+            error.location.get_or_insert_with(|| (self.path(), self.value));
+            error
         })
     }
 
@@ -172,9 +172,9 @@ impl<'v> Reader<'v, '_> {
 }
 
 impl<'v> Deserializer<'v> for Reader<'v, '_> {
-    type Error = Mistake<'v>;
+    type Error = ReadError<'v>;
 
-    fn deserialize_any<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, Mistake<'v>> {
+    fn deserialize_any<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, ReadError<'v>> {
         match self.value {
             Value::Array(items) => visitor.visit_seq(Items { rest: items.iter().enumerate(), whole: self }),
             Value::Object(map) => {
@@ -196,12 +196,12 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Mistake<'v>> {
+    ) -> Result<V::Value, ReadError<'v>> {
         match self.value {
             Value::Object(map) => {
                 visitor.visit_map(Entries { rest: map.iter(), next: None, whole: self, fields })
             }
-            _ => Err(Mistake::not_fields(self.unexpected(), &visitor, fields)),
+            _ => Err(ReadError::not_fields(self.unexpected(), &visitor, fields)),
         }
     }
 
@@ -210,9 +210,9 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         _: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Mistake<'v>> {
+    ) -> Result<V::Value, ReadError<'v>> {
         match self.value {
-            Value::String(word) if variants.contains(&word.as_str()) || !Mistake::has_example(&visitor) => {
+            Value::String(word) if variants.contains(&word.as_str()) || !ReadError::has_example(&visitor) => {
                 visitor.visit_enum(Variant { word, content: None, whole: self })
             }
             Value::Object(map) if map.len() == 1 => {
@@ -220,11 +220,11 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
                     map.iter().next().map_or(("", None), |(word, value)| (word, Some(value)));
                 visitor.visit_enum(Variant { word, content, whole: self })
             }
-            _ => Err(Mistake::not_a_known_word(self.unexpected(), &visitor, variants)),
+            _ => Err(ReadError::not_a_known_word(self.unexpected(), &visitor, variants)),
         }
     }
 
-    fn deserialize_option<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, Mistake<'v>> {
+    fn deserialize_option<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, ReadError<'v>> {
         if self.value.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
@@ -232,14 +232,14 @@ impl<'v> Deserializer<'v> for Reader<'v, '_> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, Mistake<'v>> {
+    ) -> Result<V::Value, ReadError<'v>> {
         visitor.visit_newtype_struct(self)
     }
 
     /// serde calls this function for unknown fields.
-    fn deserialize_ignored_any<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, Mistake<'v>> {
-        if let Place::Field(_, name) = self.place {
-            self.state.add(self.path(), mistake::unknown_field(name, self.fields));
+    fn deserialize_ignored_any<V: Visitor<'v>>(self, visitor: V) -> Result<V::Value, ReadError<'v>> {
+        if let Location::Field(_, name) = self.location {
+            self.state.add(self.path(), error::unknown_field(name, self.fields));
         }
         visitor.visit_unit()
     }
@@ -258,18 +258,18 @@ struct Items<'v, 'r> {
 }
 
 impl<'v> SeqAccess<'v> for Items<'v, '_> {
-    type Error = Mistake<'v>;
+    type Error = ReadError<'v>;
 
     fn next_element_seed<T: DeserializeSeed<'v>>(
         &mut self,
         seed: T,
-    ) -> Result<Option<T::Value>, Mistake<'v>> {
-        let Reader { place, state, .. } = self.whole;
+    ) -> Result<Option<T::Value>, ReadError<'v>> {
+        let Reader { location, state, .. } = self.whole;
         let Some((index, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
-        let place = Place::Item(place, index);
-        Reader { value, place: &place, fields: &[], state }.read(seed).map(Some)
+        let location = Location::Item(location, index);
+        Reader { value, location: &location, fields: &[], state }.read(seed).map(Some)
     }
 }
 
@@ -282,29 +282,29 @@ struct Entries<'v, 'r> {
 }
 
 impl<'v> MapAccess<'v> for Entries<'v, '_> {
-    type Error = Mistake<'v>;
+    type Error = ReadError<'v>;
 
-    fn next_key_seed<K: DeserializeSeed<'v>>(&mut self, seed: K) -> Result<Option<K::Value>, Mistake<'v>> {
-        let Reader { place, state, .. } = self.whole;
+    fn next_key_seed<K: DeserializeSeed<'v>>(&mut self, seed: K) -> Result<Option<K::Value>, ReadError<'v>> {
+        let Reader { location, state, .. } = self.whole;
         let Some((name, value)) = self.rest.find(|(_, value)| !state.is_skipped(value)) else {
             return Ok(None);
         };
         self.next = Some((name, value));
         // An error in a key is reported for the field, and the field is skipped.
-        let place = Place::Field(place, name);
-        let field = Reader { value, place: &place, fields: self.fields, state };
+        let location = Location::Field(location, name);
+        let field = Reader { value, location: &location, fields: self.fields, state };
         let read = seed.deserialize(serde::de::value::BorrowedStrDeserializer::new(name));
-        read.map(Some).map_err(|mut mistake: Mistake<'v>| {
-            mistake.place.get_or_insert_with(|| (field.path(), value));
-            mistake
+        read.map(Some).map_err(|mut error: ReadError<'v>| {
+            error.location.get_or_insert_with(|| (field.path(), value));
+            error
         })
     }
 
-    fn next_value_seed<T: DeserializeSeed<'v>>(&mut self, seed: T) -> Result<T::Value, Mistake<'v>> {
-        let Reader { place, state, .. } = self.whole;
+    fn next_value_seed<T: DeserializeSeed<'v>>(&mut self, seed: T) -> Result<T::Value, ReadError<'v>> {
+        let Reader { location, state, .. } = self.whole;
         let (name, value) = self.next.take().unwrap_or(("", &Value::Null));
-        let place = Place::Field(place, name);
-        Reader { value, place: &place, fields: self.fields, state }.read(seed)
+        let location = Location::Field(location, name);
+        Reader { value, location: &location, fields: self.fields, state }.read(seed)
     }
 }
 
@@ -316,38 +316,38 @@ struct Variant<'v, 'r> {
 }
 
 impl<'v> EnumAccess<'v> for Variant<'v, '_> {
-    type Error = Mistake<'v>;
+    type Error = ReadError<'v>;
     type Variant = Self;
 
-    fn variant_seed<V: DeserializeSeed<'v>>(self, seed: V) -> Result<(V::Value, Self), Mistake<'v>> {
+    fn variant_seed<V: DeserializeSeed<'v>>(self, seed: V) -> Result<(V::Value, Self), ReadError<'v>> {
         Ok((seed.deserialize(self.word.into_deserializer())?, self))
     }
 }
 
 impl<'v> Variant<'v, '_> {
-    fn read_content<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, Mistake<'v>> {
-        let Reader { place, state, .. } = self.whole;
-        let value = self.content.ok_or_else(|| Mistake::missing_content(self.word))?;
-        let place = Place::Field(place, self.word);
-        Reader { value, place: &place, fields: &[], state }.read(seed)
+    fn read_content<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
+        let Reader { location, state, .. } = self.whole;
+        let value = self.content.ok_or_else(|| ReadError::missing_content(self.word))?;
+        let location = Location::Field(location, self.word);
+        Reader { value, location: &location, fields: &[], state }.read(seed)
     }
 }
 
 impl<'v> VariantAccess<'v> for Variant<'v, '_> {
-    type Error = Mistake<'v>;
+    type Error = ReadError<'v>;
 
-    fn unit_variant(self) -> Result<(), Mistake<'v>> {
+    fn unit_variant(self) -> Result<(), ReadError<'v>> {
         match self.content {
             None | Some(Value::Null) => Ok(()),
-            Some(_) => Err(Mistake::unexpected_content(self.word)),
+            Some(_) => Err(ReadError::unexpected_content(self.word)),
         }
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, Mistake<'v>> {
+    fn newtype_variant_seed<T: DeserializeSeed<'v>>(self, seed: T) -> Result<T::Value, ReadError<'v>> {
         self.read_content(seed)
     }
 
-    fn tuple_variant<V: Visitor<'v>>(self, _: usize, visitor: V) -> Result<V::Value, Mistake<'v>> {
+    fn tuple_variant<V: Visitor<'v>>(self, _: usize, visitor: V) -> Result<V::Value, ReadError<'v>> {
         self.read_content(Content { fields: &[], visitor })
     }
 
@@ -355,7 +355,7 @@ impl<'v> VariantAccess<'v> for Variant<'v, '_> {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Mistake<'v>> {
+    ) -> Result<V::Value, ReadError<'v>> {
         self.read_content(Content { fields, visitor })
     }
 }

@@ -10,17 +10,17 @@ const QUOTED_MAX: usize = 60;
 
 /// An error, which ends one attempt to deserialize the value.
 #[derive(Debug)]
-pub(super) struct Mistake<'v> {
+pub(super) struct ReadError<'v> {
     pub(super) message: String,
     /// The name of the missing field, if the error is a missing field.
     pub(super) missing: Option<&'static str>,
     /// The path and the wrong value. `None` until the deserializer adds them.
-    pub(super) place: Option<(String, &'v Value)>,
+    pub(super) location: Option<(String, &'v Value)>,
 }
 
-impl Mistake<'_> {
+impl ReadError<'_> {
     fn new(message: String) -> Self {
-        Self { message, missing: None, place: None }
+        Self { message, missing: None, location: None }
     }
 
     /// The value is not a map with these fields.
@@ -51,15 +51,15 @@ impl Mistake<'_> {
     }
 }
 
-impl std::error::Error for Mistake<'_> {}
+impl std::error::Error for ReadError<'_> {}
 
-impl fmt::Display for Mistake<'_> {
+impl fmt::Display for ReadError<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl de::Error for Mistake<'_> {
+impl de::Error for ReadError<'_> {
     fn custom<T: fmt::Display>(message: T) -> Self {
         Self::new(message.to_string())
     }
@@ -168,7 +168,7 @@ fn list(words: &[&str]) -> String {
 /// Returns the known word that is most similar to a misspelled word.
 fn most_similar<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let word = word.to_lowercase().replace('-', "_");
-    // Longer words are not typing mistakes.
+    // Longer words are not typos.
     if word.is_empty() || word.len() > QUOTED_MAX {
         return None;
     }
