@@ -1,5 +1,7 @@
 //! Checks the layer rules of docs/inside/architecture.md: which crate may use which other crates
-//! and libraries.
+//! and libraries, and that the top-level modules of each crate have an order.
+
+mod imports;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,11 +9,9 @@ use std::{
     path::Path,
 };
 
-use cargo_metadata::{DependencyKind, MetadataCommand};
-use syn::{
-    Attribute, ItemMod, UseTree,
-    visit::{self, Visit},
-};
+use cargo_metadata::{DependencyKind, MetadataCommand, Package};
+
+use self::imports::Import;
 
 /// For each crate of the workspace, the crates of the workspace that it may use.
 const LAYERS: &[(&str, &[&str])] = &[
@@ -117,23 +117,18 @@ fn violations(uses: &Uses) -> Vec<String> {
     violations
 }
 
+fn packages() -> Vec<Package> {
+    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
+    MetadataCommand::new().manifest_path(manifest).no_deps().exec().unwrap().packages
+}
+
 #[test]
 fn every_crate_keeps_to_its_layer() {
-    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml");
-    let metadata = MetadataCommand::new().manifest_path(manifest).no_deps().exec().unwrap();
-    let normal = |kind: DependencyKind| kind == DependencyKind::Normal;
-    let uses: Uses = metadata
-        .packages
-        .iter()
-        .map(|package| {
-            let used = package
-                .dependencies
-                .iter()
-                .filter(|used| normal(used.kind))
-                .map(|used| used.name.to_string());
-            (package.name.to_string(), used.collect())
-        })
-        .collect();
+    let dependencies = |package: &Package| {
+        let normal = package.dependencies.iter().filter(|used| used.kind == DependencyKind::Normal);
+        (package.name.to_string(), normal.map(|used| used.name.to_string()).collect())
+    };
+    let uses: Uses = packages().iter().map(dependencies).collect();
     assert_eq!(uses.len(), LAYERS.len());
     assert_eq!(violations(&uses), Vec::<String>::new());
 }
@@ -168,98 +163,70 @@ fn the_firewall_uses_no_runtime_and_no_sockets() {
     assert_eq!(lines_with_tokio(sources), ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]);
 }
 
-/// The rooms of `gateway/src`, from top to bottom. A room uses only the rooms below it.
-const ROOMS: [&str; 12] = [
+fn imports_of_crate(root: &Path) -> BTreeSet<Import> {
+    imports::find(&fs::read_to_string(root).unwrap(), root.parent().unwrap())
+}
+
+#[test]
+fn no_crate_has_a_circle_between_its_top_level_modules() {
+    let mut report = String::new();
+    for target in packages().iter().flat_map(|package| &package.targets) {
+        if target.is_lib() || target.is_bin() {
+            for import in imports::in_circles(&imports_of_crate(target.src_path.as_std_path())) {
+                report += &format!("\n{}: {import}", target.name);
+            }
+        }
+    }
+    assert!(report.is_empty(), "these imports form circles; move shared items below their users:{report}");
+}
+
+#[test]
+fn a_circle_is_found_through_any_kind_of_path() {
+    let circle = |code: &str| {
+        let source = format!(
+            "pub use a::A; mod a {{ use crate::b::B; }} mod b {{ {code} }} mod c {{ use crate::A; }}"
+        );
+        let imports = imports::find(&source, Path::new(""));
+        imports::in_circles(&imports).iter().map(ToString::to_string).collect::<Vec<_>>()
+    };
+    assert_eq!(circle("use crate::A;"), ["a -> b: a uses crate::b::B", "b -> a: b uses crate::A"]);
+    for (code, imports) in [
+        ("use super::{a::A as Other};", 2),
+        ("mod inner { fn f(_: super::super::A) {} }", 2),
+        ("fn f() { println!(\"{}\", crate::a::NAME); }", 2),
+        ("use crate::c;", 3),
+        ("use crate::*;", 1),
+        ("mod inner { use super::*; }", 0),
+        ("#[cfg(test)] mod tests { use crate::A; }", 0),
+    ] {
+        assert_eq!(circle(code).len(), imports, "{code}");
+    }
+}
+
+/// The layers of `gateway/src`, from top to bottom. A layer uses only the layers below it.
+const GATEWAY_LAYERS: &[&str] = &[
     "gateway", "server", "proxy", "settings", "plan", "policy", "upstream", "observe", "client", "tls",
     "message", "base",
 ];
 
-/// Files outside the rooms: the root of the crate, and the entry points for benchmarks and fuzzing.
-const NOT_IN_ROOMS: [&str; 3] = ["lib", "benching", "fuzzing"];
-
-/// Collects the first segment after `crate` of every path in a file, without its tests.
-#[derive(Default)]
-struct Imports(BTreeSet<String>);
-
-fn is_test(attribute: &Attribute) -> bool {
-    attribute.path().is_ident("cfg")
-        && attribute.parse_args::<syn::Path>().is_ok_and(|condition| condition.is_ident("test"))
-}
-
-impl<'a> Visit<'a> for Imports {
-    fn visit_item_mod(&mut self, module: &'a ItemMod) {
-        if !module.attrs.iter().any(is_test) {
-            visit::visit_item_mod(self, module);
-        }
-    }
-
-    fn visit_item_use(&mut self, item: &'a syn::ItemUse) {
-        if let UseTree::Path(path) = &item.tree
-            && path.ident == "crate"
-        {
-            self.add(&path.tree);
-        }
-    }
-
-    fn visit_path(&mut self, path: &'a syn::Path) {
-        if path.segments.len() > 1 && path.segments[0].ident == "crate" {
-            self.0.insert(path.segments[1].ident.to_string());
-        }
-        visit::visit_path(self, path);
-    }
-}
-
-impl Imports {
-    fn add(&mut self, tree: &UseTree) {
-        match tree {
-            UseTree::Path(path) => drop(self.0.insert(path.ident.to_string())),
-            UseTree::Name(name) => drop(self.0.insert(name.ident.to_string())),
-            UseTree::Rename(name) => drop(self.0.insert(name.ident.to_string())),
-            UseTree::Glob(_) => drop(self.0.insert("*".to_owned())),
-            UseTree::Group(group) => group.items.iter().for_each(|tree| self.add(tree)),
-        }
-    }
-}
-
-/// Returns the imports in a source text that a file in this room must not have.
-fn forbidden_imports(room: &str, source: &str) -> Vec<String> {
-    let mut imports = Imports::default();
-    imports.visit_file(&syn::parse_file(source).expect("Rust code"));
-    let index = |room: &str| ROOMS.iter().position(|known| *known == room);
-    let room = index(room).expect("a room in ROOMS");
-    imports.0.into_iter().filter(|import| index(import).is_none_or(|import| import < room)).collect()
-}
-
-fn check_rooms(folder: &Path, room: Option<&str>, broken: &mut Vec<String>) {
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_stem().unwrap().to_str().unwrap();
-        let room = room.unwrap_or(name);
-        if path.is_dir() {
-            check_rooms(&path, Some(room), broken);
-        } else if !["tests", "test"].contains(&name) && !NOT_IN_ROOMS.contains(&room) {
-            let source = fs::read_to_string(&path).unwrap();
-            let path = path.display();
-            broken.extend(forbidden_imports(room, &source).iter().map(|used| format!("{path} uses {used}")));
-        }
-    }
+/// Returns the imports that do not lead to a lower layer. Benchmarks and fuzzing may use all layers.
+fn upward_imports(imports: &BTreeSet<Import>) -> Vec<String> {
+    let level = |module: &str| GATEWAY_LAYERS.iter().position(|layer| *layer == module);
+    let is_allowed = |import: &Import| {
+        ["benching", "fuzzing"].contains(&import.from.as_str())
+            || level(&import.from).zip(level(&import.to)).is_some_and(|(from, to)| from < to)
+    };
+    imports.iter().filter(|import| !is_allowed(import)).map(ToString::to_string).collect()
 }
 
 #[test]
-fn rooms_of_the_data_plane_use_only_rooms_below_them() {
-    let mut broken = Vec::new();
-    check_rooms(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/src")), None, &mut broken);
-    assert_eq!(broken, Vec::<String>::new());
+fn layers_of_the_data_plane_use_only_layers_below_them() {
+    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/src/lib.rs"));
+    assert_eq!(upward_imports(&imports_of_crate(root)), Vec::<String>::new());
 }
 
 #[test]
-fn an_import_from_a_higher_room_is_found() {
-    for (source, want) in [
-        ("use crate::{base::timer, plan::Plan};", &["plan"][..]),
-        ("fn f(_: crate::server::Server) { crate::message::x(); }", &["server"]),
-        ("use crate::*;", &["*"]),
-        ("#[cfg(test)] mod tests { use crate::plan::Plan; }", &[]),
-    ] {
-        assert_eq!(forbidden_imports("policy", source), want, "{source}");
-    }
+fn an_import_from_a_higher_layer_is_found() {
+    let imports = imports::find("mod policy { use crate::{base::timer, plan::Plan}; }", Path::new(""));
+    assert_eq!(upward_imports(&imports), ["policy -> plan: policy uses crate::plan::Plan"]);
 }
