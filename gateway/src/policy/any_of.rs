@@ -24,7 +24,7 @@ use crate::{
     message::{reason::Reason, refusal::Refusal},
 };
 
-/// The most policies in a list.
+/// The maximum number of policies in a list.
 const POLICIES_MAX: usize = 16;
 
 /// Accepts callers with any of several credentials.
@@ -65,12 +65,12 @@ pub(crate) struct AnyOf {
     stats: Arc<PolicyStats>,
 }
 
-/// A policy that can decide.
+/// A policy in the list.
 #[derive(Debug)]
 struct Member {
     policy: Arc<dyn Policy>,
     sources: Vec<CredentialSource>,
-    /// The sources of the other members. If this one decides, nobody checks the credentials there.
+    /// The credential sources of the other members. If this member decides, they stay unchecked.
     other_sources: Vec<CredentialSource>,
     /// The headers that only other members may set.
     other_headers: Arc<[HeaderName]>,
@@ -143,7 +143,7 @@ impl PolicyType for AnyOf {
 /// Returns a policy that can be in the list.
 ///
 /// # Errors
-/// Why it can't.
+/// The reason why the policy can't be a member.
 fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<dyn Policy>, String> {
     let kind = context.config.and_then(|config| Some(&*config.policies.get(name)?.spec.kind));
     let kind = kind.ok_or_else(|| format!("there is no policy {name}"))?;
@@ -151,7 +151,7 @@ fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<dyn Policy>, Strin
     if is_shadow.is_some_and(|value| *value == true) {
         return Err(format!("{name} has `shadow: true`, so any credential for it would open the route"));
     }
-    // These contain each other in a circle, or could be written as one list.
+    // Nested lists could form a cycle, and can always be written as one list.
     let policy = if kind == AnyOf::NAME { None } else { Some(context.policy(name)) };
     match policy {
         Some(None) => Err(format!("the policy {name} is not valid")),
@@ -227,8 +227,8 @@ impl AnyOf {
         self.members.iter().position(asks).filter(|_| self.otherwise == Otherwise::Refuse)
     }
 
-    /// Returns the member to which the credential in a source belongs. `first` is the first member that
-    /// looks there. It also gets credentials that fit no member, so that they are refused.
+    /// Returns the member that owns the credential in `source`. `first` is the first member that
+    /// reads this source. It also gets credentials that fit no member, so that they are refused.
     fn owner(&self, source: &CredentialSource, first: usize, exchange: &Exchange<'_>) -> usize {
         let rivals = (first..self.members.len()).filter(|at| self.members[*at].sources.contains(source));
         if rivals.clone().nth(1).is_none() {

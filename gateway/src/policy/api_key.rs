@@ -159,8 +159,8 @@ impl Authenticator for ApiKey {
     }
 }
 
-/// Returns the response for a reason. All problems with a key have the same, so that attackers learn
-/// nothing. The log has the reason.
+/// Returns the refusal for a reason. All invalid keys get the same response, so that attackers
+/// learn nothing. The log has the reason.
 fn refusal(reason: Reason) -> Refusal {
     if is_denied(reason) {
         return identity::denied(reason);

@@ -22,20 +22,20 @@ use crate::{
     },
 };
 
-/// The most rules in a list, and the most values in a field of a rule.
+/// The maximum number of rules in a list, and of values in a field of a rule.
 const ENTRIES_MAX: usize = 1_000;
 /// The maximum number of methods that a request may name, with its overrides.
 const METHODS_MAX: usize = 4;
 
-/// Decides by rules who may send which requests.
+/// Allows or denies requests by rules about the caller and the request.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// Refuse requests that match one of these rules, even if `allow` has them.
+    /// Refuse requests that match any rule in this list, even if they also match `allow`.
     #[serde(default)]
     #[schemars(length(max = ENTRIES_MAX))]
     deny: Vec<RuleSpec>,
-    /// Accept only requests that match one of these rules. By default, all that are not denied.
+    /// Accept only requests that match a rule in this list. By default, all that are not denied.
     #[schemars(length(max = ENTRIES_MAX))]
     allow: Option<Vec<RuleSpec>>,
     /// Only count the requests that would be refused.
@@ -48,16 +48,16 @@ pub(crate) struct Spec {
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 struct RuleSpec {
-    /// The caller is in one of these groups.
+    /// The caller is in any of these groups.
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     groups: Option<BTreeSet<Name>>,
-    /// The caller is one of these consumers.
+    /// The caller is a consumer in this list.
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     consumers: Option<BTreeSet<Name>>,
-    /// The request has one of these methods.
+    /// The request has a method in this list.
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     methods: Option<Vec<String>>,
-    /// The client has one of these addresses, or is in one of these CIDR ranges.
+    /// The client's address matches an address or CIDR range in this list.
     #[schemars(length(min = 1, max = ENTRIES_MAX))]
     addresses: Option<Vec<String>>,
     /// The caller's token has all of these scopes.
@@ -343,7 +343,7 @@ impl Authorize {
         if self.deny.iter().any(|rule| rule.denies(exchange, method)) {
             return Some((Reason::RuleDenied, &[][..]));
         }
-        // The scopes of the first rule that only lacks these.
+        // The scopes of the first rule that matches in all other fields.
         let mut missing: Option<&[Box<str>]> = None;
         for rule in self.allow.as_ref()? {
             let has_scopes = rule.matches_scopes(exchange);

@@ -1,5 +1,5 @@
-//! Policy `basic`: accepts only requests with the name of a consumer and one of its API keys, in HTTP
-//! Basic authentication (RFC 7617).
+//! Policy `basic`: HTTP Basic authentication (RFC 7617), with the name of a consumer as user name
+//! and its API key as password.
 
 use std::sync::Arc;
 
@@ -28,8 +28,8 @@ const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];
 /// A realm is required, but clients only show it.
 const CHALLENGE: HeaderValue = HeaderValue::from_static(r#"Basic realm="restricted", charset="UTF-8""#);
 
-/// Accepts only callers that send the name of a consumer as user name, and one of its API keys as
-/// password.
+/// Accepts only callers that send the name of a consumer as user name, and an API key of that
+/// consumer as password.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {}
@@ -107,7 +107,7 @@ impl Authenticator for Basic {
     }
 }
 
-/// Returns the consumer with the user name of the request, if the password is one of its keys.
+/// Returns the consumer that the user name names, if the password is an API key of that consumer.
 fn find_caller<'a>(exchange: &Exchange<'a>) -> Result<Caller<'a>, Reason> {
     let encoded = credential_source::find(&SOURCES, exchange).map_err(|problem| problem.with_key())?;
     let (user, password) = decode(&encoded).ok_or(Reason::KeyMalformed)?;
@@ -135,7 +135,7 @@ fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
     Some(format!("the API key belongs to the consumer `{}`, not to {}", key.stored.consumer, quoted(&user)))
 }
 
-/// Returns the response for a reason. All problems with the user name and the key have the same.
+/// Returns the refusal for a reason. A wrong user name and a wrong key get the same response.
 fn refusal(reason: Reason) -> Refusal {
     if api_key::is_denied(reason) {
         return identity::denied(reason);

@@ -21,7 +21,7 @@ use crate::{
     tls::{ClientCertificate, distinguished_name},
 };
 
-/// The most entries in a list.
+/// The maximum number of entries in a list.
 const TEXTS_MAX: usize = 1_000;
 
 /// Accepts only clients with a certificate that was verified in the TLS handshake.
@@ -86,8 +86,8 @@ impl PolicyType for ClientCertificatePolicy {
         if let Some(allow) = &mut spec.allow {
             check(name, allow, &mut violations);
             allow.fingerprints = allow.fingerprints.iter().map(|text| text.to_ascii_lowercase()).collect();
-            // A stored text that is not a name lets nobody through. It must not keep the whole config
-            // from being installed.
+            // An invalid stored subject matches no client. It must not keep the whole config from
+            // being installed.
             allow.subjects =
                 allow.subjects.iter().filter_map(|text| distinguished_name::canonical(text)).collect();
         }

@@ -18,10 +18,10 @@ use crate::{
     },
 };
 
-/// The most sources in a list.
+/// The maximum number of sources in a list.
 const SOURCES_MAX: usize = 64;
 
-/// A source for a credential.
+/// The part of a request that carries a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum CredentialSource {
     /// `Authorization: Bearer` (RFC 6750, section 2.1).
@@ -39,8 +39,8 @@ pub(crate) enum CredentialSource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NotFound {
     Missing,
-    /// There is more than one. Other servers might use another one than the gateway (RFC 6750,
-    /// section 2).
+    /// The request has several credentials. A target might use a different one than the gateway
+    /// (RFC 6750, section 2).
     Repeated,
     /// The text is not valid.
     Malformed,
@@ -66,7 +66,7 @@ impl NotFound {
     }
 }
 
-/// A source where clients send credentials.
+/// Where clients send the credential.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(inline)]
@@ -81,7 +81,7 @@ pub(super) enum SourceSpec {
     Query(String),
 }
 
-/// The sources where clients send credentials.
+/// Where clients send the credential: one source, or a list.
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "a source such as bearer or {cookie: NAME}, or a list of sources")]
 #[schemars(inline)]
@@ -153,8 +153,8 @@ impl SourcesSpec {
 }
 
 impl CredentialSource {
-    /// Returns the header that clients need for this source and that pages of other origins may only
-    /// send with permission.
+    /// Returns the request header of this source. Cross-origin pages need CORS permission to send
+    /// it.
     pub(super) fn header(&self) -> Option<HeaderName> {
         match self {
             Self::Bearer | Self::Basic => Some(header::AUTHORIZATION),
@@ -163,7 +163,7 @@ impl CredentialSource {
         }
     }
 
-    /// True if the request has something in this source, also if that is not valid.
+    /// True if the request has a credential in this source, even an invalid one.
     pub(super) fn has_credential(&self, exchange: &Exchange<'_>) -> bool {
         match self {
             Self::Bearer => has_scheme(exchange.headers, BEARER),
@@ -234,15 +234,15 @@ pub(super) fn find<'e>(
                     return Err(NotFound::Repeated);
                 }
             }
-            // A certificate is no text, and was verified in the handshake.
+            // A certificate has no text form, and was verified in the handshake.
             CredentialSource::Certificate => {}
         }
     }
     found.ok_or(NotFound::Missing)
 }
 
-/// Says why the request has no credential that can be checked, or returns `None` if it has one. `what`
-/// is what the policy needs.
+/// Explains why the request has no usable credential, or returns `None` if it has one. `what` names
+/// the credential, such as "API key".
 pub(super) fn explain(sources: &[CredentialSource], exchange: &Exchange<'_>, what: &str) -> Option<String> {
     let problem = find(sources, exchange).err()?;
     let at = list(sources, "or");

@@ -21,8 +21,8 @@ pub(crate) enum OriginAccess {
     WithCredentials,
 }
 
-/// Checks that no page of another origin changes something with a credential that the browser has
-/// added in one of these sources.
+/// Checks that no cross-origin page changes state with a credential that the browser has added by
+/// itself.
 ///
 /// # Errors
 /// The response to a forged request.

@@ -32,8 +32,8 @@ use crate::{
     },
 };
 
-/// The most bytes of an unwanted response body that are read, so that the connection to the service
-/// can be used again.
+/// The maximum size of an unwanted response body that is drained, so that the connection to the
+/// service can be reused.
 const UNWANTED_BYTES_MAX: usize = 64 * 1024;
 /// How long such a body is read.
 const UNWANTED_TIME_MAX: Duration = Duration::from_secs(2);
@@ -45,7 +45,8 @@ struct ForwardAuth {
     decisions: Option<Decisions>,
 }
 
-/// The policy itself. A request that waits holds it, because its Plan may end before.
+/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
+/// first.
 #[derive(Debug)]
 pub(crate) struct ForwardAuthPolicy(Arc<ForwardAuth>);
 
@@ -163,8 +164,8 @@ fn discard(body: ResponseBody) {
 }
 
 impl ForwardAuth {
-    /// Decides about a request by the response of the service. An acceptance can also count for other
-    /// requests with this digest.
+    /// Decides about a request by the response of the service. If the service allows the request,
+    /// the decision may be cached under this digest.
     fn decide(
         &self,
         exchange: &mut Exchange<'_>,

@@ -1,4 +1,4 @@
-//! What policies that find out who the caller is have in common.
+//! The code that all authentication policies share.
 //!
 //! Such a policy has a [`WithShared`] as its config, and compiles the shared fields with
 //! `SharedFields::compile`. The resulting [`Identity`] makes a [`ClaimedIdentity`] of the claims in
@@ -71,11 +71,11 @@ impl Identity {
         self.is_shadow
     }
 
-    /// Checks that a credential in these sources may count for this request, before it is verified.
+    /// Checks that a credential may be used for this request, before the credential is verified.
     ///
     /// # Errors
-    /// If the policy requires that this node can't have missed that access was taken away, and it can.
-    /// If a page of another origin has forged the request.
+    /// If this node is partitioned and the policy denies requests then, or if a cross-origin page
+    /// has forged the request.
     pub(super) fn check_request(
         &self,
         exchange: &Exchange<'_>,
@@ -87,8 +87,8 @@ impl Identity {
         Err(unavailable(Reason::Isolated, "Credentials can't be checked at the moment. Try again later."))
     }
 
-    /// Accepts a request if the config permits this caller: informs the target and later policies.
-    /// The credential is in one of these sources.
+    /// Accepts a request if the config permits this caller, and informs the target and later
+    /// policies. `sources` says where the credential is.
     ///
     /// # Errors
     /// Why this caller may not send the request.
@@ -126,7 +126,7 @@ impl Identity {
         Ok(())
     }
 
-    /// Accepts a request of this caller. The credential is in one of these sources.
+    /// Accepts a request of this caller. `sources` says where the credential is.
     pub(super) fn admit<'a>(
         &self,
         exchange: &mut Exchange<'a>,
@@ -167,7 +167,7 @@ impl Identity {
     }
 }
 
-/// Returns the response for a caller who is known, but may not send the request.
+/// Returns the refusal for an authenticated caller that may not send the request.
 pub(super) fn denied(reason: Reason) -> Refusal {
     Refusal::new(Code::Denied, reason, "This caller is not allowed to send this request.")
 }

@@ -52,11 +52,12 @@ struct Introspect {
     answers: Answers,
     /// True if the log says that the provider does not answer.
     has_failed: AtomicBool,
-    /// Strangers can make questions fail and succeed in turn.
+    /// Limits log lines, because attackers can make introspections fail and succeed in turn.
     reports: LogLimit,
 }
 
-/// The policy itself. A request that waits holds it, because its Plan may end before.
+/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
+/// first.
 #[derive(Debug)]
 pub(crate) struct IntrospectPolicy(Arc<Introspect>);
 
@@ -132,7 +133,7 @@ impl Authenticator for Introspect {
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let Ok(token) = credential_source::find(&self.sources, exchange) else { return Fit::Foreign };
         match jwt::token::issuer(&token) {
-            // A provider can also confirm its tokens that others can read.
+            // A provider can also introspect its JWTs.
             Some(issuer) if issuer == *self.issuer => Fit::Related,
             Some(_) => Fit::Foreign,
             None if jwt::token::is_similar(&token) => Fit::Related,
@@ -199,7 +200,7 @@ impl Introspect {
         }))
     }
 
-    /// Returns the question about a token, or `None` if it is not known where to send it.
+    /// Returns the introspection request for a token, or `None` if the endpoint is not known yet.
     fn question(&self, token: &str) -> Option<ProviderRequest> {
         let url = match &self.client.url {
             Some(url) => url.clone(),

@@ -55,7 +55,8 @@ struct Jwt {
     providers: Arc<Providers>,
 }
 
-/// The policy itself. A request that waits holds it, because its Plan may end before.
+/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
+/// first.
 #[derive(Debug)]
 pub(crate) struct JwtPolicy(Arc<Jwt>);
 
@@ -65,7 +66,7 @@ struct Rules {
     expected: Expected,
     keys: Keys,
     sources: Box<[CredentialSource]>,
-    /// The headers among the sources.
+    /// The request headers that may carry the token.
     reads: Vec<HeaderName>,
     /// True if a policy of this cluster issues the tokens.
     is_own_issuer: bool,
@@ -178,7 +179,7 @@ impl Authenticator for Jwt {
 }
 
 impl Jwt {
-    /// Decides about a request. `checks` counts how often its token was checked, with this time.
+    /// Decides about a request. `checks` counts the checks of its token, including this one.
     fn decide(self: &Arc<Self>, exchange: &mut Exchange<'_>, checks: usize) -> Result<Verdict, Refusal> {
         let found = credential_source::find(&self.rules.sources, exchange)
             .map_err(|problem| Problem::Refused(problem.with_token()));
@@ -248,7 +249,7 @@ impl Jwt {
         let Some(name) = &checked.key else {
             return self.identity.accept(exchange, &checked.identity, &self.rules.sources);
         };
-        // A token of the cluster ends with the API key that it was issued for.
+        // A token of the cluster is only valid as long as the API key that it was issued for.
         if !has_valid_key(exchange, name) {
             return Err(Reason::TokenRevoked);
         }
@@ -265,8 +266,8 @@ fn has_valid_key(exchange: &Exchange<'_>, id: &str) -> bool {
     exchange.directory.key_named(id).is_some_and(|key| !key.is_expired(exchange.now_s()))
 }
 
-/// Returns the response for a reason. All problems with a token have the same, so that attackers
-/// learn nothing; the log has the reason.
+/// Returns the refusal for a reason. All invalid tokens get the same response, so that attackers
+/// learn nothing. The log has the reason.
 pub(super) fn refusal(reason: Reason) -> Refusal {
     let (code, text, challenge) = match reason {
         Reason::TokenMissing => (Code::Unauthenticated, "The request needs an access token.", "Bearer"),

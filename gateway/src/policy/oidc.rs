@@ -99,18 +99,19 @@ struct Login {
     counts: Arc<LoginCounts>,
 }
 
-/// Limits for the lines in the log that strangers can cause.
+/// Limits for log lines that unauthenticated clients can cause.
 #[derive(Debug, Default)]
 struct Warnings {
     grant: LogLimit,
     logout: LogLimit,
 }
 
-/// The policy itself. A request that waits holds it, because its Plan may end before.
+/// A shared handle to the policy. A waiting request holds it, because the Plan may be dropped
+/// first.
 #[derive(Debug)]
 pub(crate) struct LoginPolicy(Arc<Login>);
 
-/// Why a request has no session that counts.
+/// Why a request has no valid session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SessionProblem {
     Missing,
@@ -323,8 +324,8 @@ impl Login {
         }
     }
 
-    /// Decides about a request without a session that counts. Only people who open a page are asked to log
-    /// in: a script could not follow the redirect, and would end in an error that says nothing.
+    /// Decides about a request without a valid session. Only page navigations are redirected to the
+    /// login: a script could not follow the redirect, and would fail with an unclear error.
     fn decide_without_session(
         self: &Arc<Self>,
         exchange: &mut Exchange<'_>,

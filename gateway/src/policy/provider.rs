@@ -1,8 +1,8 @@
 //! Identity providers, as policies see them: their keys, their endpoints, and requests to them.
 //!
-//! One thread of the node talks to the providers ([`fetcher`]). It
-//! fetches their documents regularly, and stores them here. A request whose token has an unknown key
-//! asks for one more fetch, and waits for its end.
+//! One thread of the node talks to the providers ([`fetcher`]). It fetches their documents
+//! regularly, and stores them here. A request whose token has an unknown key triggers one more
+//! fetch, and waits for it.
 
 pub(crate) mod client;
 mod fetcher;
@@ -55,8 +55,7 @@ pub(crate) struct KeySource {
     pub(crate) issuer: Box<str>,
     /// The URL of the key set.
     pub(crate) url: Option<Box<str>>,
-    /// The authorities that the gateway trusts for these connections, as PEM. `None`: those of the
-    /// system.
+    /// The trusted CAs for these connections, as PEM. `None`: the system's CAs.
     pub(crate) ca: Option<Box<str>>,
 }
 
@@ -101,14 +100,14 @@ pub(crate) enum ProviderFailure {
     Unreachable,
     /// Too many requests wait for providers. Clients can cause this.
     Busy,
-    /// The provider answers with this status instead of what it was asked for.
+    /// The provider answers with this unexpected status.
     Refused(u16),
 }
 
 /// The response of a provider with its whole body.
 pub(crate) type ProviderResponse = Result<Response<Bytes>, ProviderFailure>;
 
-/// What the thread that talks to the providers gets.
+/// The queues of the thread that talks to the providers.
 struct ProviderTasks {
     /// Providers whose documents must be fetched regularly.
     added: mpsc::UnboundedReceiver<Weak<Provider>>,

@@ -116,7 +116,7 @@ struct Claims<'a> {
     aud: &'a [Box<str>],
     sub: &'a str,
     client_id: &'a str,
-    /// The API key for which the token was issued. The token ends with it.
+    /// The API key for which the token was issued. The token is only valid as long as this key.
     key: &'a str,
     jti: String,
     iat: u64,
@@ -205,7 +205,7 @@ impl TokenIssuer {
         })))
     }
 
-    /// Returns what this consumer gets.
+    /// Returns the scopes and the token lifetime for this consumer.
     fn terms(&self, consumer: Option<&Consumer>) -> &Terms {
         let mut groups = consumer.into_iter().flat_map(|consumer| &consumer.groups);
         let own = groups.find_map(|group| self.terms.by_group.iter().find(|(name, _)| name == group));

@@ -9,7 +9,7 @@ use crate::policy::{
     sentence::{list, quoted},
 };
 
-/// The most rules in an explanation.
+/// The maximum number of rules in an explanation.
 const RULES_MAX: usize = 10;
 
 impl Authorize {

@@ -1,4 +1,4 @@
-//! Acceptances of the service that also count for later requests.
+//! Caches the decisions by which the service has allowed requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,9 +9,9 @@ use moka::sync::Cache;
 use super::Acceptance;
 use crate::policy::exchange::Exchange;
 
-/// The memory for the acceptances of a policy.
+/// The memory for the cached decisions of a policy.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;
-/// An estimate of the memory for each acceptance, besides its headers.
+/// An estimate of the memory for each decision, besides its headers.
 const OVERHEAD_BYTES: usize = 512;
 
 /// A part of a request on which the service's answer depends.
@@ -25,7 +25,7 @@ pub(super) enum KeyPart {
 }
 
 impl KeyPart {
-    /// Parses the name of a header, or one of the other words.
+    /// Parses `method`, `path`, `address` or the name of a header.
     pub(super) fn from_text(text: &str) -> Option<Self> {
         match text {
             "method" => Some(Self::Method),
@@ -39,7 +39,7 @@ impl KeyPart {
 /// Identifies requests for which the service gives the same answer.
 pub(super) type RequestDigest = [u8; 32];
 
-/// The acceptances of a policy.
+/// The cached decisions of a policy.
 #[derive(Debug)]
 pub(super) struct Decisions {
     by: Vec<KeyPart>,

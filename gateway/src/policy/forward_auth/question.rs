@@ -68,8 +68,8 @@ pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>,
 }
 
 impl Service {
-    /// The request to the service for one of the [`readings`]: headers of the client's request, and the
-    /// rest of it in `X-Forwarded-*`.
+    /// Builds the request to the service for a [reading](readings). It has the client's headers,
+    /// and the method, host and path in `X-Forwarded-*`.
     pub(super) fn question(
         &self,
         exchange: &Exchange<'_>,

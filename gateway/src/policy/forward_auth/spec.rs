@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{base::violations::Violations, message::changes, policy::identity::OwnFields};
 
-/// The most headers in a list.
+/// The maximum number of headers in a list.
 const HEADERS_MAX: usize = 64;
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 const CACHED_MAX: Duration = Duration::from_secs(3_600);
@@ -44,21 +44,21 @@ pub(crate) struct Spec {
     /// How long to wait for the service, at most 1m. After that, the request is refused with 503.
     #[serde(default = "timeout_default", with = "model::duration::Text")]
     timeout: Duration,
-    /// Use an acceptance of the service for similar requests, too. By default, it is asked about each
-    /// request.
+    /// Cache the decision if the service allows a request. By default, the service is called for
+    /// each request.
     cache: Option<CacheSpec>,
 }
 
-/// For which requests an acceptance counts.
+/// How decisions are cached.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "for example {by: [authorization], ttl: 10s}")]
 #[schemars(inline)]
 struct CacheSpec {
-    /// What the service's answer depends on: headers, `method`, `path` and `address`. It counts only for
+    /// The cache key: headers, `method`, `path` and `address`. A decision is only reused for
     /// requests that are equal in all of these.
     #[schemars(length(min = 1, max = HEADERS_MAX))]
     by: Vec<String>,
-    /// How long an acceptance counts, at most 1h.
+    /// How long a decision is cached, at most 1h.
     #[serde(with = "model::duration::Text")]
     ttl: Duration,
 }
@@ -139,7 +139,7 @@ impl CacheSpec {
             violations.add(format!("{path}.by"), message.to_owned());
             return None;
         };
-        // Otherwise an acceptance because of one header would count for requests without it.
+        // Otherwise a decision that depends on a header would be reused for requests without it.
         let is_missing = |name: &&HeaderName| !by.contains(&KeyPart::Header((*name).clone()));
         match send {
             None => {

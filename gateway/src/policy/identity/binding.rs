@@ -1,4 +1,4 @@
-//! What the sender of a token must prove besides having the token.
+//! Sender-constrained tokens (proof of possession).
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
@@ -18,7 +18,7 @@ pub(in crate::policy) enum Binding {
 
 impl Binding {
     /// Reads the claim `cnf` (RFC 7800, section 3.1; RFC 8705, section 3.1).
-    pub(in crate::policy) fn of(claims: &Value) -> Self {
+    pub(in crate::policy) fn from_claims(claims: &Value) -> Self {
         let Some(confirmation) = claims.member("cnf") else { return Self::None };
         let members = confirmation.members().unwrap_or_default();
         let [(name, value)] = &*members else { return Self::Unsupported };
@@ -31,7 +31,7 @@ impl Binding {
         }
     }
 
-    /// True if the sender of the request has proven it.
+    /// True if the request proves possession of the key.
     pub(super) fn is_proven(&self, exchange: &Exchange<'_>) -> bool {
         match self {
             Self::None => true,

@@ -10,18 +10,18 @@ use crate::policy::caller::AccessToken;
 
 /// The longest header for targets, in bytes.
 const HEADER_BYTES_MAX: usize = 8 * 1024;
-/// The most groups in a credential that count. The config can hardly have more.
+/// The maximum number of groups that are read from a credential.
 const GROUPS_MAX: usize = 1_000;
 
-/// What the expressions of a policy make of the claims in a credential. The config decides for each
-/// request whether the consumer and the groups exist.
+/// The identity that a policy's expressions derive from the claims of a credential. Whether its
+/// consumer and groups exist is checked for each request.
 #[derive(Debug)]
 pub(in crate::policy) struct ClaimedIdentity {
     pub(super) token: Arc<AccessToken>,
     pub(super) binding: Binding,
     /// `None` if the policy does not ask for a consumer.
     pub(super) consumer: Option<ConsumerClaim>,
-    /// The names or aliases of groups, also of those that the config lacks.
+    /// The names or aliases of groups, including unknown groups.
     pub(super) groups: Box<[Box<str>]>,
     /// True if the provider has left out the groups because there are too many.
     pub(super) omits_groups: bool,
@@ -34,7 +34,7 @@ pub(in crate::policy) struct ClaimedIdentity {
 pub(super) enum ConsumerClaim {
     /// The name or an alias.
     Named(Box<str>),
-    /// The expression has failed, or its value is no text.
+    /// The expression has failed, or its value is not a string.
     Unreadable,
 }
 
@@ -48,8 +48,8 @@ impl Facts for ClaimFacts<'_> {
 }
 
 impl Identity {
-    /// Evaluates the expressions of the policy for these claims. `issuer` has made them; it counts for
-    /// revocations if the claims don't name it.
+    /// Evaluates the expressions of the policy for these claims. Revocations use `issuer` if the
+    /// claims have no `iss`.
     pub(in crate::policy) fn read(&self, claims: Value, issuer: &str) -> ClaimedIdentity {
         self.read_token(AccessToken::new(claims, issuer))
     }
@@ -62,7 +62,7 @@ impl Identity {
             groups: self.claimed_groups(claims),
             omits_groups: self.omits_groups(claims),
             headers: self.claimed_headers(claims),
-            binding: Binding::of(claims),
+            binding: Binding::from_claims(claims),
             token: Arc::new(token),
         }
     }

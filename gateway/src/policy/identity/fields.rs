@@ -1,4 +1,4 @@
-//! The fields that policies share if they find out who the caller is.
+//! The config fields that all authentication policies share.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,12 +16,12 @@ use crate::{
     policy::{BuildContext, PolicySpec},
 };
 
-/// The most headers for targets.
+/// The maximum number of headers for targets.
 const HEADERS_MAX: usize = 64;
 /// A shorter time would refuse requests during a normal change of the leader.
 const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
 
-/// The fields that policies share if they find out who the caller is.
+/// The config fields that all authentication policies share.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SharedFields {
@@ -40,17 +40,16 @@ pub(crate) struct SharedFields {
     /// Only count the requests that would be refused. They pass without a caller.
     #[serde(default)]
     shadow: bool,
-    /// What to do while this node is cut off from the cluster, and may miss that access was taken
-    /// away.
+    /// What to do while this node is partitioned from the cluster, and may miss revocations.
     #[serde(default)]
     on_partition: OnPartition,
-    /// How long a node must be without contact to a majority of the cluster until it counts as cut
-    /// off, at least 5s.
+    /// How long a node must be without contact to a quorum until it counts as partitioned, at least
+    /// 5s.
     #[serde(default = "partition_after_default", with = "model::duration::Text")]
     partition_after: Duration,
 }
 
-/// What to do with callers while this node may miss that access was taken away.
+/// What to do with callers while this node may miss revocations.
 #[derive(Debug, Clone, Copy, Default, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]

@@ -1,4 +1,4 @@
-//! What an identity provider has said about tokens.
+//! Caches the introspection responses of an identity provider.
 
 use std::{
     collections::HashMap,
@@ -20,8 +20,8 @@ use crate::{message::reason::Reason, policy::identity::ClaimedIdentity};
 
 /// The memory for the answers of a policy about valid tokens.
 const BYTES_MAX: u64 = 32 * 1024 * 1024;
-/// The most refused tokens that a policy remembers. They have a cache of their own, so that strangers
-/// can't push out the valid tokens.
+/// The maximum number of refused tokens that a policy caches. They have a separate cache, so that
+/// attackers can't evict the valid tokens.
 const REFUSED_MAX: u64 = 8_192;
 /// An estimate of the memory for each answer, besides its claims.
 const OVERHEAD_BYTES: usize = 512;
@@ -41,20 +41,20 @@ pub(super) enum Answer {
     Refused(Reason),
 }
 
-/// What is known about a token.
+/// The result of looking up a token in the cache.
 pub(super) enum Known {
     Fresh(Arc<Answer>),
-    /// Counts only while the provider can't be reached.
+    /// A stale answer, which is only used while the provider can't be reached.
     Stale(Arc<Answer>),
     Nothing,
 }
 
-/// How long answers count.
+/// How long answers are cached.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Durations {
     pub(super) ttl: Duration,
     pub(super) negative_ttl: Duration,
-    /// How long after `ttl` an answer counts while the provider can't be reached.
+    /// How long after `ttl` a stale answer is used while the provider can't be reached.
     pub(super) stale_if_error: Duration,
 }
 
@@ -97,7 +97,7 @@ impl Answers {
         }
     }
 
-    /// Returns what is known about a token.
+    /// Looks up a token in the cache.
     pub(super) fn get(&self, token: &TokenDigest) -> Known {
         match self.accepted.get(token) {
             Some((since, answer)) if since.elapsed() < self.durations.ttl => Known::Fresh(answer),
@@ -117,13 +117,13 @@ impl Answers {
         }
     }
 
-    /// Asks about a token, or waits for the answer to the same question of another request.
+    /// Introspects a token, or joins a running introspection of the same token.
     pub(super) fn ask<F>(&self, token: TokenDigest, send: impl FnOnce() -> F) -> Asking
     where
         F: Future<Output = ProviderResponse> + Send + 'static,
     {
         let mut asking = self.asking.lock().unwrap_or_else(PoisonError::into_inner);
-        // Questions whose requests have all ended, or that have failed.
+        // Removes introspections that have failed, or that no request waits for.
         asking.retain(|_, asking| asking.strong_count() > Some(1) && asking.peek().is_none());
         let sent =
             asking.entry(token).or_insert_with(|| send().map(|sent| sent.map(Arc::new)).boxed().shared());

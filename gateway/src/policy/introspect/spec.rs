@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// The longest time for which an answer may count.
+/// The maximum time for which an answer is cached.
 const CACHE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Asks the identity provider about each token. For tokens that only the provider can read.
@@ -40,19 +40,19 @@ pub(crate) struct Spec {
     /// Where clients send the token: one source, or a list.
     #[serde(rename = "in", default)]
     sources: SourcesSpec,
-    /// The URL for questions about tokens. By default, the provider's discovery document has it.
+    /// The introspection endpoint. By default, the provider's discovery document has it.
     url: Option<String>,
     /// How the gateway identifies itself to the provider.
     pub(super) client: ClientSpec,
     /// How to connect to the provider.
     #[serde(default)]
     tls: TlsSpec,
-    /// How long answers count.
+    /// How long answers are cached.
     #[serde(default)]
     cache: CacheSpec,
 }
 
-/// How long the answers of the provider count.
+/// How long the answers of the provider are cached.
 #[derive(Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(inline)]
@@ -63,7 +63,7 @@ struct CacheSpec {
     /// For a token that is not valid.
     #[serde(with = "model::duration::Text")]
     negative_ttl: Duration,
-    /// How much longer the answer for a valid token counts while the provider can't be reached.
+    /// How much longer the answer for a valid token is used while the provider can't be reached.
     #[serde(with = "model::duration::Text")]
     stale_if_error: Duration,
 }
@@ -81,7 +81,7 @@ impl Default for CacheSpec {
 /// The gateway as a client of a provider.
 #[derive(Debug)]
 pub(super) struct Client {
-    /// The URL for questions, if the config has one.
+    /// The introspection endpoint, if the config has one.
     pub(super) url: Option<Box<str>>,
     pub(super) credentials: Credentials,
 }

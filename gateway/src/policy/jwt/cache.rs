@@ -1,4 +1,4 @@
-//! Tokens that were checked before. What they say is kept until they expire.
+//! Caches verified tokens with their identities until the tokens expire.
 
 use std::{
     cell::RefCell,
@@ -21,7 +21,7 @@ const RECENT_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// An estimate of the memory for each token, besides its claims.
 const OVERHEAD_BYTES: usize = 512;
 
-/// A token with a valid signature, and what it says about the caller.
+/// A token with a valid signature, and the identity in its claims.
 #[derive(Debug)]
 pub(super) struct CheckedToken {
     pub(super) identity: ClaimedIdentity,

@@ -64,7 +64,7 @@ impl Jwt {
                 let issuer = quoted(&expected.issuer);
                 format!("the keys of {issuer} can't be fetched; the log of the node has the cause")
             }
-            Reason::TokenBinding => match Binding::of(&claims.0) {
+            Reason::TokenBinding => match Binding::from_claims(&claims.0) {
                 Binding::Certificate(_) => {
                     "the token is only valid with the client certificate for which it was issued".to_owned()
                 }

@@ -17,9 +17,9 @@ use jsonwebtoken::{
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The most keys of a set.
+/// The maximum number of keys in a set.
 pub(crate) const KEYS_MAX: usize = 100;
-/// The most keys that are tried for a token.
+/// The maximum number of keys that are tried for a token.
 const TRIED_KEYS_MAX: usize = 4;
 /// The sizes of RSA keys that are accepted, in bits (RFC 7518, section 3.3).
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2_048..=8_192;
@@ -49,7 +49,7 @@ impl Algorithm {
     /// section 3.2).
     const HMAC: [(Self, usize); 3] = [(Self::Hs256, 32), (Self::Hs384, 48), (Self::Hs512, 64)];
 
-    /// True if whoever can check a signature can also create one.
+    /// True for symmetric algorithms, whose verification key can also sign.
     pub(crate) fn is_symmetric(self) -> bool {
         matches!(self, Self::Hs256 | Self::Hs384 | Self::Hs512)
     }

@@ -16,7 +16,7 @@ impl MetadataLocation {
     /// Returns the location for the URL of an API (section 3.1).
     ///
     /// # Errors
-    /// What is wrong with the URL, as the end of a sentence.
+    /// The error in the URL, as the end of a sentence.
     pub(crate) fn from_resource(resource: &str) -> Result<Self, &'static str> {
         let uri: Uri = parse_url(resource)?;
         if uri.query().is_some() || resource.contains('#') {

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The most accepted audiences, and the most scopes.
+/// The maximum number of audiences, and of scopes.
 const ENTRIES_MAX: usize = 64;
 
 /// Accepts only callers with a valid JSON Web Token of an identity provider.

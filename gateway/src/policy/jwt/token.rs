@@ -152,7 +152,7 @@ impl Claims {
         issuer.as_ref().and_then(Value::as_text).as_deref() == Some(&*expected.issuer)
     }
 
-    /// True if the token is for one of the expected audiences.
+    /// True if the token names an expected audience.
     pub(crate) fn is_for(&self, expected: &Expected) -> bool {
         let is_accepted = |value: &Value| {
             value.as_text().is_some_and(|text| expected.audience.iter().any(|one| **one == *text))

@@ -8,7 +8,7 @@ use crate::policy::credential_source::{CredentialSource, cookies};
 
 /// The names of all cookies of logins begin with this.
 pub(super) const PREFIX: &str = "__Host-auth-";
-/// The most cookies for one session.
+/// The maximum number of cookies for one session.
 const PARTS_MAX: usize = 3;
 /// The longest name and value of a cookie together, in bytes. Browsers accept 4,096 with the attributes.
 const COOKIE_BYTES_MAX: usize = 4_000;

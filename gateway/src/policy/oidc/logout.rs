@@ -143,8 +143,8 @@ impl Login {
         }))
     }
 
-    /// Checks the claims of a logout token (section 2.6). Returns the tokens that end, and when the logout
-    /// token was issued, in seconds since the Unix epoch.
+    /// Checks the claims of a logout token (section 2.6). Returns the tokens to revoke, and when
+    /// the logout token was issued, in seconds since the Unix epoch.
     fn ended_tokens(&self, claims: &Claims, now_s: u64) -> Result<(RevokedTokens, u64), Reason> {
         if !claims.is_from(&self.expected) {
             return Err(Reason::TokenIssuer);
@@ -177,8 +177,8 @@ impl Login {
     /// Returns a revocation of the tokens that were issued until this time. It lasts until every copy of a
     /// session's cookies has expired.
     fn revocation(&self, tokens: RevokedTokens, issued_until_s: u64) -> Revocation {
-        // The end does not depend on the present time, so a logout token that arrives twice causes the
-        // same revocation.
+        // The expiry does not depend on the present time, so a logout token that arrives twice
+        // causes the same revocation.
         let duration_s = LOGOUT_TOKEN_S_MAX + self.rules.idle_s + 2 * CLOCK_DIFFERENCE_S;
         Revocation {
             issuer: self.expected.issuer.to_string(),

@@ -100,7 +100,7 @@ pub(super) fn confirm_logout() -> Refusal {
     let page =
         html_with("Do you want to log out?", text, "<form method=\"post\"><button>Log out</button></form>");
     let mut refusal = refusal(Refusal::new(Code::Denied, Reason::OriginDenied, text), page);
-    // The other site must not lay the button under a click of the person.
+    // Prevents clickjacking.
     refusal.headers.push((header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")));
     refusal
 }
@@ -124,7 +124,7 @@ pub(super) fn logged_out() -> Response<ResponseBody> {
     response
 }
 
-/// Leads a browser to another page.
+/// Returns a redirect to another page.
 pub(super) fn redirect(to: &str) -> Option<Response<ResponseBody>> {
     let mut response = Response::new(ResponseBody::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;

@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The pause after a provider could not be reached, in seconds. Valid tokens stay in use.
+/// The backoff after a provider could not be reached, in seconds. Valid tokens stay in use.
 const PAUSE_S: u64 = 10;
 
 /// The refreshes of a policy.
@@ -29,10 +29,10 @@ pub(super) struct Refreshes {
     /// The answers for requests with the old cookies. Many providers end the session if they see a refresh
     /// token twice.
     answers: Answers,
-    /// The end of the pause, in seconds since the Unix epoch.
+    /// The end of the backoff, in seconds since the Unix epoch.
     paused_until_s: AtomicU64,
-    /// True if sessions keep their tokens, also expired ones. A refresh token may count only once, so the
-    /// browser must get the new one.
+    /// True if tokens are never refreshed. A refresh token may be single-use, so a refresh is only
+    /// safe if the browser gets the new token.
     is_off: bool,
 }
 

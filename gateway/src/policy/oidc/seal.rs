@@ -1,5 +1,5 @@
-//! Encrypts what browsers and providers keep for the gateway: sessions, and logins in progress. The keys
-//! are in the config, so every node can read what another one has written.
+//! Encrypts the state that browsers and providers keep for the gateway: sessions, and logins in
+//! progress. The keys are in the config, so all nodes can decrypt it.
 
 use std::fmt;
 
@@ -121,7 +121,7 @@ impl Key {
     fn derive(key: &RotatingKey, issuer: &str, client: &str) -> Option<Self> {
         let bytes = key.bytes().filter(|_| key.algorithm == KeyAlgorithm::Session)?;
         let secret = Salt::new(HKDF_SHA256, DOMAIN).extract(&bytes);
-        // If the policy gets another provider, the old sessions end.
+        // A change of the provider invalidates the old sessions.
         let client = digest::digest(&digest::SHA256, format!("{issuer}\n{client}").as_bytes());
         let keys = Purpose::ALL.into_iter().map(|purpose| {
             let info = [purpose, client.as_ref()];

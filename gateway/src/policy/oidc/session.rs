@@ -46,7 +46,7 @@ pub(super) struct Session {
     /// The claims of the ID token.
     #[serde(rename = "c")]
     claims: Box<RawValue>,
-    /// The other parts of the ID token. With them, the provider logs out without a question.
+    /// The other parts of the ID token. With them, the provider logs out without a confirmation.
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     token_parts: Option<TokenParts>,
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
@@ -138,13 +138,13 @@ impl Session {
         self.tokens = Tokens::new(grant, rules, now_s);
     }
 
-    /// Returns how long the session lasts if it is not used again, in seconds. 0: it has ended.
+    /// Returns the seconds until the session expires if it is not used again. 0 if it has expired.
     pub(super) fn left_s(&self, rules: &Rules, now_s: u64) -> u64 {
         let unused_until_s = self.renewed_s.saturating_add(rules.idle_s);
         unused_until_s.min(self.started_s.saturating_add(rules.max_s)).saturating_sub(now_s)
     }
 
-    /// True if the cookie should be written again, so that a session in use does not end.
+    /// True if the cookie should be written again, so that an active session does not expire.
     pub(super) fn needs_renewal(&self, rules: &Rules, now_s: u64) -> bool {
         now_s.saturating_sub(self.renewed_s) > rules.idle_s / 8
     }

@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// The most scopes, and the most claims.
+/// The maximum number of scopes, and of claims.
 const ENTRIES_MAX: usize = 64;
 /// The shortest times for a session, in seconds.
 const SESSION_S_MIN: u64 = 60;

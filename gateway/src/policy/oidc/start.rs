@@ -12,7 +12,7 @@ use crate::{
     policy::exchange::{Exchange, Verdict},
 };
 
-/// The most attempts, and the most successful logins of a browser, within [`ATTEMPTS_S`].
+/// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPTS_S`].
 const ATTEMPTS_MAX: u8 = 3;
 const ATTEMPTS_S: u64 = 60;
 /// How long a login may take, in seconds.

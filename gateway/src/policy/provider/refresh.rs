@@ -22,7 +22,7 @@ use crate::{base::timer, message::oauth::form_encoded};
 
 /// How long the answers of providers are kept, for requests with the old cookies.
 pub(in crate::policy) const ANSWER_KEPT: Duration = Duration::from_secs(60);
-/// The most answers that are kept.
+/// The maximum number of cached answers.
 pub(in crate::policy) const ANSWERS_MAX: u64 = 10_000;
 /// How long the responsible node may take, in which it waits for the provider.
 const OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -42,8 +42,8 @@ pub(in crate::policy) fn answers() -> Answers {
     answers.build_with_hasher(ahash::RandomState::new())
 }
 
-/// Returns the answer with this id, and calls `ask` if there is none. The question continues even if all
-/// requests that wait for it end.
+/// Returns the answer with this id, and calls `ask` if there is none. The call continues even if
+/// all waiting requests are cancelled.
 pub(in crate::policy) fn ask_once<F>(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> F) -> Answer
 where
     F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
@@ -159,7 +159,7 @@ impl Providers {
         let (id, providers) = (refresh.id(), self.clone());
         let answer = ask_once(&self.refreshed, id, || async move {
             let response = providers.send_refresh(refresh).await;
-            // Another answer may not be the last one.
+            // Other answers are temporary failures, and must not be cached.
             let is_final = |response: &Arc<Response<Bytes>>| {
                 matches!(response.status(), StatusCode::OK | StatusCode::BAD_REQUEST)
             };

@@ -10,8 +10,7 @@ use crate::{base::violations::Violations, tls::roots};
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 pub(in crate::policy) struct TlsSpec {
-    /// The authorities that may sign the provider's certificate, as PEM. By default, those that the
-    /// system trusts.
+    /// The CAs that may sign the provider's certificate, as PEM. By default, the system's CAs.
     ca: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The credentials of a request for a token: the name of a consumer and one of its API keys.
+//! The client credentials of a token request: the name of a consumer, and its API key.
 
 use std::borrow::Cow;
 

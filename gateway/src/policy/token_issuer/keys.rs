@@ -1,4 +1,4 @@
-//! The signing keys of token issuers, which the cluster creates and replaces.
+//! The signing keys of token issuers, which the cluster creates and rotates.
 
 use std::fmt;
 

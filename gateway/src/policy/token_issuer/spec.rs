@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use crate::{base::violations::Violations, policy::jwt::token::is_scope};
 
-/// The most audiences, and the most scopes.
+/// The maximum number of audiences, and of scopes.
 const ENTRIES_MAX: usize = 64;
 /// The shortest lifetime of a token, in seconds.
 const LIFETIME_S_MIN: u64 = 10;
@@ -80,7 +80,7 @@ struct Override {
 }
 
 impl Terms {
-    /// Returns the scopes for a client that asks for these, or `None` if it may not have them all.
+    /// Returns the granted scopes, or `None` if the client asks for a scope that it may not have.
     pub(super) fn scope(&self, asked: &str) -> Option<String> {
         let mut asked = asked.split(' ').filter(|scope| !scope.is_empty()).peekable();
         if asked.peek().is_none() {

@@ -35,15 +35,15 @@ use crate::{
     },
 };
 
-/// The largest document, in bytes.
+/// The maximum size of a document, in bytes.
 const BYTES_MAX: usize = 1024 * 1024;
-/// The most values in a document. Each can take hundreds of bytes in the tree of a parser.
+/// The maximum number of values in a document. Each can take hundreds of bytes once parsed.
 const VALUES_MAX: usize = 20_000;
-/// The most addresses of a host that are tried.
+/// The maximum number of addresses of a host that are tried.
 const ADDRESSES_MAX: usize = 4;
 /// How long an address has to answer before the next address is tried as well.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// The most idle connections to one provider.
+/// The maximum number of idle connections to one provider.
 const IDLE_MAX: usize = 8;
 
 /// Why a request to a provider has failed.
@@ -75,7 +75,7 @@ pub(super) enum FetchError {
     Keys(KeySetError),
 }
 
-/// Where a connection leads, and whom it trusts.
+/// The server of a connection, and the CAs that are trusted for it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Destination {
     scheme_and_authority: String,

@@ -1,4 +1,4 @@
-//! Keeps the access tokens of the gateway itself current.
+//! Renews the access tokens that the gateway sends to targets.
 
 use std::{
     rc::Rc,
@@ -71,7 +71,7 @@ async fn fetch(fetcher: &Fetcher, token: &OwnToken) -> Result<(HeaderValue, Dura
 fn read(response: &Response<Bytes>) -> Result<(HeaderValue, Duration), String> {
     let status = response.status();
     if !status.is_success() {
-        // RFC 6749, section 5.2: the error says what is wrong with the client.
+        // RFC 6749, section 5.2: the body describes the error.
         let text = String::from_utf8_lossy(response.body());
         return Err(format!(
             "the provider answers with the status {status}: {}",

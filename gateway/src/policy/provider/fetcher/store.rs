@@ -59,7 +59,7 @@ impl Store {
     pub(super) fn save(&self, source: &KeySource, documents: &Documents, fetched_s: u64) {
         let Some(path) = self.path(source) else { return };
         let Documents { keys, keys_url, endpoints } = documents;
-        // Nothing stands for no keys.
+        // A provider without keys is stored with `null`.
         let keys: &[u8] = if keys.is_empty() { b"null" } else { keys };
         let written = serde_json::from_slice(keys).map_err(io::Error::from).and_then(|keys| {
             let stored = serde_json::to_vec(&Stored {
