@@ -11,6 +11,8 @@ mod fields;
 
 use std::{sync::Arc, time::Duration};
 
+use aws_lc_rs::rand;
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::{Program, Template};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
@@ -165,6 +167,14 @@ impl Identity {
         }
         self.is_shadow
     }
+}
+
+/// Returns a random id that nobody can guess.
+pub(super) fn random_id() -> String {
+    let mut bytes = [0; 16];
+    // AWS-LC ends the process rather than fail to be random.
+    let _ = rand::fill(&mut bytes);
+    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 /// Returns the refusal for an authenticated caller that may not send the request.

@@ -26,8 +26,6 @@ mod tokens;
 
 use std::{net::IpAddr, sync::Arc};
 
-use aws_lc_rs::rand;
-use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use compact_str::CompactString;
 use expression::Value;
 use http::{HeaderName, HeaderValue, Method, Response, header};
@@ -52,7 +50,7 @@ use super::{
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     credential_source::CredentialSource,
-    identity::{self, Identity, WithShared},
+    identity::{self, Identity, WithShared, random_id},
     jwt::{
         check::Problem,
         token::{Claims, Expected, Token},
@@ -403,14 +401,6 @@ fn redirect(to: &str, cookies: impl IntoIterator<Item = HeaderValue>) -> Result<
         response.headers_mut().append_line(header::SET_COOKIE, cookie);
     }
     Ok(Verdict::respond(response))
-}
-
-/// Returns a random id that nobody can guess.
-fn random_id() -> String {
-    let mut bytes = [0; 16];
-    // AWS-LC ends the process rather than fail to be random.
-    let _ = rand::fill(&mut bytes);
-    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 fn is_get(method: &Method) -> bool {

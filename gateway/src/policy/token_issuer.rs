@@ -188,7 +188,7 @@ impl TokenIssuer {
             sub: consumer.as_str(),
             client_id: consumer.as_str(),
             key: key.as_str(),
-            jti: keys::random_id(),
+            jti: super::identity::random_id(),
             iat: now_s,
             exp: now_s + terms.lifetime_s,
             scope: &scope,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use aws_lc_rs::{
-    rand::{self, SystemRandom},
+    rand::SystemRandom,
     rsa,
     signature::{
         ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair, RSA_PKCS1_SHA256, RsaPublicKeyComponents,
@@ -45,14 +45,6 @@ pub(crate) fn of_policy(config: &Config, policy: &Name) -> Vec<SigningKey> {
 pub(crate) fn published(config: &Config, policy: &Name) -> Value {
     let keys: Vec<Value> = of_policy(config, policy).iter().map(SigningKey::published).collect();
     json!({"keys": keys})
-}
-
-/// Returns a random id that nobody can guess.
-pub(super) fn random_id() -> String {
-    let mut bytes = [0; 16];
-    // AWS-LC ends the process rather than fail to be random.
-    let _ = rand::fill(&mut bytes);
-    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 impl SigningKey {
