@@ -1,3 +1,4 @@
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
 use model::{RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
 use serde_json::json;
