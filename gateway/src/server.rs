@@ -128,7 +128,7 @@ impl Server {
         &self.addresses_tcp
     }
 
-    /// Tells clients that their connections end soon. Requests are served as before.
+    /// Announces to clients that their connections will close soon. Requests are served as before.
     pub(crate) fn announce_end(&self) {
         self.phase.send_replace(Phase::Announce);
     }

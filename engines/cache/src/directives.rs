@@ -140,8 +140,8 @@ pub(crate) fn parse_seconds(value: &[u8]) -> Option<u32> {
     Some(number)
 }
 
-/// Splits the first member from a list. A comma in quotes separates nothing. Returns `None` as the
-/// member if its quotes have no end.
+/// Splits the first member from a list. Commas in quotes are not separators. Returns `None` as the
+/// member if a quote is not closed.
 fn split_member(list: &[u8]) -> (Option<&[u8]>, &[u8]) {
     let (mut is_quoted, mut is_escaped) = (false, false);
     for (at, byte) in list.iter().enumerate() {

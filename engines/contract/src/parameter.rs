@@ -27,7 +27,7 @@ pub(crate) struct Parameter {
     pub(crate) shape: Shape,
     pub(crate) is_required: bool,
     pub(crate) style: Style,
-    /// True if each element of a list is a parameter of its own.
+    /// True if each element of a list is a separate parameter.
     pub(crate) is_exploded: bool,
 }
 
@@ -119,7 +119,7 @@ impl Parameter {
         self.query_names().any(|name| name == sent) || self.has_part(sent)
     }
 
-    /// True if a target can take this name in a query for the parameter.
+    /// True if a target could confuse this query name with the parameter.
     pub(crate) fn resembles(&self, sent: &str) -> bool {
         self.query_names().any(|name| Spelling::Parameter.matches(sent, name))
     }

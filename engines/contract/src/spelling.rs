@@ -81,8 +81,7 @@ impl<'i> Keyword<'i, Metered> for Names {
     }
 }
 
-/// Returns the path to the first member in a value that is only another spelling, from its end to its
-/// beginning.
+/// Returns the reversed path to the first member whose name is a variant spelling.
 pub(crate) fn find_variant(tree: &Tree, index: u32) -> Option<Vec<LocationSegment<'_>>> {
     let (mut path, segment) = match tree.item(index) {
         Item::List { .. } => tree.elements(index).enumerate().find_map(|(number, element)| {

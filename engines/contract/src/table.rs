@@ -11,7 +11,7 @@ pub(crate) const SEGMENTS_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     texts: HashMap<Box<str>, Table>,
-    /// Segments with variables. Those with more text are first.
+    /// Segments with variables, sorted by the length of their literal text, descending.
     patterns: Vec<(Pattern, Table)>,
     /// The numbers of the operations by their methods.
     ends: HashMap<Box<str>, usize>,

@@ -25,7 +25,7 @@ use crate::{
 /// each schema. Only the used part takes memory.
 const STACK_BYTES: usize = 64 << 20;
 const STACK_BYTES_FOR_EACH_SCHEMA: usize = 2 << 10;
-/// This many schemas can be dropped on any thread.
+/// Up to this number of schemas, dropping them is safe on any thread.
 const FEW_SCHEMAS: usize = 200;
 /// The memory of an error without its path and its copies from the schema, in bytes.
 const ERROR_BYTES: usize = 400;

@@ -25,7 +25,7 @@ pub struct AbsenceEffect {
     pub fails: bool,
     /// The value of the expression is null.
     pub is_null: bool,
-    /// The expression asks whether the values are there, as `has(a.b)` and `a != null` do.
+    /// The expression tests for the presence of the values, as `has(a.b)` and `a != null` do.
     pub asks: bool,
 }
 
@@ -65,7 +65,7 @@ struct Check<'c> {
     names: &'c [Name],
     absence: &'c dyn Fn(&Name) -> Option<Absence>,
     variables: Vec<Presence>,
-    /// True if a part so far has asked whether a value is there.
+    /// True if an earlier part has tested for the presence of a value.
     asks: bool,
     /// True in code that only runs after such a question. Its author has thought of absent values.
     knows: bool,
@@ -193,7 +193,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks a condition. Returns true if it asks whether a value is there.
+    /// Checks a condition. Returns true if it tests for the presence of a value.
     fn check_condition(&mut self, condition: &Code) -> Result<bool, Fails> {
         let before = std::mem::take(&mut self.asks);
         let checked = self.check_non_null(condition);

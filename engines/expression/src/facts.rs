@@ -15,7 +15,7 @@ pub trait Facts {
     ///
     /// # Errors
     ///
-    /// If the entry is there, but can't be read. Then `has(…)` and `orValue(…)` fail too.
+    /// If the entry exists, but can't be read. Then `has(…)` and `orValue(…)` fail too.
     fn entry(&self, name: &Name, key: &str) -> Result<Option<Value>, Failure> {
         let _ = (name, key);
         Ok(None)

@@ -11,8 +11,8 @@ pub enum Spelling {
     /// Parameters of queries and fields of forms, decoded. PHP, Rack and Express read `a[]` and `a[0]`
     /// as `a`, and the last two also `[a]`. PHP reads `.`, `[` and a space as `_`.
     Parameter,
-    /// Elements of XML, and attributes as `@name`. Many readers ignore namespaces, and take an attribute
-    /// for an element.
+    /// Elements of XML, and attributes as `@name`. Many readers ignore namespaces, and treat
+    /// attributes like elements.
     Xml,
 }
 
@@ -47,7 +47,7 @@ impl Spelling {
         }
     }
 
-    /// Returns a name without the beginning that some targets ignore.
+    /// Returns a name without the prefix that some targets ignore.
     fn without_prefix(self, name: &str) -> &str {
         match self {
             Self::Json => name,

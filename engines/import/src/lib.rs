@@ -37,8 +37,8 @@ pub use crate::{
 pub struct Options {
     /// The URL of the old gateway, without a path. Routes that can't be translated forward to it.
     pub old_gateway: Option<String>,
-    /// Most gateways compare the beginning of a path as text: `/a` also takes `/ab`. If this is true,
-    /// translated routes take only whole segments, which makes them simpler.
+    /// Most gateways compare path prefixes as text: `/a` also matches `/ab`. If this is true,
+    /// translated routes match only whole segments, which makes them simpler.
     pub whole_segments: bool,
     /// The audience of access tokens, which Kong does not check.
     pub audience: Option<String>,

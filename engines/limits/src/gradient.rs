@@ -91,7 +91,7 @@ impl Gradient {
         self.average_us.store(average_us.to_bits(), Relaxed);
         let limit = self.current(bounds);
         let gradient = (bounds.tolerance.max(1.0) * average_us / latest_us).clamp(GRADIENT_MIN, 1.0);
-        // Room for bursts.
+        // Headroom for bursts.
         let room = limit.sqrt().max(4.0);
         if gradient >= 1.0 && f64::from(peak) < limit / 2.0 {
             // The limit was not used, so the measurement says nothing about a higher limit.

@@ -90,7 +90,7 @@ pub(crate) struct Share {
 }
 
 impl KeyState {
-    /// Computes what this node may admit.
+    /// Computes how many requests this node may admit.
     pub(crate) fn compute_share(&self, peers: impl Iterator<Item = PeerReport> + Clone) -> Share {
         let (mut current, mut previous) = (self.current, self.previous);
         for peer in peers.clone() {

@@ -143,7 +143,7 @@ pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trac
 /// The time that best divides the requests of a route into a good and a bad part.
 struct Split {
     deviations: f64,
-    /// The beginning and the end of the first bad step.
+    /// The start and the end of the first bad step.
     step_s: (u64, u64),
     before: Part,
     after: Part,
@@ -158,7 +158,7 @@ pub struct Trace {
     /// The change.
     pub worse: Worse,
     fault: Fault,
-    /// The end and the requests of each span, by its beginning.
+    /// The end and the requests of each span, by its start.
     steps: BTreeMap<u64, (u64, Part)>,
 }
 

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 
 use ahash::HashMap;
 
-/// The number of names that [`Frequent`] keeps when it makes room. It holds at most twice as many.
+/// The number of names that [`Frequent`] keeps after an eviction. It holds at most twice as many.
 const KEPT: usize = 1_000;
 /// The maximum number of segments of a path that [`path_shape`] keeps.
 const SEGMENTS_MAX: usize = 6;

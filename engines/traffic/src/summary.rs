@@ -46,7 +46,7 @@ impl Parts {
 /// The sums of a minute, an hour or a day.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Summary {
-    /// The beginning, in seconds since 1970.
+    /// The start time, in seconds since 1970.
     pub from_s: u64,
     /// The end, in seconds since 1970.
     pub to_s: u64,
@@ -65,7 +65,7 @@ pub enum InvalidSummary {
     /// A newer version wrote it.
     #[error("the summary has format {0}, and this version reads format {FORMAT}: upgrade this node")]
     Newer(u32),
-    /// Its content is impossible.
+    /// Its content is inconsistent.
     #[error("the summary is damaged: its {0} can't be read")]
     Damaged(&'static str),
 }
@@ -152,7 +152,7 @@ impl Summary {
         envelope.encode_to_vec()
     }
 
-    /// Reads the totals of a summary and these parts. The bytes may come from anywhere.
+    /// Reads the totals of a summary and these parts. The bytes are untrusted.
     ///
     /// # Errors
     /// If a newer version wrote the summary, or it is damaged.

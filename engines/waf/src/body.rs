@@ -1,4 +1,4 @@
-//! Takes bodies apart. What applications could read in another way is an error.
+//! Parses bodies. Input that applications could parse differently is an error.
 
 pub(crate) mod form;
 mod guess;
@@ -120,7 +120,7 @@ fn syntax(media_type: Option<&MediaType>) -> Syntax {
     // Some frameworks read a body without a type as a form.
     let Some(media_type) = media_type else { return Syntax::Form };
     match media_type.essence() {
-        // Some frameworks compare only the beginning.
+        // Some frameworks compare only a prefix.
         name if name.starts_with("application/x-www-form-urlencoded") => Syntax::Form,
         "text/json" | "application/json" | "application/csp-report" => Syntax::Json,
         "text/xml" | "application/xml" => Syntax::Xml,

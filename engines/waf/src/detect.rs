@@ -84,7 +84,7 @@ pub struct Detection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Section {
     Path,
-    /// A segment of the path is a value of its own in most applications.
+    /// Most applications treat each path segment as a separate value.
     Segments,
     /// The headers that applications often store.
     Headers,
@@ -193,7 +193,7 @@ impl Detection {
         Ok(())
     }
 
-    /// Returns `None` if no rule looks at the value.
+    /// Returns `None` if no rule inspects the value.
     fn select_searches(
         &mut self,
         value: Value<'_>,

@@ -1,11 +1,11 @@
-//! Exceptions, which keep rules from looking at a value.
+//! Exceptions (rule exclusions), which hide a value from rules.
 
 use crate::{
     built_in::{RULES, Rule},
     target::{Target, Variable},
 };
 
-/// Keeps some rules from looking at a target, or at the whole request.
+/// Disables some rules for a target, or for the whole request.
 #[derive(Debug, Clone)]
 pub struct Exception {
     rules: Vec<u32>,

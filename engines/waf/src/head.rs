@@ -110,7 +110,7 @@ fn quoted_cookies_of(header: &[u8]) -> impl Iterator<Item = Field> {
             let (value, after) = unquote(text);
             let raw = text.get(..text.len() - after.len())?;
             rest = after;
-            // Without an escape or separator, the usual reading shows the same.
+            // Without an escape or separator, the default reading gives the same result.
             if raw.strip_suffix(b"\"").unwrap_or(raw) != value || value.contains(&b';') {
                 let name = before.rsplit(|byte| matches!(byte, b';' | b',')).next()?;
                 return Some(Field { name: name.trim_ascii().into(), value });

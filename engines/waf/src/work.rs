@@ -27,7 +27,7 @@ pub enum Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Yielded;
 
-/// Counts work in nanoseconds on a usual processor. These are estimates from the numbers of bytes
+/// Counts work in nanoseconds on a typical processor. These are estimates from the numbers of bytes
 /// and states, so they don't depend on the machine or on its load.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Work {
@@ -86,7 +86,7 @@ impl Work {
         if self.done < self.turn_end { Ok(()) } else { Err(Yielded) }
     }
 
-    /// Returns the room to reserve in a full list of `len` items, which needs `more`. Adding an
+    /// Returns the capacity to reserve in a full list of `len` items, which needs `more`. Adding an
     /// item takes at least `cost` nanoseconds.
     ///
     /// Growing copies a list and can't yield. So a large list reserves capacity for all the items

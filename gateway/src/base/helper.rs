@@ -16,7 +16,7 @@ thread_local! {
     static FREE: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
-/// Tells a computation whether somebody still waits for its result.
+/// Lets a computation check whether its caller still waits for the result.
 #[derive(Debug, Clone)]
 pub(crate) struct Waiter(Weak<()>);
 
@@ -52,8 +52,9 @@ pub(crate) async fn run_for<T: Send + 'static>(
     output
 }
 
-/// Runs one turn of a computation that takes turns with others. If a turn is long, the others use the second thread.
-/// The caller must limit the number of turns that wait, since they still run if this future is dropped.
+/// Runs one time slice of a computation that shares the helper with others. If a slice is long, the
+/// others use the second thread. The caller must limit the number of queued slices, since they
+/// still run if this future is dropped.
 pub(crate) async fn run_turn<T: Send + 'static>(turn: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     panics::spawn_blocking(turn).await.ok()
 }

@@ -157,7 +157,8 @@ impl Watch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
     None,
-    /// End after the next response, which says so. Until then, the connection stays open.
+    /// Close after the next response, which announces the close. Until then, the connection stays
+    /// open.
     Soon,
     /// End after the exchanges in progress.
     AfterExchanges,
@@ -382,7 +383,7 @@ impl Connection {
         }
     }
 
-    /// Requests the end of the connection. Returns `false` if the same or an immediate end was
+    /// Requests that the connection closes. Returns `false` if the same or an immediate close was
     /// already requested.
     fn request_end(&self, ending: Ending) -> bool {
         if self.ending.get() == Ending::Now || self.ending.replace(ending) == ending {

@@ -75,7 +75,7 @@ enum Source {
 
 /// A body that arrives in parts: from a target, or from another body that it changes.
 pub(crate) trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
-    /// Returns the body that this one changes, or `None` if no more of it is needed.
+    /// Returns the wrapped body, or `None` if no more of it is needed.
     fn inner(&mut self) -> Option<&mut ResponseBody> {
         None
     }

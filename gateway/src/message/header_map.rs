@@ -15,7 +15,7 @@ use crate::base::violations::Violations;
 /// The maximum number of headers that one field of the config adds to a message.
 pub(crate) const CONFIGURED_MAX: usize = 64;
 
-/// Creates a map with room for this many names, or without room if no map is that large.
+/// Creates a map with capacity for this many names, or an empty one if that exceeds the maximum.
 #[inline]
 pub(crate) fn with_capacity(names: usize) -> HeaderMap {
     HeaderMap::try_with_capacity(names).unwrap_or_default()

@@ -40,7 +40,7 @@ pub enum BadPath {
     /// accept it.
     #[error("the path has an overlong UTF-8 sequence, such as %C0%AF for /")]
     Overlong,
-    /// The path contains `%00`. Programs in C take it for the end of the path.
+    /// The path contains `%00`. C programs treat it as the end of the path.
     #[error("the path has %00")]
     Null,
     /// A path that must not be changed has too many possible readings to check them all.

@@ -60,7 +60,7 @@ pub(crate) struct Shared {
 pub(crate) enum Phase {
     /// Accept connections and serve requests.
     Serve,
-    /// Also accept connections and serve requests, but tell clients that their connections end.
+    /// Keep accepting connections and serving requests, but announce that connections will close.
     Announce,
     /// Accept no more connections, and finish the requests in flight.
     Drain,

@@ -70,7 +70,7 @@ impl PeerSettings {
         }
     }
 
-    /// Ends all waiting, because the connection has ended.
+    /// Wakes all waiters, because the connection has closed.
     pub(super) fn end(&self) {
         self.ended.set(true);
         self.changed.notify_waiters();

@@ -38,7 +38,7 @@ pub struct UpstreamState {
     pub resolved: Notify,
 }
 
-/// A request in flight at an upstream that limits them. Dropping it ends the request.
+/// A permit for a request in flight, at an upstream with a limit. Dropping it releases the permit.
 #[derive(Debug)]
 pub(crate) struct InFlight(Arc<UpstreamState>);
 

@@ -32,7 +32,8 @@ pub(crate) trait TokenSource: Send + Sync {
 pub(crate) struct TokenRequest {
     /// The address of the provider.
     pub(crate) issuer: String,
-    /// The authorities that may sign the provider's certificate, as PEM. `None`: those of the system.
+    /// The authorities that may sign the provider's certificate, as PEM. `None` means the system's
+    /// trust store.
     pub(crate) ca: Option<String>,
     pub(crate) client_id: String,
     pub(crate) client_secret: Secret<String>,

@@ -126,7 +126,7 @@ async fn a_slow_part_is_left_out() {
 
 #[tokio::test]
 async fn a_huge_part_is_not_read() {
-    // One says that it is huge, the other is.
+    // The first response only declares a huge length. The second one really is huge.
     let (honest, open) = target_that_sends(b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n[").await;
     let endless = Origin::with_response(|_| {
         let chunk = format!("{:x}\r\n{}\r\n", 70_000, " ".repeat(70_000));

@@ -4,7 +4,7 @@ use super::{Compiler, Embedding};
 use crate::{Name, failure::Span, suggest::nearest};
 
 impl Compiler<'_> {
-    /// Describes an unknown name, and what its author probably meant.
+    /// Describes an unknown name, and suggests a similar one.
     pub(super) fn unknown_name(&self, name: &str, at: Span) -> String {
         let before = &self.text[..at.start.into()];
         let after = &self.text[at.end.into()..];

@@ -142,7 +142,7 @@ impl Kong<'_> {
         }
     }
 
-    /// Applies the plugins of consumers. Those without an equivalent disable the consumer.
+    /// Applies the plugins of consumers. A plugin without an equivalent disables the consumer.
     pub(super) fn plugins_of_consumers(&mut self) {
         for plugin in self.plugins.clone() {
             let Some(consumer) = plugin.consumer() else { continue };

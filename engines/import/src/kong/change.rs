@@ -225,7 +225,8 @@ impl Kong<'_> {
     }
 }
 
-/// Translates an origin. Kong reads those with other characters than a URL as regular expressions.
+/// Translates an origin. Kong treats it as a regular expression if it has characters that URLs
+/// don't have.
 fn origin(text: &str, credentials: bool) -> Value {
     let is_url = |char: char| char.is_ascii_alphanumeric() || ":/.-_[]".contains(char);
     match text {

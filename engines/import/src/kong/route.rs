@@ -41,8 +41,8 @@ impl Priority {
     }
 }
 
-/// True if Kong reads the path as a regular expression. Before Kong 3, other characters than those in
-/// normal paths decided.
+/// True if Kong reads the path as a regular expression. Before Kong 3, any unusual character made a
+/// path a regular expression.
 fn is_regex(path: &str, expects_tilde: bool) -> bool {
     let is_plain = |char: char| char.is_ascii_alphanumeric() || "._~/%-".contains(char);
     if expects_tilde { path.starts_with('~') } else { !path.chars().all(is_plain) }

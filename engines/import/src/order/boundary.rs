@@ -1,5 +1,5 @@
-//! Replaces conditions that compare the beginning of a path as text. In Phalanx, a prefix takes whole
-//! segments: `/a` takes `/a/b`, but not `/ab`.
+//! Replaces conditions that compare a path prefix as text. In Phalanx, a prefix matches whole
+//! segments: `/a` matches `/a/b`, but not `/ab`.
 
 use serde_json::{Map, json};
 

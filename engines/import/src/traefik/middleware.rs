@@ -16,7 +16,7 @@ use crate::{
 
 /// The option that finds the client's address behind proxies, with its replacement.
 const IP_STRATEGY: (&str, &str) = ("ipStrategy", "Name the proxies in the setting `trusted_proxies`");
-/// The maximum number of middlewares of a router, with those in chains.
+/// The maximum number of middlewares of a router, including the members of chains.
 const MIDDLEWARES_MAX: usize = 200;
 
 impl Traefik<'_> {

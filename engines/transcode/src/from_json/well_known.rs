@@ -1,4 +1,4 @@
-//! Reads the well-known types that have a JSON form of their own.
+//! Reads the well-known types that have a special JSON form.
 
 use std::borrow::Cow;
 

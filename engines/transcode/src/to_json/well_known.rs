@@ -1,4 +1,4 @@
-//! Writes the well-known types that have a JSON form of their own.
+//! Writes the well-known types that have a special JSON form.
 
 use std::ops::RangeInclusive;
 

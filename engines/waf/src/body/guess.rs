@@ -2,7 +2,7 @@
 
 use crate::{request::Syntax, yielding::YieldPoints};
 
-/// The maximum length of a name of a field at the beginning of a form.
+/// The maximum length of the first field name in a form.
 const NAME_MAX: usize = 64;
 
 impl Syntax {

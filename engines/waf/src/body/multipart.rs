@@ -58,7 +58,7 @@ pub(super) async fn read(
 struct PartHead {
     name: Option<String>,
     file: Option<String>,
-    /// True if only some parsers take the part for a file.
+    /// True if only some parsers treat the part as a file.
     may_be_field: bool,
 }
 
@@ -195,6 +195,6 @@ fn parameter_value(text: &str, is_encoded: bool) -> Option<(&str, &str)> {
     let (value, after) = quoted.split_once('"')?;
     let after = after.trim_ascii_start();
     let after = if after.is_empty() { after } else { after.strip_prefix(';')? };
-    // Some parsers take a backslash before the quote for an escape.
+    // Some parsers treat a backslash before the quote as an escape.
     (!value.ends_with('\\')).then_some((value, after))
 }

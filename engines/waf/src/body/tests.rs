@@ -47,7 +47,7 @@ fn where_frameworks_differ_forms_have_an_argument_for_each_reading() {
     assert_eq!(arguments(form, "a=1;b=2"), "a=1;b=2|a=1|b=2");
     assert_eq!(arguments(form, "flag"), "flag=");
     assert_eq!(arguments(form, "1'+or+1"), "=1' or 1|1' or 1=");
-    // Some frameworks take a body without a type for a form.
+    // Some frameworks treat a body without a type as a form.
     assert_eq!(arguments("", "a=1"), "a=1");
 }
 

@@ -68,7 +68,7 @@ const ADDRESSES: [&[u8]; 16] = [
     b"values",
 ];
 
-/// The beginnings of addresses that run scripts, or that hide a document.
+/// The prefixes of URLs that run scripts or embed a document.
 const SCHEMES: [&[u8]; 4] = [b"data", b"java", b"vbscript", b"view-source"];
 
 /// The maximum number of parts between the zeros of a name that are looked up. This can't yield, so
@@ -82,7 +82,7 @@ pub(super) enum Effect {
     None,
     /// Any value can run a script.
     Script,
-    /// The value is an address.
+    /// The value is a URL.
     Address,
     /// The value is the name of another attribute.
     Name,

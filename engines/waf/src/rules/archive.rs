@@ -21,7 +21,7 @@ impl Files {
     ///
     /// # Errors
     ///
-    /// If it is no such archive, or is larger than [`UNPACKED_MAX`].
+    /// If the archive is malformed, or is larger than [`UNPACKED_MAX`].
     pub fn from_archive(archive: &[u8]) -> Result<Self, Problem> {
         let damaged = |error: io::Error| {
             Problem::new(format!("the file is no complete .tar.gz archive ({error}); download it again"))

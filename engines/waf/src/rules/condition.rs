@@ -15,7 +15,7 @@ const OPTIONAL_MAX: usize = 4;
 const LITERAL_MIN: usize = 3;
 /// Conditions are worth checking if fewer than this many of a million typical texts satisfy them.
 const USELESS_MIN: u32 = 700_000;
-/// Bytes are called signs if at most this many of a million usual texts have one.
+/// A byte counts as rare (a "sign") if at most this many of a million typical texts contain it.
 const SIGNS_MAX: u32 = 59_000;
 
 /// A necessary condition for a match. Literals are in lower case, and their case is ignored.
@@ -113,7 +113,7 @@ impl Condition {
         if others.len() == 1 { others.remove(0) } else { Self::Any(others) }
     }
 
-    /// Estimates how many of a million usual texts satisfy the condition.
+    /// Estimates how many of a million typical texts satisfy the condition.
     fn frequency(&self) -> u32 {
         match self {
             Self::Always => 1_000_000,
@@ -141,7 +141,7 @@ impl Condition {
         }
     }
 
-    /// Appends the literals and bytes of which one must occur, chosen so that usual texts have
+    /// Appends the literals and bytes of which one must occur, chosen so that typical texts have
     /// none.
     pub(super) fn key<'a>(&'a self, literals: &mut Vec<&'a [u8]>, bytes: &mut ByteSet) {
         match self {
@@ -158,7 +158,7 @@ impl Condition {
     }
 }
 
-/// Estimates in how many of a million usual texts a byte occurs.
+/// Estimates in how many of a million typical texts a byte occurs.
 fn byte_frequency(byte: u8) -> u32 {
     match byte {
         b'a'..=b'z' => 400_000,
@@ -238,7 +238,7 @@ impl Matches {
         Self::Many(Condition::any(conditions))
     }
 
-    /// Joins the texts of neighbours, since long literals are rare in usual values.
+    /// Joins the texts of neighbours, since long literals are rare in typical values.
     fn from_sequence(parts: &[Hir], budget: &Budget) -> Self {
         let mut conditions = Vec::new();
         let (mut joined, mut signs) = (vec![Vec::new()], ByteSet::EMPTY);
@@ -282,7 +282,7 @@ impl Matches {
         }
     }
 
-    /// Returns signs of which each match has one.
+    /// Returns a set of rare bytes, at least one of which occurs in every match.
     fn signs(&self) -> Option<ByteSet> {
         let condition = self.clone().into_condition();
         let (mut literals, mut signs) = (Vec::new(), ByteSet::EMPTY);

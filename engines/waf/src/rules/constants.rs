@@ -24,7 +24,7 @@ const REGEX_COST: usize = 256 << 10;
 pub(super) enum TxValue {
     Absent,
     Value(Vec<u8>),
-    /// Each request sets it, to a value of its own.
+    /// Every request sets it, but the value differs.
     Present,
     /// It depends on the request.
     No,

@@ -1,4 +1,4 @@
-//! Exceptions, which keep rules from looking at a value.
+//! Exceptions (rule exclusions), which hide a value from rules.
 
 use super::{
     effect::RuleFilter,

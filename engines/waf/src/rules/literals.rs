@@ -15,8 +15,7 @@ const PLACE_COST: usize = 1;
 const CANDIDATE_COST: usize = 6;
 const TRIE_COST: usize = 20;
 const STEP_COST: usize = 4;
-/// The lengths of the beginnings in the second table. Each literal is stored with its longest such
-/// beginning.
+/// The prefix lengths in the second table. Each literal is stored under its longest such prefix.
 const PREFIXES: [usize; 3] = [3, 4, 6];
 /// The bits of an index into a table.
 const HASH_BITS: u32 = 15;
@@ -33,7 +32,7 @@ pub(super) struct Literals {
     trie: NFA,
     /// For the hash of three bytes, a bit for each fourth byte that can follow, by its lowest bits.
     first: Box<[u8; TABLE_BYTES]>,
-    /// A bit for the hash of each beginning with a length from [`PREFIXES`].
+    /// A bit for the hash of each prefix with a length from [`PREFIXES`].
     second: Box<[u8; TABLE_BYTES]>,
     /// The first bytes of the literals that are too short for a hash, in both cases.
     short: ByteSet,
@@ -166,15 +165,15 @@ impl Literals {
     }
 }
 
-/// Returns the beginning of a text, filled up with zeros.
+/// Returns the first bytes of a text, padded with zeros.
 fn padded<const LEN: usize>(text: &[u8]) -> [u8; LEN] {
     let mut bytes = [0; LEN];
     bytes.iter_mut().zip(text).for_each(|(to, from)| *to = *from);
     bytes
 }
 
-/// Returns bytes as a number in which capital and small letters are the same. Some signs become the
-/// same too, which only costs time.
+/// Returns bytes as a number that ignores case. Some punctuation collides too, which only costs
+/// time.
 #[inline]
 fn window(bytes: &[u8; WINDOW]) -> u64 {
     u64::from_le_bytes(*bytes) | u64::from_le_bytes([0x20; WINDOW])

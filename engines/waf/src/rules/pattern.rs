@@ -186,7 +186,7 @@ fn escape(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Translates a class. In PCRE, `[` and `&&` are usual characters in it.
+/// Translates a class. In PCRE, `[` and `&&` are literal characters in it.
 fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
     output.push('[');
     if bytes.next_if_eq(&b'^').is_some() {

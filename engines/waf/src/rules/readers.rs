@@ -56,7 +56,8 @@ struct Reader<'a> {
 }
 
 impl Readers {
-    /// Returns the readers of each list. `links` are those with a condition, and its number.
+    /// Returns the readers of each list. `links` has the links with a condition, each with the
+    /// condition's number.
     pub(super) fn for_lists<'a>(
         links: impl Iterator<Item = (&'a Link, usize)>,
         budget: &Budget,

@@ -8,7 +8,7 @@ use super::{filter::Bits, target::List};
 const PLACES: usize = 1024;
 /// The maximum length of a value that is remembered, in bytes.
 const BYTES_MAX: usize = 256;
-/// The beginnings of the headers whose values repeat, and have no secrets.
+/// The name prefixes of the headers whose values repeat and contain no secrets.
 const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"sec-ch-", b"user-agent"];
 
 /// The recent values of one thread or one request, for one program. A new value replaces the old

@@ -30,7 +30,7 @@ pub(super) enum Item {
     Marker(String),
 }
 
-/// The actions of rules that have none of their own.
+/// The default actions, for rules that set none.
 #[derive(Debug, Clone, Default)]
 struct Defaults([Actions; Phase::ALL.len()]);
 

@@ -22,7 +22,7 @@ const TEXT_COST: usize = 50;
 /// The length from which the transformations of a value are kept for the rules. Short values are
 /// many, and few of their transformations are needed again.
 const KEPT_BYTES_MIN: usize = 256;
-/// The number of values from which a request has a cache of its own.
+/// A request with at least this many values gets its own cache.
 const CACHED_VALUES_MIN: usize = 256;
 /// The number of values that share a word.
 const WORD_VALUES: usize = u64::BITS as usize;

@@ -126,8 +126,7 @@ pub(super) struct Texts {
     conversion: Conversion,
     /// The transformation that has yielded, and its input.
     paused_transform: Option<(TextId, Transform)>,
-    /// The stored beginning of a text and its set of bytes, if [`insert`](Self::insert) has
-    /// yielded.
+    /// The stored prefix of a text and its set of bytes, if [`insert`](Self::insert) has yielded.
     paused_insert: Option<(Span, ByteSet)>,
     pub work: Work,
 }

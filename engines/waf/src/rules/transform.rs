@@ -17,7 +17,7 @@ use crate::conversion::{self, Convert, slice};
 const SPACES: &[u8] = b" \t\n\x0b\x0c\r";
 const SPACES_AND_NBSP: &[u8] = b" \t\n\x0b\x0c\r\xa0";
 
-/// The time for a transformation, and for each sign that it must look at, in nanoseconds.
+/// The time for a transformation, and for each special character that it handles, in nanoseconds.
 const FIXED_COST: usize = 40;
 const SIGN_COST: usize = 16;
 /// The minimum length of a value for which counting the special characters pays off.

@@ -325,7 +325,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    /// A token with the next bytes.
+    /// Returns a token that consists of the next bytes.
     fn take(&self, kind: Kind, len: usize) -> (Token<'a>, usize) {
         (Token::new(kind, self.value, self.at, self.at + len), self.at + len)
     }

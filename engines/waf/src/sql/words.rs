@@ -47,7 +47,7 @@ pub(super) fn phrase(left: &[u8], right: &[u8]) -> Option<(&'static [u8], Kind)>
     (*letter != FINGERPRINT).then(|| (*phrase, Kind::from_letter(*letter)))
 }
 
-/// True if a word with the same beginning has this length.
+/// True if a word with the same prefix has this length.
 fn has_length(word: &[u8], len: usize) -> bool {
     let lengths = word.first().and_then(|first| LENGTHS.get(usize::from(first.to_ascii_uppercase())));
     lengths.is_some_and(|lengths| lengths & (1 << (len % 32)) != 0)

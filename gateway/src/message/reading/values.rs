@@ -105,8 +105,8 @@ pub(crate) fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMa
     values
 }
 
-/// Returns the path, and the other paths that a target can take it for. `named` are the parts of paths
-/// that a decision compares it with.
+/// Returns the path, and the other paths as which a target could interpret it. `named` are the path
+/// parts with which a decision compares it.
 pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     let mut values = Values::new(Some(path.as_bytes().into()));
     let mut add = |other: String| values.add(Some(other.into_bytes().into()));

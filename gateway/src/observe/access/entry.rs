@@ -77,8 +77,8 @@ pub(super) struct RequestHead {
 pub(super) struct Attempt {
     pub(super) target: CompactString,
     pub(super) began: Instant,
-    /// When it has ended, and the status of the response or the reason why there is none. `None` if
-    /// it ends with the request.
+    /// The end time, and the response's status or the reason for the failure. `None` if it ends
+    /// with the request.
     pub(super) end: Option<(Instant, Result<StatusCode, Reason>)>,
     /// The time of the target that has responded, if there were hedges.
     hedged_time: Option<Duration>,

@@ -136,7 +136,7 @@ pub(super) enum Item<'e> {
 pub(crate) struct Line<'e> {
     pub(crate) entry: &'e Entry,
     pub(super) outcome: &'e Outcome,
-    /// The end of the request. The clock is read only if somebody wants the request.
+    /// The end of the request. The clock is read only if the request is recorded.
     unix_us: OnceCell<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! The thread that resolves names, and resolves them again when their TTL ends.
+//! The thread that resolves names, and resolves them again when their TTL expires.
 
 use std::{
     cell::RefCell,

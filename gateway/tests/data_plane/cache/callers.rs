@@ -1,4 +1,4 @@
-//! No response reaches a caller for whom it was not meant, and no request can change what others get.
+//! No response reaches the wrong caller, and no request can change the responses for other callers.
 
 use model::Kind;
 use serde_json::json;

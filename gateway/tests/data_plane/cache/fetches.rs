@@ -1,4 +1,4 @@
-//! One request to the target for many clients.
+//! Request coalescing: one request to the target for many clients.
 
 use serde_json::{Value, json};
 use tokio::{

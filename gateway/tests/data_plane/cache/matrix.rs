@@ -1,5 +1,5 @@
-//! All kinds of callers ask for the same pages, with all kinds of responses, over HTTP/2. Nobody gets what
-//! was meant for another person.
+//! All kinds of callers ask for the same pages, with all kinds of responses, over HTTP/2. No caller
+//! gets another user's response.
 
 use std::sync::Arc;
 

@@ -105,7 +105,7 @@ async fn a_caller_never_gets_the_part_of_another_one() {
     let in_header = [("/", "X-Tenant: a\r\n"), ("/", "X-Tenant: b\r\n")];
     let in_query = [("/?tenant=a", ""), ("/?tenant=b", "")];
     let with_tokens = [("/", "Authorization: Bearer a\r\n"), ("/", "Authorization: Bearer b\r\n")];
-    // Two callers take turns. The target never says what its response depends on.
+    // Two callers alternate. The target never sends `Vary`.
     let (separate, unstored, shared) = ([1, 2, 1, 2], [1, 2, 3, 4], [1, 1, 1, 1]);
     for (mut step, callers, want) in [
         (json!({"policies": ["parts"]}), with_keys, unstored),

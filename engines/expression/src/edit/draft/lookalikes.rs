@@ -40,7 +40,7 @@ impl Edited<'_> {
         let entries = &mut container.entries;
         match path.split_first() {
             Some((Step::Each, rest)) => {
-                // PHP and Rails take the members of an object for elements.
+                // PHP and Rails treat the members of an object as list elements.
                 for entry in entries {
                     self.clean(&mut entry.value, rest, is_exact && is_list, cost)?;
                 }

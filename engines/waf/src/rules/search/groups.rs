@@ -40,7 +40,7 @@ enum Task {
         state: StateID,
         position: usize,
     },
-    /// Gives a slot its value back, after a way has failed.
+    /// Restores the value of a slot when backtracking.
     Restore {
         slot: usize,
         value: Option<usize>,

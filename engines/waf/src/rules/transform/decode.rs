@@ -11,8 +11,8 @@ use crate::{
     conversion::{for_each_token, slice},
 };
 
-/// Replaces the escapes that begin in a chunk. `decode` gets the text after a sign. It returns the
-/// byte for the escape, if any, and how many bytes of that text the escape takes.
+/// Replaces the escapes that begin in a chunk. `decode` gets the text after an escape character. It
+/// returns the byte for the escape, if any, and how many bytes of that text the escape takes.
 #[inline]
 pub(super) fn replace(
     sign: u8,
@@ -35,7 +35,7 @@ pub(super) fn replace(
 /// if the byte is missing.
 #[inline]
 pub(super) fn copy_until<'t>(sign: u8, text: &'t [u8], output: &mut Vec<u8>) -> Option<&'t [u8]> {
-    // If signs are near each other, calling `memchr` and `memcpy` would take most of the time.
+    // If escapes are close together, calling `memchr` and `memcpy` would take most of the time.
     let mut rest = text;
     if let Some((block, after)) = text.split_first_chunk::<8>() {
         let differences = u64::from_le_bytes(*block) ^ u64::from_le_bytes([sign; 8]);

@@ -33,8 +33,8 @@ pub(super) fn remove_spaces(value: &[u8], chunk: Range<usize>, output: &mut Vec<
     keep_changed(value, chunk, output, |byte| (byte, !is_space(byte)))
 }
 
-/// Changes each byte, and keeps those for which `change` also returns true. It doesn't branch on
-/// that, since the processor can't predict where the spaces of a text are.
+/// Changes each byte, and keeps it if `change` returns true. It doesn't branch on that, since the
+/// processor can't predict where the spaces of a text are.
 fn keep_changed(
     value: &[u8],
     chunk: Range<usize>,
@@ -114,7 +114,7 @@ pub(super) fn remove_comment_signs(value: &[u8], chunk: Range<usize>, output: &m
 pub(super) const COMMAND_LINE_TRIGGERS: ByteSet =
     ByteSet::from_const(b"\"'\\^,;\t\r\n ").union(ByteSet::range(b'A', b'Z'));
 
-/// Removes signs that shells ignore: `c^m'd' , /C` becomes `cmd/c`.
+/// Removes characters that shells ignore: `c^m'd' , /C` becomes `cmd/c`.
 pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u8>) -> usize {
     #[derive(Clone, Copy, Default)]
     struct Sign {
