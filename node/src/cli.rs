@@ -13,7 +13,10 @@ use clap::{CommandFactory, FromArgMatches, Parser};
 use model::api::{CheckReadiness, CommonParameters, NoBody};
 use rustix::fs::Mode;
 
-use crate::{identity, os, run, settings};
+use crate::{
+    identity, os, run,
+    settings::{RawSettings, Settings},
+};
 
 /// A node of a Phalanx cluster.
 #[derive(Parser)]
@@ -31,7 +34,7 @@ enum Command {
         #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
         config: Option<PathBuf>,
         #[command(flatten)]
-        given: settings::RawSettings,
+        given: RawSettings,
     },
     /// Run three nodes and two origins on this machine, to try Phalanx
     Demo {
@@ -54,7 +57,7 @@ enum Command {
         #[arg(long, env = "PHALANX_SETTINGS", value_name = "FILE")]
         config: Option<PathBuf>,
         #[command(flatten)]
-        given: settings::RawSettings,
+        given: RawSettings,
     },
     /// Say whether the node on this machine is ready: exit code 0 or 1
     Health {
@@ -101,27 +104,13 @@ pub fn main() -> ExitCode {
     let matches = terminal::without_empty_variables(command()).get_matches();
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match arguments.command {
-        Command::Run { config, given } => {
-            match given.over_file(config.as_deref()).and_then(settings::RawSettings::check) {
-                Ok(settings) => {
-                    start_log(&settings);
-                    finish(run::run(settings, gateway::Registry::new()))
-                }
-                Err(error) => {
-                    terminal::print_error(format_args!("{error:#}"));
-                    ExitCode::from(EXIT_USAGE)
-                }
-            }
-        }
+        Command::Run { config, given } => with_settings(given, config, |settings| {
+            start_log(&settings);
+            finish(run::run(settings, gateway::Registry::new()))
+        }),
         Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None)),
         Command::Restore { source, key, config, given, .. } => {
-            match given.over_file(config.as_deref()).and_then(settings::RawSettings::check) {
-                Ok(settings) => finish(restore::run(source, key, Some(settings))),
-                Err(error) => {
-                    terminal::print_error(format_args!("{error:#}"));
-                    ExitCode::from(EXIT_USAGE)
-                }
-            }
+            with_settings(given, config, |settings| finish(restore::run(source, key, Some(settings))))
         }
         Command::Manual { folder } => finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) }),
         Command::Describe { data } => finish(describe::run(data)),
@@ -140,6 +129,18 @@ pub fn main() -> ExitCode {
             Ok(())
         }),
     }
+}
+
+/// Runs a command if the settings are valid.
+fn with_settings(
+    given: RawSettings,
+    file: Option<PathBuf>,
+    command: impl FnOnce(Settings) -> ExitCode,
+) -> ExitCode {
+    given.over_file(file.as_deref()).and_then(RawSettings::check).map(command).unwrap_or_else(|error| {
+        terminal::print_error(format_args!("{error:#}"));
+        ExitCode::from(EXIT_USAGE)
+    })
 }
 
 /// Runs a future to completion on the threads of the control plane. The data plane has its own
@@ -179,7 +180,7 @@ fn finish(running: impl Future<Output = anyhow::Result<()>>) -> ExitCode {
     ExitCode::from(EXIT_STORAGE)
 }
 
-fn start_log(settings: &settings::Settings) {
+fn start_log(settings: &Settings) {
     // h2 logs a warning for each unexpected frame, so any client could fill the log. The setting
     // `log` can override this.
     let filter = tracing_subscriber::EnvFilter::try_new(format!("h2=off,{}", settings.log))

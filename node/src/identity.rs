@@ -82,6 +82,11 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// Creates an [`Error::Refused`].
+    pub(crate) fn refused(code: Code, reason: impl Into<String>) -> Self {
+        Self::Refused { code, reason: reason.into() }
+    }
+
     /// The kind of the error.
     pub(crate) fn code(&self) -> Code {
         match self {
@@ -341,18 +346,14 @@ pub(crate) fn ca_fingerprint(pem: &str) -> String {
 /// The CA of a formed cluster, with its key.
 pub(crate) fn authority(cluster: &Cluster) -> Result<Authority, Error> {
     let founding = cluster.founding.as_ref();
-    let founding = founding.ok_or_else(|| Error::Refused {
-        code: Code::Unavailable,
-        reason: "the cluster is not formed yet".to_owned(),
-    })?;
+    let founding =
+        founding.ok_or_else(|| Error::refused(Code::Unavailable, "the cluster is not formed yet"))?;
     Authority::load(founding)
 }
 
 /// Fails if this is not a `host:port` that others can connect to.
 pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
-    let bad = |reason: &str| {
-        Err(Error::Refused { code: Code::Invalid, reason: format!("{what} {address:?} {reason}") })
-    };
+    let bad = |reason: &str| Err(Error::refused(Code::Invalid, format!("{what} {address:?} {reason}")));
     let Some((host, port)) = address.rsplit_once(':') else { return bad("is not HOST:PORT") };
     if !port.parse::<u16>().is_ok_and(|port| port != 0) {
         return bad("needs a port between 1 and 65535");

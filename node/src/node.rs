@@ -160,7 +160,7 @@ impl Node {
     }
 
     fn formation(&self) -> Result<Arc<dyn Formation>, identity::Error> {
-        let stopping = || identity::Error::Refused { code: Code::Unavailable, reason: STOPPING.to_owned() };
+        let stopping = || identity::Error::refused(Code::Unavailable, STOPPING);
         self.formation.upgrade().ok_or_else(stopping)
     }
 

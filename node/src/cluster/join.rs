@@ -131,7 +131,7 @@ pub(crate) async fn join(
         && !tokens::constant_time_eq(&reply.secret_proof, &secret.proof(&token.ca_sha256))
     {
         let reason = format!("{address} does not have the join secret: this node does not trust it");
-        return Err(Error::Refused { code: Code::Denied, reason });
+        return Err(Error::refused(Code::Denied, reason));
     }
     let identity = NodeIdentity::issued(data, &key, reply)?;
     if identity.ca_sha256()? != token.ca_sha256 {
@@ -160,7 +160,7 @@ fn ca_of(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
 
 /// The error for a node that is in no cluster yet.
 fn not_in_cluster(address: &str) -> Error {
-    Error::Refused { code: Code::NotFound, reason: format!("{address} is in no cluster yet") }
+    Error::refused(Code::NotFound, format!("{address} is in no cluster yet"))
 }
 
 async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) -> Result<JoinReply, Error> {
@@ -223,7 +223,7 @@ async fn connect(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream
 /// The error for an address that is not a peer port, but for example the admin API or a proxy.
 fn no_peer_port(address: &str) -> Error {
     let reason = format!("{address} is not a peer port; the default peer port is {PEER_PORT}");
-    Error::Refused { code: Code::Invalid, reason }
+    Error::refused(Code::Invalid, reason)
 }
 
 /// Returns a channel that uses only this connection.

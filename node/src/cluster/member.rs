@@ -172,17 +172,13 @@ impl Member {
         })
     }
 
-    /// Runs a task that ends by itself after [`Self::stopping`]. [`Self::stop`] waits for it.
-    pub(crate) fn spawn(&mut self, task: impl Future + Send + 'static) {
+    /// Runs a task, and cancels it when the member stops.
+    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        let task = self.stop.clone().run_until_cancelled_owned(Box::pin(task));
         self.tasks.spawn(async move {
             task.await;
             Ok(())
         });
-    }
-
-    /// Cancelled when the tasks of the member must end.
-    pub(crate) fn stopping(&self) -> &CancellationToken {
-        &self.stop
     }
 
     /// Asks all members at the same time, this node included.

@@ -170,8 +170,7 @@ pub(crate) async fn ask<G: Group, Q: Question>(
     limit: Duration,
 ) -> Result<Q::Answer, Error> {
     let channel = group.channel(node).map_err(|error| from_raft(&error))?;
-    let invalid =
-        |error: serde_json::Error| Error::Refused { code: Code::Invalid, reason: error.to_string() };
+    let invalid = |error: serde_json::Error| Error::refused(Code::Invalid, error.to_string());
     let question = questions::encode(question).map_err(invalid)?;
     let request = AskRequest { header: Some(header(identity, node)), question: question.into() };
     let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
@@ -201,9 +200,9 @@ fn timed_out(node: NodeId, limit: Duration) -> Error {
 }
 
 fn from_raft(error: &raft::Error) -> Error {
-    Error::Refused { code: error.code(), reason: error.to_string() }
+    Error::refused(error.code(), error.to_string())
 }
 
 fn from_status(status: &Status) -> Error {
-    Error::Refused { code: code_of(status), reason: status.message().to_owned() }
+    Error::refused(code_of(status), status.message())
 }

@@ -69,7 +69,7 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
 
 /// Returns where the installation of the newest config has panicked, if it has.
 fn panic_location(node: &Node) -> Option<String> {
-    let installed = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).as_ref()?.installed();
+    let installed = node.with_gateway(gateway::Gateway::installed).ok()?;
     installed.borrow().panic_location.clone()
 }
 

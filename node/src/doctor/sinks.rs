@@ -1,6 +1,6 @@
 //! Checks whether sinks accept the data of this node.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use gateway::{Gateway, SinkState};
 use model::api::ProblemKind;
@@ -13,8 +13,7 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 const DROPPED_FOR: Duration = Duration::from_secs(300);
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
-    let gateway = visit.node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
-    gateway.as_ref().map(Gateway::sinks).unwrap_or_default().iter().filter_map(describe).collect()
+    visit.node.with_gateway(Gateway::sinks).unwrap_or_default().iter().filter_map(describe).collect()
 }
 
 fn describe(sink: &SinkState) -> Option<Finding> {

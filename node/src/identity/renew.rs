@@ -8,7 +8,6 @@ use std::{sync::Arc, time::Duration};
 
 use model::{Code, cluster::Cluster};
 use tokio::{sync::watch, time::sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     identity::{self, Error, LIFETIME_S, NodeIdentity},
@@ -20,39 +19,29 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The backoff after a failed attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Keeps this node's certificate valid, until `stop`.
-pub(crate) async fn keep_renewed(
-    identity: NodeIdentity,
-    mut cluster: watch::Receiver<Arc<Cluster>>,
-    stop: CancellationToken,
-) {
+/// Keeps this node's certificate valid.
+pub(crate) async fn keep_renewed(identity: NodeIdentity, mut cluster: watch::Receiver<Arc<Cluster>>) {
     // Up to half a day earlier, so that nodes that were formed together do not all renew at once.
     let jitter_ms = u64::from(u16::from_be_bytes(tokens::random())) * 659;
-    let renewing = async {
-        loop {
-            let now = cluster.borrow_and_update().clone();
-            let mut wait = CHECK_INTERVAL;
-            if is_due(&identity, &now, jitter_ms) {
-                match renew(&identity, &now) {
-                    Ok(()) => {
-                        let ends_at_ms = identity.certificate_expires_at_ms();
-                        tracing::info!(ends_at_ms, "renewed the certificate of this node");
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "this node could not renew its certificate");
-                        wait = RETRY_INTERVAL;
-                    }
+    loop {
+        let now = cluster.borrow_and_update().clone();
+        let mut wait = CHECK_INTERVAL;
+        if is_due(&identity, &now, jitter_ms) {
+            match renew(&identity, &now) {
+                Ok(()) => {
+                    let ends_at_ms = identity.certificate_expires_at_ms();
+                    tracing::info!(ends_at_ms, "renewed the certificate of this node");
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "this node could not renew its certificate");
+                    wait = RETRY_INTERVAL;
                 }
             }
-            tokio::select! {
-                () = sleep(wait) => {}
-                Ok(()) = cluster.changed() => {}
-            }
         }
-    };
-    tokio::select! {
-        never = renewing => never,
-        () = stop.cancelled() => {}
+        tokio::select! {
+            () = sleep(wait) => {}
+            Ok(()) = cluster.changed() => {}
+        }
     }
 }
 
@@ -76,7 +65,7 @@ fn is_due(identity: &NodeIdentity, cluster: &Cluster, jitter_ms: u64) -> bool {
 
 /// Signs a new certificate for this node, stores it, and uses it from then on.
 pub(crate) fn renew(identity: &NodeIdentity, cluster: &Cluster) -> Result<(), Error> {
-    let refused = |reason: &str| Error::Refused { code: Code::Denied, reason: reason.to_owned() };
+    let refused = |reason: &str| Error::refused(Code::Denied, reason);
     let node = cluster
         .nodes
         .get(&identity.node_id)

@@ -111,7 +111,7 @@ impl Runner {
                 (None, Some(token)) => self.join(address, token.trim(), None).await.map(drop),
                 (None, None) => {
                     let reason = "the file with the join token does not exist yet".to_owned();
-                    Err(identity::Error::Refused { code: Code::NotFound, reason })
+                    Err(identity::Error::refused(Code::NotFound, reason))
                 }
             };
             let tried = joined.map_err(|error| error.to_string());

@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use super::{Runner, member::MemberParts};
 use crate::{
     cluster::join::{self, Invitation},
-    identity::{self, NodeIdentity, NodeInfo},
+    identity::{self, Error, NodeIdentity, NodeInfo},
     node::Formation,
     settings::{Bootstrap, address_towards},
     tokens,
@@ -39,7 +39,7 @@ const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(300);
 const JOINING_MAX: Duration = Duration::from_secs(15);
 
 /// Writes a file that only its owner can read, completely or not at all.
-pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), identity::Error> {
+pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), Error> {
     let temporary = file.with_extension("new");
     // A file that an earlier attempt left behind would keep its mode. Usually there is none.
     let _ = std::fs::remove_file(&temporary);
@@ -49,32 +49,27 @@ pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), identity::Erro
         to.sync_all()?;
         std::fs::rename(&temporary, file)
     };
-    write().map_err(|source| identity::Error::File { file: file.to_owned(), source })
+    write().map_err(|source| Error::File { file: file.to_owned(), source })
 }
 
 #[async_trait::async_trait]
 impl Formation for Runner {
-    async fn form(self: Arc<Self>, advertise: Option<String>) -> Result<NewCluster, identity::Error> {
+    async fn form(self: Arc<Self>, advertise: Option<String>) -> Result<NewCluster, Error> {
         let runner = self.clone();
         let forming = tokio::spawn(async move {
             let mut formed = runner.formed.lock().await;
             if formed.is_none() {
                 *formed = Some(runner.form_alone(advertise).await?);
             }
-            Ok::<_, identity::Error>(())
+            Ok::<_, Error>(())
         });
-        let unfinished = |reason: String| identity::Error::Refused { code: Code::Unavailable, reason };
+        let unfinished = |reason: String| Error::refused(Code::Unavailable, reason);
         forming.await.map_err(|error| unfinished(error.to_string()))??;
         let formed = self.formed.lock().await.take();
         formed.ok_or_else(|| unfinished("another call has formed a cluster of this node".to_owned()))
     }
 
-    async fn join(
-        &self,
-        address: &str,
-        token: &str,
-        advertise: Option<String>,
-    ) -> Result<JoinResult, identity::Error> {
+    async fn join(&self, address: &str, token: &str, advertise: Option<String>) -> Result<JoinResult, Error> {
         if let Some(member) = &*self.node.member.read().await {
             member.consensus.ask_members().await;
             if member.consensus.was_removed_itself() {
@@ -82,7 +77,7 @@ impl Formation for Runner {
                     "this node was removed from its cluster. Stop it, empty its data directory {}, start it again and join",
                     self.node.settings.data.display()
                 );
-                return Err(identity::Error::Refused { code: Code::Conflict, reason });
+                return Err(Error::refused(Code::Conflict, reason));
             }
             let same = tokens::Join::parse(token)
                 .is_ok_and(|token| member.identity.ca_sha256().is_ok_and(|ca| ca == token.ca_sha256));
@@ -94,7 +89,7 @@ impl Formation for Runner {
                      data directory {}, start it again and join",
                     self.node.settings.data.display()
                 );
-                return Err(identity::Error::Refused { code: Code::Conflict, reason });
+                return Err(Error::refused(Code::Conflict, reason));
             }
             if same {
                 // Most likely a retry of a join that worked. But a restored cluster has the same
@@ -108,10 +103,14 @@ impl Formation for Runner {
             }
             let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` if that cluster has \
                           other members, stop gwnode, empty its data directory and start it again";
-            return Err(identity::Error::Refused { code: Code::Conflict, reason: reason.into() });
+            return Err(Error::refused(Code::Conflict, reason));
         }
         self.accept(address, &Invitation::Token(token), advertise).await
     }
+}
+
+fn unavailable(error: anyhow::Error) -> Error {
+    Error::refused(Code::Unavailable, format!("{error:#}"))
 }
 
 impl Runner {
@@ -124,31 +123,29 @@ impl Runner {
         bound.with_context(|| format!("serve the admin API on {}", self.node.settings.admin))
     }
 
-    fn info(&self, advertise: Option<String>) -> Result<NodeInfo, identity::Error> {
+    fn info(&self, advertise: Option<String>) -> Result<NodeInfo, Error> {
         let advertise = advertise.or_else(|| self.node.settings.advertise.clone()).ok_or_else(|| {
             let reason = "the address at which other nodes reach this one is missing: --advertise HOST:PORT"
                 .to_owned();
-            identity::Error::Refused { code: Code::Invalid, reason }
+            Error::refused(Code::Invalid, reason)
         })?;
         Ok(self.node.info(advertise))
     }
 
-    async fn form_alone(&self, advertise: Option<String>) -> Result<NewCluster, identity::Error> {
-        let refused = |code, reason: String| identity::Error::Refused { code, reason };
+    async fn form_alone(&self, advertise: Option<String>) -> Result<NewCluster, Error> {
         if self.node.member.read().await.is_some() {
             let reason = format!(
                 "this node is in a cluster already. If you have no admin token for it: gwctl --socket {} token create",
                 self.node.socket_path().display()
             );
-            return Err(refused(Code::Conflict, reason));
+            return Err(Error::refused(Code::Conflict, reason));
         }
         let info = self.info(advertise)?;
-        let failed = |error: anyhow::Error| refused(Code::Unavailable, format!("{error:#}"));
         if self.member_parts.lock().await.is_none() {
-            return Err(refused(Code::Conflict, "this node is forming or joining a cluster already".into()));
+            return Err(Error::refused(Code::Conflict, "this node is forming or joining a cluster already"));
         }
         // Before anything is written, because the port may be in use.
-        let admin = self.admin_listener().await.map_err(failed)?;
+        let admin = self.admin_listener().await.map_err(unavailable)?;
         let founded = identity::found(&self.node.settings.data, &info)?;
         // Kept until the change is committed: a crash before that must not lose the CA's key or the
         // pepper.
@@ -161,7 +158,7 @@ impl Runner {
         founded.identity.store()?;
         let advertise = Some(info.advertise.clone());
         let becoming = self.become_member(founded.identity.clone(), Some(founded.change), admin, advertise);
-        becoming.await.map_err(failed)?;
+        becoming.await.map_err(unavailable)?;
         identity::remove_file(&self.forming_file())?;
         let join_token = self.first_join_token(&founded.identity).await?;
         Ok(NewCluster {
@@ -175,7 +172,7 @@ impl Runner {
         })
     }
 
-    pub(super) async fn first_join_token(&self, identity: &NodeIdentity) -> Result<String, identity::Error> {
+    pub(super) async fn first_join_token(&self, identity: &NodeIdentity) -> Result<String, Error> {
         let token = tokens::Join::generate(identity.ca_sha256()?);
         let expires_at_ms = identity::now_ms() + FIRST_TOKEN_TTL_MS;
         let change = ClusterChange::PutJoinToken {
@@ -192,7 +189,7 @@ impl Runner {
                 // The disk may be slow, and the caller waits for the only copy of the admin token.
                 Err(_) if Instant::now() < until => {}
                 Err(error) => {
-                    return Err(identity::Error::Refused { code: error.code(), reason: error.to_string() });
+                    return Err(Error::refused(error.code(), error.to_string()));
                 }
             }
         }
@@ -213,22 +210,18 @@ impl Runner {
         address: &str,
         invitation: &Invitation<'_>,
         advertise: Option<String>,
-    ) -> Result<JoinResult, identity::Error> {
+    ) -> Result<JoinResult, Error> {
         let advertise = match advertise {
             None if self.node.settings.advertise.is_none() => self.own_address_towards(address).await,
             given => given,
         };
         let info = self.info(advertise)?;
-        let failed = |error: anyhow::Error| identity::Error::Refused {
-            code: Code::Unavailable,
-            reason: format!("{error:#}"),
-        };
-        let admin = self.admin_listener().await.map_err(failed)?;
+        let admin = self.admin_listener().await.map_err(unavailable)?;
         let identity = {
             let member_parts = self.member_parts.lock().await;
             let Some(MemberParts { port, .. }) = &*member_parts else {
-                let reason = "this node is forming or joining a cluster already".into();
-                return Err(identity::Error::Refused { code: Code::Conflict, reason });
+                let reason = "this node is forming or joining a cluster already";
+                return Err(Error::refused(Code::Conflict, reason));
             };
             join::join(&self.node.settings.data, address, invitation, &info, &port.tcp).await?
         };
@@ -239,7 +232,7 @@ impl Runner {
         };
         // A node with half of its parts running could neither serve as a member nor join again.
         let becoming = Box::pin(self.become_member(identity, None, admin, Some(info.advertise)));
-        panics::abort_on_panic(becoming).await.map_err(failed)?;
+        panics::abort_on_panic(becoming).await.map_err(unavailable)?;
         Ok(joined)
     }
 }

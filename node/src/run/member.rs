@@ -1,12 +1,9 @@
 //! Makes the node a member of its cluster, and starts the tasks that only members run.
 
-use std::sync::Arc;
-
 use anyhow::Context;
-use model::{NodeId, cluster::ClusterChange};
-use raft::{Consensus, Storage};
+use model::cluster::ClusterChange;
+use raft::Storage;
 use tokio::{net::TcpListener, sync::mpsc};
-use tokio_util::sync::CancellationToken;
 
 use super::Runner;
 use crate::{
@@ -64,7 +61,7 @@ impl Runner {
             failed.send_replace(Some(failure.await));
         });
         if let Some(secret) = settings.join_secret.clone() {
-            self.spawn(join::keep_invitation(member.consensus.clone(), secret, node.stop.clone()));
+            self.spawn_until_stop(join::keep_invitation(member.consensus.clone(), secret));
         }
         let tls = match settings.admin_certificate.clone() {
             Some(name) => admin::with_public_certificate(&tls, name, member.consensus.config()),
@@ -72,7 +69,7 @@ impl Runner {
         };
         if let Some(size) = settings.cluster_size {
             let (consensus, after) = (member.consensus.clone(), settings.remove_after);
-            self.spawn(join::remove_surplus(consensus, size, after, node.stop.clone()));
+            self.spawn_until_stop(join::remove_surplus(consensus, size, after));
         }
         *node.member.write().await = Some(member);
         self.spawn(admin::serve_tls(node.clone(), admin, tls, node.stop.clone()));
@@ -82,7 +79,7 @@ impl Runner {
 
 /// Starts consensus, gossip, and the tasks that stop with them.
 async fn start_member(
-    node: &Arc<Node>,
+    node: &Node,
     parts: MemberParts,
     identity: NodeIdentity,
     form: Option<ClusterChange>,
@@ -102,32 +99,22 @@ async fn start_member(
     };
     let mut member = Member::start(storage, identity.clone(), port, form, context).await?;
 
-    let (consensus, stop) = (member.consensus.clone(), member.stopping().clone());
-    let installed = || node.installed.clone();
-    member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster(), stop.clone()));
-    member.spawn(lease::keep(consensus.clone(), installed(), node.lease.clone(), stop.clone()));
-    member
-        .spawn(stop.clone().run_until_cancelled_owned(clocks::watch(clock_gauge, consensus.clock_offsets())));
-    member.spawn(restarted(expiry::keep, consensus.clone(), identity.node_id, stop.clone()));
-    member.spawn(restarted(rotation::keep, consensus.clone(), identity.node_id, stop.clone()));
-    member.spawn(logouts::keep(consensus.clone(), identity.clone(), installed(), logouts, stop.clone()));
-    member.spawn(quotas::keep(consensus.clone(), member.limits.clone(), stop.clone()));
+    let (consensus, me) = (member.consensus.clone(), identity.node_id);
+    member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster()));
+    member.spawn(lease::keep(consensus.clone(), node.installed.clone(), node.lease.clone()));
+    member.spawn(clocks::watch(clock_gauge, consensus.clock_offsets()));
+    member.spawn(logouts::keep(consensus.clone(), identity.clone(), node.installed.clone(), logouts));
+    member.spawn(quotas::keep(consensus.clone(), member.limits.clone()));
+    // The leader's tasks restart after a panic. Otherwise one config would crash each new leader.
+    let leader = consensus.clone();
+    member.spawn(panics::restart(move || expiry::keep(leader.clone(), me)));
+    let leader = consensus.clone();
+    member.spawn(panics::restart(move || rotation::keep(leader.clone(), me)));
     let (cluster, failed) = (consensus.cluster(), member.failed.clone());
     let listing =
         Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };
-    member.spawn(stop.run_until_cancelled_owned(async move {
+    member.spawn(async move {
         failed.send_replace(Some(listing.keep(cluster).await.to_string()));
-    }));
+    });
     Ok(member)
-}
-
-/// Runs a task of the leader until `stop`, and starts it again after a panic. Otherwise the same
-/// config would crash one leader after the other.
-async fn restarted<F: Future<Output = ()>>(
-    start: fn(Consensus, NodeId, CancellationToken) -> F,
-    consensus: Consensus,
-    me: NodeId,
-    stop: CancellationToken,
-) {
-    stop.run_until_cancelled(panics::restart(|| start(consensus.clone(), me, stop.clone()))).await;
 }

@@ -8,7 +8,6 @@ use model::{
     cluster::{Cluster, ClusterChange},
 };
 use raft::{Consensus, Edit};
-use tokio_util::sync::CancellationToken;
 
 use crate::identity;
 
@@ -26,13 +25,10 @@ const AUTHOR: &str = "expiry";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Removes old keys and tokens until `stop` is cancelled, if this node is the leader.
-pub(crate) async fn keep(consensus: Consensus, me: NodeId, stop: CancellationToken) {
+/// Removes old keys and tokens at intervals, if this node is the leader.
+pub(crate) async fn keep(consensus: Consensus, me: NodeId) {
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
-            () = stop.cancelled() => return,
-        }
+        tokio::time::sleep(INTERVAL).await;
         if consensus.status().leader != Some(me) || !is_clock_confirmed(&consensus) {
             continue;
         }

@@ -7,7 +7,6 @@ use gateway::{Lease, Moment};
 use model::Revision;
 use raft::Consensus;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 /// The time between two confirmations: a fraction of the shortest lease that a policy can require.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -18,20 +17,12 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Without a confirmation for this long, the log reports that the node is isolated.
 const ISOLATED_AFTER: Duration = Duration::from_secs(10);
 
-/// Renews the lease until `stop` is cancelled.
-pub(crate) async fn keep(
-    consensus: Consensus,
-    mut installed: watch::Receiver<Revision>,
-    lease: Arc<Lease>,
-    stop: CancellationToken,
-) {
+/// Renews the lease at intervals.
+pub(crate) async fn keep(consensus: Consensus, mut installed: watch::Receiver<Revision>, lease: Arc<Lease>) {
     let mut was_isolated = false;
     loop {
         let sent = Moment::now();
-        let confirmed = tokio::select! {
-            confirmed = confirm(&consensus, &mut installed) => confirmed,
-            () = stop.cancelled() => return,
-        };
+        let confirmed = confirm(&consensus, &mut installed).await;
         if confirmed {
             lease.confirm(sent);
         }
@@ -45,10 +36,7 @@ pub(crate) async fn keep(
             _ => {}
         }
         was_isolated = is_isolated;
-        tokio::select! {
-            () = tokio::time::sleep(if confirmed { INTERVAL } else { RETRY_INTERVAL }) => {}
-            () = stop.cancelled() => return,
-        }
+        tokio::time::sleep(if confirmed { INTERVAL } else { RETRY_INTERVAL }).await;
     }
 }
 

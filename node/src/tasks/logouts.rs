@@ -8,7 +8,6 @@ use gateway::Logout;
 use model::{Code, Kind, Name, Op, Outcome, Revision, Revocation, document, revocation::LOGOUTS_MAX};
 use raft::{Consensus, Edit};
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{member::others, peer_service},
@@ -32,34 +31,25 @@ const AUTHOR: &str = "logout";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Stores revocations until `stop` is cancelled. `installed` is the revision that this node serves.
+/// Stores revocations until the gateway ends. `installed` is the revision that this node serves.
 pub(crate) async fn keep(
     consensus: Consensus,
     identity: NodeIdentity,
     mut installed: watch::Receiver<Revision>,
     mut logouts: mpsc::Receiver<Logout>,
-    stop: CancellationToken,
 ) {
-    let storing = async {
-        let mut batch = Vec::new();
-        while logouts.recv_many(&mut batch, BATCH_MAX).await > 0 {
-            // After a panic, the clients of this batch get 503.
-            if let Ok(Some(revision)) = panics::catch_future(store(&consensus, &batch)).await {
-                await_nodes(&consensus, &identity, &mut installed, revision).await;
-                for logout in batch.drain(..) {
-                    // The client may have left.
-                    let _ = logout.stored.send(());
-                }
+    let mut batch = Vec::new();
+    while logouts.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        // After a panic, the clients of this batch get 503.
+        if let Ok(Some(revision)) = panics::catch_future(store(&consensus, &batch)).await {
+            await_nodes(&consensus, &identity, &mut installed, revision).await;
+            for logout in batch.drain(..) {
+                // The client may have left.
+                let _ = logout.stored.send(());
             }
-            batch.clear();
-            tokio::time::sleep(INTERVAL).await;
         }
-        // The gateway has ended. Only the other tasks are left.
-        std::future::pending::<()>().await;
-    };
-    tokio::select! {
-        () = storing => {}
-        () = stop.cancelled() => {}
+        batch.clear();
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 

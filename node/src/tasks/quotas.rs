@@ -8,7 +8,6 @@
 use std::{sync::Arc, time::Duration};
 
 use raft::Consensus;
-use tokio_util::sync::CancellationToken;
 
 use crate::{cluster::counters::View, tokens};
 
@@ -24,13 +23,10 @@ const ITEMS_MAX: usize = 1_000;
 /// [`INTERVAL`].
 const REPORTS_MAX: usize = 10;
 
-/// Reports at intervals until `stop` is cancelled.
-pub(crate) async fn keep(consensus: Consensus, view: Arc<View>, stop: CancellationToken) {
+/// Reports at intervals.
+pub(crate) async fn keep(consensus: Consensus, view: Arc<View>) {
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
-            () = stop.cancelled() => return,
-        }
+        tokio::time::sleep(INTERVAL).await;
         let reporting = async {
             view.end_periods();
             report(&consensus, &view).await;

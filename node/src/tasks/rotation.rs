@@ -16,7 +16,6 @@ use model::{
     rotation::{self, Due},
 };
 use raft::{Consensus, Edit};
-use tokio_util::sync::CancellationToken;
 
 use crate::{identity, tasks::expiry, tokens};
 
@@ -27,8 +26,8 @@ const AUTHOR: &str = "rotation";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps the keys current until `stop` is cancelled.
-pub(crate) async fn keep(consensus: Consensus, me: NodeId, stop: CancellationToken) {
+/// Keeps the keys current.
+pub(crate) async fn keep(consensus: Consensus, me: NodeId) {
     let mut configs = consensus.config();
     loop {
         let config = configs.borrow_and_update().clone();
@@ -45,7 +44,6 @@ pub(crate) async fn keep(consensus: Consensus, me: NodeId, stop: CancellationTok
         tokio::select! {
             () = policies_changed => {}
             () = tokio::time::sleep(INTERVAL) => {}
-            () = stop.cancelled() => return,
         }
     }
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use model::cluster::ClusterChange;
 use raft::{Consensus, Role};
-use tokio_util::sync::CancellationToken;
 
 use crate::{identity, tokens::JoinSecret};
 
@@ -21,18 +20,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lets the leader create the join token that belongs to this secret, whenever it is missing: at
 /// the beginning, after a node was removed that had used it, and after the CA was replaced.
-pub(crate) async fn keep_invitation(consensus: Consensus, secret: JoinSecret, stop: CancellationToken) {
-    let keeping = async {
-        loop {
-            if consensus.status().role == Role::Leader {
-                invite(&consensus, &secret).await;
-            }
-            tokio::time::sleep(INTERVAL).await;
+pub(crate) async fn keep_invitation(consensus: Consensus, secret: JoinSecret) {
+    loop {
+        if consensus.status().role == Role::Leader {
+            invite(&consensus, &secret).await;
         }
-    };
-    tokio::select! {
-        () = keeping => {}
-        () = stop.cancelled() => {}
+        tokio::time::sleep(INTERVAL).await;
     }
 }
 

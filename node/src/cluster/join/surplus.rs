@@ -8,7 +8,6 @@ use std::{
 
 use model::{NodeId, cluster::ClusterChange};
 use raft::{Consensus, Role};
-use tokio_util::sync::CancellationToken;
 
 /// How often the leader checks the members.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -18,48 +17,37 @@ const AUTHOR: &str = "cluster_size";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Lets the leader remove members that have been silent for `remove_after`, until `size` members
-/// are left. Runs until `stop` is cancelled.
-pub(crate) async fn remove_surplus(
-    consensus: Consensus,
-    size: usize,
-    remove_after: Duration,
-    stop: CancellationToken,
-) {
+/// are left.
+pub(crate) async fn remove_surplus(consensus: Consensus, size: usize, remove_after: Duration) {
     // When this leader first saw each member. A member that has never answered is silent since
     // then.
     let mut first_seen = BTreeMap::new();
-    let removing = async {
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if consensus.status().role != Role::Leader {
-                first_seen.clear();
-                continue;
-            }
-            let Some(followers) = consensus.followers(INTERVAL).await else { continue };
-            let cluster = consensus.cluster().borrow().clone();
-            first_seen.retain(|id, _| followers.contains_key(id));
-            let members = followers.into_iter().filter(|(id, _)| cluster.nodes.contains_key(id));
-            let silences = members.map(|(id, silence)| {
-                let known_for = first_seen.entry(id).or_insert_with(Instant::now).elapsed();
-                (id, silence.unwrap_or(known_for))
-            });
-            let chosen = choose(silences.collect(), cluster.nodes.len(), size, remove_after);
-            if let Some(node_id) = chosen {
-                let change = ClusterChange::Remove { node_id };
-                match consensus.cluster_change(change, AUTHOR, None, TIMEOUT).await {
-                    Ok(_) => {
-                        tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`")
-                    }
-                    Err(error) => {
-                        tracing::debug!(node = %node_id, %error, "a silent member is not removed yet")
-                    }
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if consensus.status().role != Role::Leader {
+            first_seen.clear();
+            continue;
+        }
+        let Some(followers) = consensus.followers(INTERVAL).await else { continue };
+        let cluster = consensus.cluster().borrow().clone();
+        first_seen.retain(|id, _| followers.contains_key(id));
+        let members = followers.into_iter().filter(|(id, _)| cluster.nodes.contains_key(id));
+        let silences = members.map(|(id, silence)| {
+            let known_for = first_seen.entry(id).or_insert_with(Instant::now).elapsed();
+            (id, silence.unwrap_or(known_for))
+        });
+        let chosen = choose(silences.collect(), cluster.nodes.len(), size, remove_after);
+        if let Some(node_id) = chosen {
+            let change = ClusterChange::Remove { node_id };
+            match consensus.cluster_change(change, AUTHOR, None, TIMEOUT).await {
+                Ok(_) => {
+                    tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`")
+                }
+                Err(error) => {
+                    tracing::debug!(node = %node_id, %error, "a silent member is not removed yet")
                 }
             }
         }
-    };
-    tokio::select! {
-        () = removing => {}
-        () = stop.cancelled() => {}
     }
 }
 
