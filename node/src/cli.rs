@@ -10,6 +10,7 @@ mod terminal;
 use std::{io::IsTerminal, path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, FromArgMatches, Parser};
+use gateway::Catalog;
 use model::api::{CheckReadiness, CommonParameters, NoBody};
 use rustix::fs::Mode;
 
@@ -95,7 +96,8 @@ const EXIT_STORAGE: u8 = 78;
 const EXIT_USAGE: u8 = 2;
 
 /// Runs the command in the arguments of this process, and returns the exit code of `gwnode`.
-pub fn main() -> ExitCode {
+/// `catalog` has the policy types of the build. All nodes of a cluster need the same types.
+pub fn main(catalog: Catalog) -> ExitCode {
     panics::install_hook();
     // Most files of a node contain secrets or traffic, so only its user may read them, in any
     // folder.
@@ -106,14 +108,14 @@ pub fn main() -> ExitCode {
     match arguments.command {
         Command::Run { config, given } => with_settings(given, config, |settings| {
             start_log(&settings);
-            finish(run::run(settings, gateway::Registry::new()))
+            finish(run::run(settings, catalog, gateway::Registry::new()))
         }),
         Command::Restore { source, check: true, key, .. } => finish(restore::run(source, key, None)),
         Command::Restore { source, key, config, given, .. } => {
             with_settings(given, config, |settings| finish(restore::run(source, key, Some(settings))))
         }
         Command::Manual { folder } => finish(async move { Ok(clap_mangen::generate_to(command(), folder)?) }),
-        Command::Describe { data } => finish(describe::run(data)),
+        Command::Describe { data } => finish(describe::run(data, catalog)),
         Command::Demo { dir } => finish(demo::run(dir)),
         Command::Health { data } => finish(async move {
             let ready = local::ask(&data, &CheckReadiness {}, &NoBody, &CommonParameters::default()).await?;

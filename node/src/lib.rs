@@ -1,4 +1,4 @@
-//! A node of a Phalanx cluster. [`main`] is the program `gwnode`.
+//! A node of a Phalanx cluster. [`main`] is the program `gwnode`, with any catalog of policy types.
 //!
 //! A module uses only the modules below it in this table.
 //!

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use gateway::{Gateway, Lease};
+use gateway::{Catalog, Gateway, Lease};
 use model::{
     Code, Revision,
     api::{JoinResult, NewCluster},
@@ -82,6 +82,8 @@ pub(crate) trait Formation: Send + Sync {
 /// A running node.
 pub(crate) struct Node {
     pub(crate) settings: Settings,
+    /// The policy types of this build.
+    pub(crate) catalog: Catalog,
     pub(crate) registry: gateway::Registry,
     pub(crate) descriptors: Descriptors,
     pub(crate) auth_failures: Arc<AuthFailures>,

@@ -15,7 +15,7 @@ use std::{
 };
 
 use anyhow::Context;
-use gateway::{Gateway, Registry};
+use gateway::{Catalog, Gateway, Registry};
 use model::api::NewCluster;
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -47,15 +47,16 @@ struct Runner {
 }
 
 /// Runs a node until it receives a signal to stop. Its parts add their metrics to `registry`.
-pub(crate) async fn run(settings: Settings, registry: Registry) -> anyhow::Result<()> {
+pub(crate) async fn run(settings: Settings, catalog: Catalog, registry: Registry) -> anyhow::Result<()> {
     let hangups = signal(SignalKind::hangup()).context("handle SIGHUP")?;
     let descriptors = Descriptors::claim();
     let _lock = data_dir::lock(&settings.data)?;
     rejoin::set_old_data_aside(&settings.data)?;
     let identity = NodeIdentity::load(&settings.data)?;
-    let opened = start::open_storage(&settings, descriptors, identity.as_ref()).await?;
+    let opened = start::open_storage(&settings, &catalog, descriptors, identity.as_ref()).await?;
     let ControlFlow::Continue(storage) = opened else { return Ok(()) };
-    let (runner, collector) = start::start(settings, registry, descriptors, storage, identity).await?;
+    let (runner, collector) =
+        start::start(settings, catalog, registry, descriptors, storage, identity).await?;
     runner.spawn_until_stop(hangup::follow(runner.node.clone(), hangups));
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!(%error, "can't notify systemd that the node has started");

@@ -1,7 +1,8 @@
 //! All operations that a node handles.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
+use gateway::Catalog;
 use http::StatusCode;
 use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, ProbeResult};
 use serde_json::Value;
@@ -53,17 +54,15 @@ pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(|| {
 });
 
 /// Returns the OpenAPI document of this build.
-pub(crate) fn openapi_document() -> Value {
-    model::api::openapi(
-        ENDPOINTS.iter().map(|endpoint| &endpoint.signature),
-        &gateway::standard_policies().schemas(),
-    )
+pub(crate) fn openapi_document(catalog: &Catalog) -> Value {
+    model::api::openapi(ENDPOINTS.iter().map(|endpoint| &endpoint.signature), &catalog.schemas())
 }
 
-async fn openapi(_: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
-    // It needs no token, so all responses share the same bytes.
-    static DOCUMENT: LazyLock<String> = LazyLock::new(|| openapi_document().to_string());
-    Ok(Reply::raw(reply::whole(DOCUMENT.as_str())))
+async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
+    // It needs no token, so all responses share the same bytes. A process has only one catalog.
+    static DOCUMENT: OnceLock<String> = OnceLock::new();
+    let document = DOCUMENT.get_or_init(|| openapi_document(&node.catalog).to_string());
+    Ok(Reply::raw(reply::whole(document.as_str())))
 }
 
 async fn liveness(_: Arc<Node>, _: Call<CheckLiveness>) -> Answer<ProbeResult> {
@@ -93,7 +92,7 @@ mod tests {
     #[test]
     fn the_document_has_every_operation_once_and_no_other() {
         let (mut handled, mut ids) = (BTreeSet::new(), BTreeSet::new());
-        for (method, path, operation) in operations(&openapi_document()) {
+        for (method, path, operation) in operations(&openapi_document(&gateway::standard_policies())) {
             assert!(!operation["summary"].as_str().unwrap().is_empty(), "{method} {path}");
             assert!(ids.insert(operation["operationId"].to_string()), "{method} {path}");
             let mut declarations = ENDPOINTS.iter().map(|endpoint| &endpoint.signature.declaration);
@@ -105,7 +104,7 @@ mod tests {
 
     #[test]
     fn each_placeholder_is_a_parameter_and_each_parameter_is_described() {
-        for (method, path, operation) in operations(&openapi_document()) {
+        for (method, path, operation) in operations(&openapi_document(&gateway::standard_policies())) {
             let mut rest = path.clone();
             for parameter in operation["parameters"].as_array().unwrap() {
                 let is_described = parameter["description"].is_string() && parameter["schema"].is_object();
@@ -120,7 +119,7 @@ mod tests {
 
     #[test]
     fn the_document_describes_parameters_and_responses() {
-        let document = openapi_document();
+        let document = openapi_document(&gateway::standard_policies());
         let takes = |path: &str, method: &str, name: &str| {
             let parameters = document["paths"][path][method]["parameters"].as_array().unwrap();
             parameters.iter().any(|parameter| parameter["name"] == name)
@@ -148,7 +147,7 @@ mod tests {
             let fields = value.as_object().into_iter().flat_map(Map::values);
             fields.chain(value.as_array().into_iter().flatten()).for_each(|part| check(part, document));
         }
-        let document = openapi_document();
+        let document = openapi_document(&gateway::standard_policies());
         check(&document, &document);
         let body = &document["paths"]["/v1/routes/{name}"]["put"]["requestBody"]["content"];
         assert_eq!(body["application/json"]["schema"]["$ref"], "#/components/schemas/Route");

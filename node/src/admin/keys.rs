@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use gateway::Catalog;
 use http::StatusCode;
 use model::{
     Config, Kind, Name, NodeId, Op, PolicyCatalog,
@@ -51,7 +52,8 @@ pub(super) async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKe
         Some(credential) => {
             if let Some(id) = imported(&config, &secrets, &credential, &request.consumer)? {
                 // An import that failed in the middle can be repeated.
-                let (key, warnings, revision) = (String::new(), warnings(&config), config.revision);
+                let (key, warnings, revision) =
+                    (String::new(), warnings(&node.catalog, &config), config.revision);
                 let issued = NewKey { id, key, warnings, revision, lagging: Vec::new() };
                 return Ok(reply::json(&issued)?.with_status(StatusCode::OK));
             }
@@ -64,7 +66,7 @@ pub(super) async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKe
     let ops = vec![put(&id, &key)?];
     let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, Vec::new(), None).await?;
     let key = if is_imported { String::new() } else { credential };
-    respond(&NewKey { id, key, warnings: warnings(&config), revision, lagging })
+    respond(&NewKey { id, key, warnings: warnings(&node.catalog, &config), revision, lagging })
 }
 
 pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
@@ -90,7 +92,7 @@ pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<New
     let ops = vec![put(&id, &key)?, put(&old_id, &old)?];
     let expect = vec![Expect { kind: Kind::Key, name: old_id, changed: Some(entry.changed) }];
     let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, expect, None).await?;
-    respond(&NewKey { id, key: credential, warnings: warnings(&config), revision, lagging })
+    respond(&NewKey { id, key: credential, warnings: warnings(&node.catalog, &config), revision, lagging })
 }
 
 /// Returns the stored form of a credential.
@@ -157,8 +159,7 @@ fn imported(
     }
 }
 
-fn warnings(config: &Config) -> Vec<String> {
-    let catalog = gateway::standard_policies();
+fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
     let mut accepting = BTreeSet::new();
     for (name, entry) in &config.policies {
         match catalog.credentials(name, &entry.spec).filter(|declared| declared.accepts_api_keys) {

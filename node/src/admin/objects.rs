@@ -23,6 +23,7 @@ use crate::{
         search::Search,
         steps, traffic, violations, warnings, write,
     },
+    cluster::admission,
     node::Node,
 };
 
@@ -168,7 +169,12 @@ pub(super) async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteR
         Err(document::InvalidObject { violations: found, rest }) => {
             let objects = [((kind, name), rest)].into();
             let config = config(&node, &call).await?;
-            return Err(Refusal::violations(violations::all(&config, &Document { objects }, found)));
+            return Err(Refusal::violations(violations::all(
+                &node.catalog,
+                &config,
+                &Document { objects },
+                found,
+            )));
         }
     };
     let before = config(&node, &call).await?.get(kind, &name);
@@ -211,7 +217,7 @@ pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteRes
         read.map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string()))?;
     if !found.is_empty() {
         let config = config(&node, &call).await?;
-        let all = tokio::task::block_in_place(|| violations::all(&config, &document, found));
+        let all = tokio::task::block_in_place(|| violations::all(&node.catalog, &config, &document, found));
         return Err(Refusal::violations(all));
     }
     let requested_base = write::if_match(&call.headers)?;
@@ -234,7 +240,7 @@ pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteRes
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));
             }
             let violations =
-                tokio::task::block_in_place(|| crate::cluster::admission::violations(&config, &change));
+                tokio::task::block_in_place(|| admission::violations(&node.catalog, &config, &change));
             if !violations.is_empty() {
                 return Err(Refusal::violations(violations));
             }

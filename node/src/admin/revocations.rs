@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use gateway::Catalog;
 use model::{
     Code, Config, Kind, Name, Op, PolicyCatalog, Revocation, RotatingKey,
     api::{Created, RevokeTokens, RotateIssuer, WriteResult},
@@ -35,7 +36,7 @@ pub(super) async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Cre
         return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
     }
     let config = objects::config(&node, &call).await?;
-    let (issuer, is_own) = find_issuer(&config, &request.issuer)?;
+    let (issuer, is_own) = find_issuer(&node.catalog, &config, &request.issuer)?;
     let now_s = identity::now_ms() / 1_000;
     // Tokens of this second are refused, too.
     let difference_s = if is_own { 1 } else { revocation::CLOCK_DIFFERENCE_S };
@@ -57,8 +58,7 @@ pub(super) async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Cre
 ///
 /// # Errors
 /// If no policy has the issuer. A revocation with a mistyped issuer would refuse nothing.
-fn find_issuer(config: &Config, named: &str) -> Result<(String, bool), Refusal> {
-    let catalog = gateway::standard_policies();
+fn find_issuer(catalog: &Catalog, config: &Config, named: &str) -> Result<(String, bool), Refusal> {
     let issuers = config.policies.iter().filter_map(|(name, entry)| {
         let declared = catalog.credentials(name, &entry.spec)?;
         Some((name, (declared.issuer?, declared.issues_tokens)))
@@ -76,7 +76,7 @@ fn find_issuer(config: &Config, named: &str) -> Result<(String, bool), Refusal> 
 pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
     let Call { context: call, parameters: RotateIssuer { name }, body: request } = call;
     let config = objects::newest(&node, &call).await?;
-    let catalog = gateway::standard_policies();
+    let catalog = node.catalog.clone();
     let declared = config.policies.get(&name).and_then(|entry| catalog.credentials(&name, &entry.spec));
     if !declared.is_some_and(|declared| declared.issues_tokens) {
         return Err(Refusal::not_found(format!("there is no policy {name} of the type token-issuer")));
@@ -90,7 +90,7 @@ pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> 
         return Err(Refusal::of_code(Code::Conflict, text));
     }
     let replaced =
-        panics::spawn_blocking(move || rotation::replace(&config, |one| *one == name, request.now));
+        panics::spawn_blocking(move || rotation::replace(&catalog, &config, |one| *one == name, request.now));
     let ops = replaced.await.map_err(|error| Refusal::invalid(error.to_string()))?;
     let applied = write::change(&node, &call, ops, Vec::new(), None).await?;
     reply::tagged(&applied, applied.revision, applied.revision)

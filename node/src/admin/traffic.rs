@@ -7,6 +7,7 @@ mod cause;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
+use gateway::Catalog;
 use model::{
     Config, Kind, Name, NodeId, Revision,
     api::{
@@ -172,7 +173,7 @@ async fn worse_routes(
     traces.extend(suspects.into_iter().filter_map(Trace::confirm));
     let past = member.consensus.past();
     installs.retain(|revision, at_s| is_change(&past, *revision, *at_s));
-    traces.iter().map(|trace| worse_route(trace, &installs, &past)).collect()
+    traces.iter().map(|trace| worse_route(&node.catalog, trace, &installs, &past)).collect()
 }
 
 /// When a revision was made, if the history knows it.
@@ -185,8 +186,8 @@ fn is_change(past: &Past, revision: u64, installed_s: u64) -> bool {
     made_at_s(past, revision).is_none_or(|made_s| installed_s <= made_s + INSTALL_DELAY_MAX_S)
 }
 
-fn worse_route(trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) -> WorseRoute {
-    let start = cause::find(trace, installs, past);
+fn worse_route(catalog: &Catalog, trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) -> WorseRoute {
+    let start = cause::find(catalog, trace, installs, past);
     let cause = start.and_then(|start| start.cause);
     let event = cause.and_then(|cause| past.history.event_of(Revision(cause.revision)));
     WorseRoute {

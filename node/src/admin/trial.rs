@@ -4,7 +4,10 @@ mod record;
 
 use std::sync::Arc;
 
-use gateway::trial::{self, TrialError};
+use gateway::{
+    Catalog,
+    trial::{self, TrialError},
+};
 use http::StatusCode;
 use model::{
     Config,
@@ -52,12 +55,10 @@ pub(super) async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial
     let revision = config.revision;
     let settings = node.settings.data_plane(&node.descriptors);
     let outcome =
-        trial::run(settings, gateway::standard_policies(), config, &request).await.map_err(|error| {
-            match error {
-                TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
-                TrialError::Failed(_) => {
-                    Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
-                }
+        trial::run(settings, node.catalog.clone(), config, &request).await.map_err(|error| match error {
+            TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
+            TrialError::Failed(_) => {
+                Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
             }
         })?;
     reply::tagged(&outcome, revision, revision)
@@ -94,21 +95,21 @@ pub(super) async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Expl
 /// sends requests to identity providers as soon as it installs a config.
 async fn config_with(node: &Node, call: &Context, what: &str, document: &str) -> Result<Config, Refusal> {
     let current = objects::config(node, call).await?;
-    let (config, uses) = tokio::task::block_in_place(|| applied(&current, document))?;
+    let (config, uses) = tokio::task::block_in_place(|| applied(&node.catalog, &current, document))?;
     record::record(node, call, &format!("{what}, with a document"), &uses).await?;
     Ok(config)
 }
 
 /// Returns the config after this document was applied, and the secrets and addresses that it uses.
-fn applied(config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), Refusal> {
+fn applied(catalog: &Catalog, config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), Refusal> {
     let document = Document::read(document).map_err(Refusal::violations)?;
     let change = document.change(config, false);
-    let violations = crate::cluster::admission::violations(config, &change);
+    let violations = crate::cluster::admission::violations(catalog, config, &change);
     if !violations.is_empty() {
         return Err(Refusal::violations(violations));
     }
     let mut config = config.clone();
     config.apply(&change);
-    let uses = secrets::uses(&config, &change, &gateway::standard_policies());
+    let uses = secrets::uses(&config, &change, catalog);
     Ok((config, uses))
 }

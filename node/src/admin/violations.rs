@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use gateway::Catalog;
 use model::{Config, Violation, document::Document};
 
 use crate::cluster::admission;
@@ -9,7 +10,12 @@ use crate::cluster::admission;
 /// Returns all violations in `document`: those in `found`, from reading it, and those that its
 /// objects would cause in `config`. Violations that only follow from the ones in `found` are left
 /// out.
-pub(super) fn all(config: &Config, document: &Document, found: Vec<Violation>) -> Vec<Violation> {
+pub(super) fn all(
+    catalog: &Catalog,
+    config: &Config,
+    document: &Document,
+    found: Vec<Violation>,
+) -> Vec<Violation> {
     // The check never prunes. Otherwise an object that could not be read would count as deleted.
     let change = document.change(config, false);
     let mut after = config.clone();
@@ -23,7 +29,7 @@ pub(super) fn all(config: &Config, document: &Document, found: Vec<Violation>) -
         let mut inner = places.range(path.to_owned()..).map_while(|place| place.strip_prefix(path));
         inner.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let more = admission::violations(config, &change).into_iter();
+    let more = admission::violations(catalog, config, &change).into_iter();
     let more = more.filter(|more| !unreadable.contains(&more.message) && !has_found_within(&more.path));
     let mut all: Vec<Violation> = more.chain(found).collect();
     all.sort();

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use gateway::Registry;
+use gateway::{Catalog, Registry};
 use model::api::{CommonParameters, InitCluster, InitRequest};
 use serde_json::{Value, json};
 
@@ -24,10 +24,10 @@ use crate::{
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prints the description. Creates the folder `data` for a temporary node.
-pub(crate) async fn run(data: PathBuf) -> anyhow::Result<()> {
-    let metrics = list_metrics(&data).await?;
-    let schema = model::schema::document(&gateway::standard_policies().schemas());
-    let openapi = admin::openapi_document();
+pub(crate) async fn run(data: PathBuf, catalog: Catalog) -> anyhow::Result<()> {
+    let metrics = list_metrics(&data, catalog.clone()).await?;
+    let schema = model::schema::document(&catalog.schemas());
+    let openapi = admin::openapi_document(&catalog);
     terminal::print(
         json!({"schema": schema, "openapi": openapi, "settings": list_settings(), "metrics": metrics}),
     );
@@ -49,7 +49,7 @@ fn list_settings() -> Vec<Value> {
 }
 
 /// Each part of a node registers its metrics when it starts, so this runs a cluster of one node.
-async fn list_metrics(data: &Path) -> anyhow::Result<Vec<Value>> {
+async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value>> {
     // This fails for the folder of a real node.
     std::fs::create_dir(data).with_context(|| format!("create {}", data.display()))?;
     let mut settings = RawSettings::default().check()?;
@@ -59,7 +59,7 @@ async fn list_metrics(data: &Path) -> anyhow::Result<Vec<Value>> {
     settings.options.workers = 1;
     let registry = Registry::new();
     tokio::select! {
-        stopped = Box::pin(run::run(settings, registry.clone())) => {
+        stopped = Box::pin(run::run(settings, catalog, registry.clone())) => {
             stopped?;
             bail!("the node was stopped");
         }

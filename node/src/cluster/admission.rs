@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use gateway::Catalog;
 use model::{
     Change, Config, Violation,
     cluster::ClusterChange,
@@ -10,11 +11,11 @@ use model::{
 use raft::{Admission, Command};
 
 /// Checks changes on the leader by the rules of the model and the data plane.
-pub(super) struct Checks;
+pub(super) struct Checks(pub(super) Catalog);
 
 impl Admission for Checks {
     fn check(&self, config: &Config, change: &Change) -> Vec<Violation> {
-        violations(config, change)
+        violations(&self.0, config, change)
     }
 
     fn feature_level(&self, command: &Command) -> FeatureLevel {
@@ -33,12 +34,12 @@ impl Admission for Checks {
 /// one with the same message at a part of that path.
 ///
 /// The check blocks this thread, and runs on another one with a small stack.
-pub(crate) fn violations(config: &Config, change: &Change) -> Vec<Violation> {
-    panics::with_stack("check", panics::CHECK_STACK_BYTES, || find_violations(config, change))
+pub(crate) fn violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
+    panics::with_stack("check", panics::CHECK_STACK_BYTES, || find_violations(catalog, config, change))
 }
 
-fn find_violations(config: &Config, change: &Change) -> Vec<Violation> {
-    let mut violations = model::check::check(config, change, &gateway::standard_policies());
+fn find_violations(catalog: &Catalog, config: &Config, change: &Change) -> Vec<Violation> {
+    let mut violations = model::check::check(config, change, catalog);
     let found: BTreeSet<(String, String)> =
         violations.iter().map(|found| (found.path.clone(), found.message.clone())).collect();
     let is_found = |violation: &Violation| {
@@ -49,11 +50,8 @@ fn find_violations(config: &Config, change: &Change) -> Vec<Violation> {
                 .take_while(|(path, _)| path.starts_with(&part))
                 .any(|(_, same)| *same == violation.message)
     };
-    violations.extend(
-        gateway::check(&gateway::standard_policies(), config, change)
-            .into_iter()
-            .filter(|violation| !is_found(violation)),
-    );
+    violations
+        .extend(gateway::check(catalog, config, change).into_iter().filter(|violation| !is_found(violation)));
     violations.sort();
     violations.dedup();
     violations
@@ -72,8 +70,9 @@ mod tests {
         let name = Name::new("u").unwrap();
         let doc = document::canonical(&spec);
         let change = Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Upstream, name, doc }] };
-        assert!(!gateway::check(&gateway::standard_policies(), &Config::default(), &change).is_empty());
-        let found = violations(&Config::default(), &change);
+        let catalog = gateway::standard_policies();
+        assert!(!gateway::check(&catalog, &Config::default(), &change).is_empty());
+        let found = violations(&catalog, &Config::default(), &change);
         let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
         assert_eq!(paths, ["upstreams.u.targets[0].address"], "{found:?}");
     }

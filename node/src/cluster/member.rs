@@ -81,6 +81,7 @@ pub(crate) struct MemberContext<'a> {
     pub(crate) counters: Counters,
     pub(crate) health: HealthGossip,
     pub(crate) settings: &'a Settings,
+    pub(crate) catalog: gateway::Catalog,
     pub(crate) installed: watch::Receiver<Revision>,
     pub(crate) registry: &'a gateway::Registry,
     pub(crate) auth_failures: &'a Arc<AuthFailures>,
@@ -108,7 +109,8 @@ impl Member {
         };
         let who = identity.raft_identity(context.facts.advertise.clone());
         let members = (*identity.members).clone();
-        let consensus = Consensus::start(storage, who, &tls, members, Arc::new(Checks), settings).await?;
+        let checks = Arc::new(Checks(context.catalog));
+        let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         let boot = gossip::record_start(&context.settings.data)?;
         let (installed, auth_failures) = (context.installed.clone(), context.auth_failures.clone());

@@ -5,6 +5,7 @@ use std::{
     sync::PoisonError,
 };
 
+use gateway::Catalog;
 use model::{
     Config, Kind, Name, PolicyCatalog, Revision, Route, Upstream,
     api::{ProblemKind, TargetHealth},
@@ -32,17 +33,17 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
     let past = visit.member.consensus.past();
     let found = out.into_iter().take(UPSTREAMS_MAX).map(|(upstream, out)| {
         let total = gateway.targets(Some(&upstream)).targets;
-        describe(&past, &upstream, &out, total)
+        describe(&visit.node.catalog, &past, &upstream, &out, total)
     });
     found.collect()
 }
 
-fn describe(past: &Past, upstream: &Name, out: &[TargetHealth], total: usize) -> Finding {
+fn describe(catalog: &Catalog, past: &Past, upstream: &Name, out: &[TargetHealth], total: usize) -> Finding {
     let is_one = out.len() == 1;
     let reasons: BTreeSet<&str> = out.iter().filter_map(|target| target.why.as_deref()).collect();
     let reasons = reasons.into_iter().collect::<Vec<_>>().join(", ");
     let reasons = if reasons.is_empty() { String::new() } else { format!(" ({reasons})") };
-    let clients = match (is_needed_by_clients(&past.config, upstream), out.len() < total) {
+    let clients = match (is_needed_by_clients(catalog, &past.config, upstream), out.len() < total) {
         (false, _) => "not affected; no route uses this upstream",
         (true, true) => "not affected; the other targets take the requests",
         (true, false) => "requests may fail, because no target is left",
@@ -76,8 +77,7 @@ fn calls(route: &Route, upstream: &Name) -> bool {
 }
 
 /// False if only sinks use the upstream, or nothing does.
-fn is_needed_by_clients(config: &Config, upstream: &Name) -> bool {
-    let catalog = gateway::standard_policies();
+fn is_needed_by_clients(catalog: &Catalog, config: &Config, upstream: &Name) -> bool {
     let mut named = config.policies.values().filter_map(|policy| catalog.references(&policy.spec)).flatten();
     let mut of_tcp_routes = config.tcp_routes.values().flat_map(|route| route.spec.weighted_upstreams());
     config.routes.values().any(|route| calls(&route.spec, upstream))
@@ -128,10 +128,10 @@ mod tests {
             found: Vec::new(),
         }];
         let past = Past { config: Config::default(), history: raft::History::default() };
-        let found = describe(&past, &name, &out, 3);
+        let found = describe(&gateway::standard_policies(), &past, &name, &out, 3);
         assert_eq!(found.what, "1 of 3 targets of upstream orders is out of use (connection refused)");
         assert_eq!(found.next, "gwctl targets --upstream orders");
-        let alone = describe(&past, &name, &out, 1);
+        let alone = describe(&gateway::standard_policies(), &past, &name, &out, 1);
         assert!(alone.what.starts_with("the only target") && alone.clients.contains("no route uses"));
     }
 }

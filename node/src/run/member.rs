@@ -91,6 +91,7 @@ async fn start_member(
         health,
         responders,
         settings: &node.settings,
+        catalog: node.catalog.clone(),
         installed: node.installed.clone(),
         registry: &node.registry,
         auth_failures: &node.auth_failures,
@@ -108,8 +109,8 @@ async fn start_member(
     // The leader's tasks restart after a panic. Otherwise one config would crash each new leader.
     let leader = consensus.clone();
     member.spawn(panics::restart(move || expiry::keep(leader.clone(), me)));
-    let leader = consensus.clone();
-    member.spawn(panics::restart(move || rotation::keep(leader.clone(), me)));
+    let (leader, catalog) = (consensus.clone(), node.catalog.clone());
+    member.spawn(panics::restart(move || rotation::keep(leader.clone(), catalog.clone(), me)));
     let (cluster, failed) = (consensus.cluster(), member.failed.clone());
     let listing =
         Listing { consensus, identity, boot: member.boot.clone(), info: node.info(node.advertised()) };

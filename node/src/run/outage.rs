@@ -3,7 +3,7 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use anyhow::Context;
-use gateway::Gateway;
+use gateway::{Catalog, Gateway};
 use raft::Storage;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -26,6 +26,7 @@ use crate::{
 /// Fails if there is no config to serve.
 pub(super) async fn serve_last_config(
     settings: &Settings,
+    catalog: &Catalog,
     descriptors: Descriptors,
     identity: &NodeIdentity,
     error: &raft::Error,
@@ -39,13 +40,9 @@ pub(super) async fn serve_last_config(
          the disk has space again"
     );
     let (_config, configs) = watch::channel(Arc::new(config));
-    let gateway = Gateway::start(
-        settings.data_plane(&descriptors),
-        gateway::standard_policies(),
-        configs,
-        &gateway::Registry::new(),
-    )
-    .with_context(|| format!("serve clients on {}", settings.proxy))?;
+    let proxy = settings.data_plane(&descriptors);
+    let gateway = Gateway::start(proxy, catalog.clone(), configs, &gateway::Registry::new())
+        .with_context(|| format!("serve clients on {}", settings.proxy))?;
     let stop = CancellationToken::new();
     let listener = TcpListener::bind(settings.admin).await;
     let listener = listener.with_context(|| format!("serve the admin API on {}", settings.admin))?;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use gateway::{Gateway, Registry};
+use gateway::{Catalog, Gateway, Registry};
 use raft::Storage;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -45,6 +45,7 @@ const SHARED_KEYS_MAX: usize = 8_192;
 /// config. Returns `Break` if the process receives a signal to stop during that time.
 pub(super) async fn open_storage(
     settings: &Settings,
+    catalog: &Catalog,
     descriptors: Descriptors,
     identity: Option<&NodeIdentity>,
 ) -> anyhow::Result<ControlFlow<(), Storage>> {
@@ -54,7 +55,7 @@ pub(super) async fn open_storage(
     }
     let storage = match (Storage::open(&settings.data), identity) {
         (Err(error @ raft::Error::Io { .. }), Some(identity)) => {
-            if outage::serve_last_config(settings, descriptors, identity, &error).await?.is_break() {
+            if outage::serve_last_config(settings, catalog, descriptors, identity, &error).await?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
             Storage::open(&settings.data)?
@@ -74,6 +75,7 @@ pub(super) async fn open_storage(
 /// Starts all parts. Also returns the thread that collects the traffic statistics.
 pub(super) async fn start(
     settings: Settings,
+    catalog: Catalog,
     registry: Registry,
     descriptors: Descriptors,
     storage: Storage,
@@ -103,7 +105,7 @@ pub(super) async fn start(
     proxy.traffic = Some(sender);
     proxy.samples = traffic.samples.clone();
     let health = HealthGossip::new(proxy.checks.clone(), &registry).context("metrics of checks")?;
-    let gateway = Gateway::start(proxy, gateway::standard_policies(), storage.config(), &registry)
+    let gateway = Gateway::start(proxy, catalog.clone(), storage.config(), &registry)
         .with_context(|| format!("serve clients on {}", settings.proxy))?;
     log_listeners(&gateway, &storage);
     let collector = traffic::start(traffic.clone(), from_workers, gateway.installed())
@@ -118,6 +120,7 @@ pub(super) async fn start(
     let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
         let node = Arc::new(Node {
             settings,
+            catalog,
             registry,
             descriptors,
             auth_failures,

@@ -7,6 +7,7 @@ use aws_lc_rs::{
     rsa::{self, KeySize},
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
 };
+use gateway::Catalog;
 use model::{
     Config, Kind, Name, NodeId, Op, PolicyCatalog, RotatingKey,
     cluster::Secret,
@@ -27,12 +28,12 @@ const AUTHOR: &str = "rotation";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps the keys current.
-pub(crate) async fn keep(consensus: Consensus, me: NodeId) {
+pub(crate) async fn keep(consensus: Consensus, catalog: Catalog, me: NodeId) {
     let mut configs = consensus.config();
     loop {
         let config = configs.borrow_and_update().clone();
         if consensus.status().leader == Some(me) {
-            replace_due(&consensus, &config).await;
+            replace_due(&consensus, &catalog, &config).await;
         }
         let policies_changed = async {
             let is_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
@@ -48,9 +49,9 @@ pub(crate) async fn keep(consensus: Consensus, me: NodeId) {
     }
 }
 
-async fn replace_due(consensus: &Consensus, config: &Config) {
+async fn replace_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
     let now_s = identity::now_ms() / 1_000;
-    let mut due = rotation::due(config, now_s, &gateway::standard_policies());
+    let mut due = rotation::due(config, now_s, catalog);
     let is_alone = consensus.cluster().borrow().nodes.len() == 1;
     if !is_alone && !expiry::is_clock_confirmed(consensus) {
         // With a wrong clock, a key could expire too early. But a policy without keys needs one
@@ -78,11 +79,13 @@ async fn replace_due(consensus: &Consensus, config: &Config) {
 /// If the change can't be committed.
 pub(crate) async fn replace_all(
     consensus: &Consensus,
+    catalog: &Catalog,
     author: &str,
     action: &Action,
 ) -> Result<(), raft::Error> {
-    let config = consensus.config().borrow().clone();
-    let ops = panics::spawn_blocking(move || replace(&config, |_| true, true)).await.unwrap_or_default();
+    let (catalog, config) = (catalog.clone(), consensus.config().borrow().clone());
+    let replacing = panics::spawn_blocking(move || replace(&catalog, &config, |_| true, true));
+    let ops = replacing.await.unwrap_or_default();
     if !ops.is_empty() {
         let edit = Edit { author: author.to_owned(), action: Some(action.clone()), ops, ..Edit::default() };
         consensus.change(edit, TIMEOUT).await?;
@@ -92,9 +95,13 @@ pub(crate) async fn replace_all(
 
 /// Returns the operations that rotate the keys of these policies. With `now`, the new keys are used
 /// at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
-pub(crate) fn replace(config: &Config, is_selected: impl Fn(&Name) -> bool, now: bool) -> Vec<Op> {
+pub(crate) fn replace(
+    catalog: &Catalog,
+    config: &Config,
+    is_selected: impl Fn(&Name) -> bool,
+    now: bool,
+) -> Vec<Op> {
     let now_s = identity::now_ms() / 1_000;
-    let catalog = gateway::standard_policies();
     let mut due = Due::default();
     for (name, entry) in config.policies.iter().filter(|(name, _)| is_selected(name)) {
         let declared = catalog.credentials(name, &entry.spec);
@@ -150,7 +157,7 @@ mod tests {
         let op = Op::Put { kind: Kind::Policy, name, doc: policy.as_bytes().into() };
         config.apply(&Change { base: config.revision, ops: vec![op] });
         let replace_all = |config: &mut Config, now| {
-            let ops = replace(config, |_| true, now);
+            let ops = replace(&gateway::standard_policies(), config, |_| true, now);
             config.apply(&Change { base: config.revision, ops });
             assert!(config.unreadable.is_empty());
             config.rotating_keys.values().map(|key| key.spec.clone()).collect::<Vec<_>>()

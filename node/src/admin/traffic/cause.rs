@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use gateway::Catalog;
 use model::{Kind, Name, PolicyCatalog, Revision};
 use raft::Past;
 use traffic::{Start, Trace};
@@ -11,8 +12,13 @@ use traffic::{Start, Trace};
 /// The last revision before that time is often the wrong one: it may be about another route, or be the
 /// revert that has ended the errors in the same minute. So changes of the route and of the objects that
 /// it uses are preferred, and among them revisions that undo nothing.
-pub(super) fn find(trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) -> Option<Start> {
-    let objects = objects_of(past, &trace.route);
+pub(super) fn find(
+    catalog: &Catalog,
+    trace: &Trace,
+    installs: &BTreeMap<u64, u64>,
+    past: &Past,
+) -> Option<Start> {
+    let objects = objects_of(catalog, past, &trace.route);
     let mut related = installs.clone();
     related.retain(|revision, _| {
         objects.iter().any(|(kind, name)| past.history.has_changed(Revision(*revision), *kind, name))
@@ -24,9 +30,8 @@ pub(super) fn find(trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) ->
 }
 
 /// The route, its upstreams, its policies and the objects that these policies name.
-fn objects_of(past: &Past, route: &str) -> Vec<(Kind, Name)> {
+fn objects_of(catalog: &Catalog, past: &Past, route: &str) -> Vec<(Kind, Name)> {
     let Ok(name) = Name::new(route) else { return Vec::new() };
-    let catalog = gateway::standard_policies();
     let mut objects = Vec::new();
     if let Some(route) = past.config.routes.get(&name) {
         objects.extend(route.spec.calls().map(|(_, upstream)| (Kind::Upstream, upstream.clone())));
