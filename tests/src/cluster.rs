@@ -86,7 +86,7 @@ pub struct Cluster {
     /// first admin token.
     pub formed: Value,
     links: Option<Links>,
-    /// Data folders chosen by the caller, in the order in which nodes use them.
+    /// Data directories chosen by the caller, in the order in which nodes use them.
     folders: Vec<PathBuf>,
     program: PathBuf,
     /// Environment variables of new nodes.

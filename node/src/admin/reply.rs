@@ -76,7 +76,7 @@ impl Refusal {
 
     pub(crate) fn removed() -> Self {
         let detail = "this node was removed from its cluster; nothing was changed. Ask another node \
-                      (gwctl --address HOST:PORT). To use this one again, stop it and empty its data folder";
+                      (gwctl --address HOST:PORT). To use this one again, stop it and empty its data directory";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "removed", detail)
     }
 

@@ -56,7 +56,7 @@ pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
     format!(
         "On a new machine, start gwnode, and then run as the same user:\n\n\
          echo {} | gwctl cluster join {} --token-file - --data {}\n\n\
-         `--data` is the data folder of the new node.\n",
+         `--data` is the data directory of the new node.\n",
         sanitize(token),
         sanitize(address),
         quoted(&sanitize(data)),

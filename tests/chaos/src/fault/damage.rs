@@ -71,7 +71,7 @@ fn damage(experiment: &mut Experiment, what: &str, change: fn(&mut Vec<u8>, &mut
         (experiment.nodes.data(follower).to_owned(), experiment.nodes.folder(follower).to_owned());
     experiment.begin_impairment(follower, Impairment::Down);
     experiment.nodes.kill(&[follower]);
-    for path in files(&data).expect("read the data folder") {
+    for path in files(&data).expect("read the data directory") {
         // An earlier start may have removed the file.
         let Ok(original) = fs::read(&path) else { continue };
         if used_length(&original) == 0 {
@@ -125,6 +125,6 @@ fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let files = files(folder).expect("read the data folder");
+    let files = files(folder).expect("read the data directory");
     files.into_iter().filter_map(|path| Some((path.clone(), fs::read(path).ok()?))).collect()
 }

@@ -88,7 +88,7 @@ impl Nodes for Cluster {
     }
 
     fn wipe(&mut self, index: usize) {
-        std::fs::remove_dir_all(&self.nodes[index].data).expect("remove the data folder");
+        std::fs::remove_dir_all(&self.nodes[index].data).expect("remove the data directory");
     }
 
     fn build(&self, index: usize) -> String {
