@@ -28,10 +28,7 @@ use crate::{
     plan::{
         Plan,
         install::CompileError,
-        metrics::{
-            CertificateExpiry, ComposeMetrics, PolicyMetrics, RouteCounts, RouteMetrics, SinkMetrics,
-            TcpRouteMetrics, UpstreamMetrics,
-        },
+        metrics::{self, RouteCounts},
     },
     policy::{Catalog, InstalledPolicies, StartContext, StateMap},
     proxy::services::WorkerCounts,
@@ -115,14 +112,8 @@ impl Gateway {
         let server = Server::start(settings.clone(), plan.clone(), all_counts, others.clone())?;
         counts.push(sink_counts);
         register_counts(registry, &counts, others)?;
-        registry.register(Box::new(PolicyMetrics::new(plan.clone())?))?;
-        registry.register(Box::new(RouteMetrics::new(plan.clone())?))?;
-        registry.register(Box::new(SinkMetrics::new(plan.clone())?))?;
-        registry.register(Box::new(UpstreamMetrics::new(plan.clone())?))?;
-        registry.register(Box::new(ComposeMetrics::new(plan.clone())?))?;
+        metrics::register(registry, &plan)?;
         register_body_memory(registry, server.memories.clone())?;
-        registry.register(Box::new(CertificateExpiry::new(plan.clone())?))?;
-        registry.register(Box::new(TcpRouteMetrics::new(plan.clone())?))?;
         spawn_installer(plan.clone(), config, changes, publish, failures, ended)?;
         let started_s = timer::unix_us() / 1_000_000;
         Ok(Self { server, settings, plan, installed, started_s, _installer: installer })

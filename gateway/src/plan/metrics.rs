@@ -6,29 +6,30 @@ mod sinks;
 mod tcp;
 mod upstreams;
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use prometheus::{
-    core::{Collector, Desc},
-    proto::{Gauge, Metric, MetricFamily, MetricType},
-};
+use prometheus::proto::MetricType;
 
 use crate::{
-    observe::metrics::{counter, family, gauge, labels},
+    observe::metrics::{Registry, counter, family, gauge},
     plan::Plan,
 };
 
-pub(crate) use compose::ComposeMetrics;
-pub(crate) use routes::{CounterIndex, RouteCounts, RouteMetrics};
-pub(crate) use sinks::SinkMetrics;
-pub(crate) use tcp::TcpRouteMetrics;
-pub(crate) use upstreams::UpstreamMetrics;
+pub(crate) use routes::{CounterIndex, RouteCounts};
 
-/// Exports the counters of the policies in the current Plan.
-pub(crate) struct PolicyMetrics {
-    plan: Arc<ArcSwap<Plan>>,
-    descs: [Desc; 3],
+/// Registers the metrics of all objects in the current Plan.
+pub(crate) fn register(registry: &Registry, plan: &Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    let parts = [
+        register_policies,
+        routes::register,
+        sinks::register,
+        upstreams::register,
+        compose::register,
+        register_certificates,
+        tcp::register,
+    ];
+    parts.into_iter().try_for_each(|register| register(registry, plan.clone()))
 }
 
 const POLICY: (&str, &str) = (
@@ -48,24 +49,12 @@ const REVOCATIONS: (&str, &str) = (
 );
 const OUTCOMES: [&str; 3] = ["admitted", "refused", "would_refuse"];
 
-impl PolicyMetrics {
-    pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
-        let labels = ["policy", "outcome"].map(String::from).to_vec();
-        let policy = Desc::new(POLICY.0.into(), POLICY.1.into(), labels, HashMap::new())?;
-        let labels = ["policy", "reason"].map(String::from).to_vec();
-        let refusals = Desc::new(AUTH_REFUSALS.0.into(), AUTH_REFUSALS.1.into(), labels, HashMap::new())?;
-        let revocations = Desc::new(REVOCATIONS.0.into(), REVOCATIONS.1.into(), Vec::new(), HashMap::new())?;
-        Ok(Self { plan, descs: [policy, refusals, revocations] })
-    }
-}
-
-impl Collector for PolicyMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let plan = self.plan.load();
+/// Registers the counters of the policies in the current Plan.
+fn register_policies(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    let metrics: &[(_, &[&str])] =
+        &[(POLICY, &["policy", "outcome"]), (AUTH_REFUSALS, &["policy", "reason"]), (REVOCATIONS, &[])];
+    registry.add_all(metrics, move || {
+        let plan = plan.load();
         let (mut counters, mut refusals) = (Vec::new(), Vec::new());
         for (name, stats) in plan.stats() {
             for (reason, value) in stats.reasons() {
@@ -80,13 +69,7 @@ impl Collector for PolicyMetrics {
             family(AUTH_REFUSALS, MetricType::COUNTER, refusals),
             family(REVOCATIONS, MetricType::GAUGE, vec![gauge(&[], plan.config.revocations.len() as f64)]),
         ]
-    }
-}
-
-/// Exports the expiry dates of the certificates in the current Plan.
-pub(crate) struct CertificateExpiry {
-    plan: Arc<ArcSwap<Plan>>,
-    desc: Desc,
+    })
 }
 
 const CERTIFICATE: (&str, &str) = (
@@ -96,31 +79,14 @@ const CERTIFICATE: (&str, &str) = (
 );
 const CERTIFICATES_MAX: usize = 1_000;
 
-impl CertificateExpiry {
-    pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
-        let labels = vec!["certificate".to_owned()];
-        let desc = Desc::new(CERTIFICATE.0.into(), CERTIFICATE.1.into(), labels, HashMap::new())?;
-        Ok(Self { plan, desc })
-    }
-}
-
-impl Collector for CertificateExpiry {
-    fn desc(&self) -> Vec<&Desc> {
-        vec![&self.desc]
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let plan = self.plan.load();
+/// Registers the expiry dates of the certificates in the current Plan.
+fn register_certificates(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    registry.add_all(&[(CERTIFICATE, &["certificate"])], move || {
+        let plan = plan.load();
         let mut ends: Vec<_> = plan.certificates.ends().map(|(name, end)| (end, name)).collect();
         ends.sort_unstable();
         ends.truncate(CERTIFICATES_MAX);
-        let gauges = ends.into_iter().map(|(end, name)| {
-            let mut metric = Metric::from_label(labels(&[("certificate", name.as_str())]));
-            let mut gauge = Gauge::default();
-            gauge.set_value(end as f64);
-            metric.set_gauge(gauge);
-            metric
-        });
+        let gauges = ends.into_iter().map(|(end, name)| gauge(&[("certificate", name.as_str())], end as f64));
         vec![family(CERTIFICATE, MetricType::GAUGE, gauges.collect())]
-    }
+    })
 }

@@ -12,6 +12,9 @@ use prometheus::{
 
 use super::family;
 
+/// The name and the help text of a metric, and the names of its labels.
+type MetricSpec<'a> = ((&'a str, &'a str), &'a [&'a str]);
+
 /// The metrics of a process. Unlike [`prometheus::Registry`], it can also list metrics that have no
 /// values yet. Clones share their metrics.
 #[derive(Debug, Clone, Default)]
@@ -44,13 +47,30 @@ impl Registry {
     pub fn add(
         &self,
         kind: MetricType,
-        (name, help): (&str, &str),
+        metric: (&'static str, &'static str),
         labels: &[&str],
         read: impl Fn() -> Vec<Metric> + Send + Sync + 'static,
     ) -> Result<(), prometheus::Error> {
-        let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-        let desc = Desc::new(name.into(), help.into(), labels, HashMap::new())?;
-        self.register(Box::new(ReadOnScrape { desc, kind, read: Box::new(read) }))
+        self.add_all(&[(metric, labels)], move || vec![family(metric, kind, read())])
+    }
+
+    /// Adds metrics whose values `read` computes in one pass. Each has a name, a help text and labels.
+    ///
+    /// # Errors
+    /// As for [`add`](Self::add).
+    pub fn add_all(
+        &self,
+        metrics: &[MetricSpec<'_>],
+        read: impl Fn() -> Vec<MetricFamily> + Send + Sync + 'static,
+    ) -> Result<(), prometheus::Error> {
+        let descs = metrics.iter().map(|&((name, help), labels)| {
+            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
+            Desc::new(name.into(), help.into(), labels, HashMap::new())
+        });
+        self.register(Box::new(ReadOnScrape {
+            descs: descs.collect::<Result<_, _>>()?,
+            read: Box::new(read),
+        }))
     }
 
     /// Returns the current values. Metrics without values are left out.
@@ -64,19 +84,18 @@ impl Registry {
     }
 }
 
-/// A metric whose values a function returns.
+/// Metrics whose values a function returns.
 struct ReadOnScrape {
-    desc: Desc,
-    kind: MetricType,
-    read: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
+    descs: Vec<Desc>,
+    read: Box<dyn Fn() -> Vec<MetricFamily> + Send + Sync>,
 }
 
 impl Collector for ReadOnScrape {
     fn desc(&self) -> Vec<&Desc> {
-        vec![&self.desc]
+        self.descs.iter().collect()
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        vec![family((&self.desc.fq_name, &self.desc.help), self.kind, (self.read)())]
+        (self.read)()
     }
 }

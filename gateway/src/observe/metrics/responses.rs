@@ -1,15 +1,9 @@
 //! Responses by status class and duration, counted for each route and each upstream.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use prometheus::{
-    core::Desc,
-    proto::{MetricFamily, MetricType},
-};
+use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{CLASSES, Count, class, counter, family, histogram, labels};
 use crate::base::timer;
@@ -94,14 +88,6 @@ pub(crate) struct Families {
 }
 
 impl Families {
-    pub(crate) fn descs(&self) -> Result<[Desc; 2], prometheus::Error> {
-        let desc = |(name, help): (&str, &str), labels: &[&str]| {
-            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.into(), help.into(), labels, HashMap::new())
-        };
-        Ok([desc(self.responses, &[self.label, "class"])?, desc(self.duration, &[self.label])?])
-    }
-
     /// Creates the metrics. `all` contains the names and responses.
     pub(crate) fn collect(&self, all: &[(&str, Responses)]) -> [MetricFamily; 2] {
         let (mut responses, mut durations) = (Vec::new(), Vec::new());

@@ -1,15 +1,12 @@
 //! Metrics of the routes with `compose`.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use prometheus::{
-    core::{Collector, Desc},
-    proto::{MetricFamily, MetricType},
-};
+use prometheus::proto::MetricType;
 
 use crate::{
-    observe::metrics::{counter, family, histogram, labels, responses::BOUNDS_US},
+    observe::metrics::{Registry, counter, family, histogram, labels, responses::BOUNDS_US},
     plan::{
         Action, Plan,
         compose::counts::{RequestOutcome, StepOutcome},
@@ -34,34 +31,15 @@ const SECONDS: (&str, &str) = (
     "Histogram of the time of a step, with all its requests. Only for the first 1,000 steps.",
 );
 
-/// Exports the counts of all compositions in the current Plan.
-pub(crate) struct ComposeMetrics {
-    plan: Arc<ArcSwap<Plan>>,
-    descs: [Desc; 3],
-}
-
-impl ComposeMetrics {
-    pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
-        let desc = |(name, help): (&str, &str), labels: &[&str]| {
-            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.into(), help.into(), labels, HashMap::new())
-        };
-        let descs = [
-            desc(REQUESTS, &["route", "outcome"])?,
-            desc(STEPS, &["route", "step", "outcome"])?,
-            desc(SECONDS, &["route", "step"])?,
-        ];
-        Ok(Self { plan, descs })
-    }
-}
-
-impl Collector for ComposeMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let plan = self.plan.load();
+/// Registers the counts of all compositions in the current Plan.
+pub(super) fn register(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    let metrics: &[(_, &[&str])] = &[
+        (REQUESTS, &["route", "outcome"]),
+        (STEPS, &["route", "step", "outcome"]),
+        (SECONDS, &["route", "step"]),
+    ];
+    registry.add_all(metrics, move || {
+        let plan = plan.load();
         let (mut requests, mut steps, mut seconds) = (Vec::new(), Vec::new(), Vec::new());
         for route in plan.routes.values() {
             let Action::Compose(composition) = &route.action else { continue };
@@ -92,5 +70,5 @@ impl Collector for ComposeMetrics {
             family(STEPS, MetricType::COUNTER, steps),
             family(SECONDS, MetricType::HISTOGRAM, seconds),
         ]
-    }
+    })
 }

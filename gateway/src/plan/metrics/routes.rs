@@ -11,16 +11,14 @@ use std::sync::{
 
 use arc_swap::ArcSwap;
 use model::{Name, Revision};
-use prometheus::{
-    core::{Collector, Desc},
-    proto::MetricFamily,
-};
 
-use crate::observe::metrics::{
-    OTHERS,
-    responses::{Families, ResponseCounts, Responses},
+use crate::{
+    observe::metrics::{
+        OTHERS, Registry,
+        responses::{Families, ResponseCounts, Responses},
+    },
+    plan::{CompiledRoute, Plan},
 };
-use crate::plan::{CompiledRoute, Plan};
 
 /// The maximum number of routes with their own metrics.
 const ROUTES_MAX: u32 = 1_000;
@@ -138,25 +136,12 @@ impl Indexes {
     }
 }
 
-/// Exports the counters of the routes in the current Plan.
-pub(crate) struct RouteMetrics {
-    plan: Arc<ArcSwap<Plan>>,
-    descs: [Desc; 2],
-}
-
-impl RouteMetrics {
-    pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
-        Ok(Self { plan, descs: FAMILIES.descs()? })
-    }
-}
-
-impl Collector for RouteMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let plan = self.plan.load();
+/// Registers the counters of the routes in the current Plan.
+pub(super) fn register(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    let metrics: &[(_, &[&str])] =
+        &[(FAMILIES.responses, &["route", "class"]), (FAMILIES.duration, &["route"])];
+    registry.add_all(metrics, move || {
+        let plan = plan.load();
         let counts = &plan.route_counts;
         let assigned = counts.indexes.lock().unwrap_or_else(PoisonError::into_inner).assigned.clone();
         let named =
@@ -164,7 +149,7 @@ impl Collector for RouteMetrics {
         let named = named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
         let rest = Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());
         FAMILIES.collect(&named.chain(rest).collect::<Vec<_>>()).into()
-    }
+    })
 }
 
 #[cfg(test)]
@@ -197,8 +182,8 @@ mod tests {
             plan.route_counts.for_worker(&plan, route, 1).add(StatusCode::OK, Duration::ZERO);
         };
         (0..ROUTES_MAX + 2).for_each(request);
-        let registry = prometheus::Registry::new();
-        registry.register(Box::new(RouteMetrics::new(plan.clone()).unwrap())).unwrap();
+        let registry = Registry::new();
+        register(&registry, plan.clone()).unwrap();
         let text = || prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
         let before = text();
         assert!(before.contains("phalanx_route_requests_total{route=\"r999\",class=\"2xx\"} 1\n"));

@@ -1,16 +1,13 @@
 //! Metrics of sinks.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use prometheus::{
-    core::{Collector, Desc},
-    proto::{MetricFamily, MetricType},
-};
+use prometheus::proto::MetricType;
 
 use crate::{
     observe::{
-        metrics::{counter, family, gauge},
+        metrics::{Registry, counter, family, gauge},
         queue::SinkState,
     },
     plan::Plan,
@@ -28,28 +25,10 @@ const DELAY: (&str, &str) =
 const SPOOL: (&str, &str) = ("phalanx_sink_spool_bytes", "The size of the spool of a sink on this node.");
 const METRICS: [(&str, &str); 5] = [SENT, DROPPED, FAILURES, DELAY, SPOOL];
 
-/// Exports the counts of the sinks in the current Plan.
-pub(crate) struct SinkMetrics {
-    plan: Arc<ArcSwap<Plan>>,
-    descs: Vec<Desc>,
-}
-
-impl SinkMetrics {
-    pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
-        let desc = |(name, help): (&str, &str)| {
-            Desc::new(name.into(), help.into(), vec!["sink".to_owned()], HashMap::new())
-        };
-        Ok(Self { plan, descs: METRICS.into_iter().map(desc).collect::<Result<_, _>>()? })
-    }
-}
-
-impl Collector for SinkMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let plan = self.plan.load();
+/// Registers the counts of the sinks in the current Plan.
+pub(super) fn register(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    registry.add_all(&METRICS.map(|metric| (metric, &["sink"][..])), move || {
+        let plan = plan.load();
         let sinks: Vec<SinkState> = plan.sinks.all.iter().map(|sink| sink.queue.state(&sink.name)).collect();
         let counters = |name, read: fn(&SinkState) -> u64| {
             let metrics = sinks.iter().map(|sink| counter(&[("sink", sink.name.as_str())], read(sink)));
@@ -66,5 +45,5 @@ impl Collector for SinkMetrics {
             gauges(DELAY, |sink| sink.delay.as_secs_f64()),
             gauges(SPOOL, |sink| sink.spool_bytes as f64),
         ]
-    }
+    })
 }

@@ -1,15 +1,12 @@
 //! Metrics of each TCP route in the current Plan.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use prometheus::{
-    core::{Collector, Desc},
-    proto::{MetricFamily, MetricType},
-};
+use prometheus::proto::MetricType;
 
 use crate::{
-    observe::metrics::{counter, family, gauge},
+    observe::metrics::{Registry, counter, family, gauge},
     plan::{Plan, tcp::TcpRouteCounts},
 };
 
@@ -22,34 +19,15 @@ const ROUTE_CONNECTIONS: (&str, &str) =
 const ROUTE_BYTES: (&str, &str) =
     ("phalanx_tcp_route_bytes_total", "Bytes from clients (`in`) and from targets (`out`), by TCP route.");
 
-/// Exports the counters of the TCP routes in the current Plan.
-pub(crate) struct TcpRouteMetrics {
-    plan: Arc<ArcSwap<Plan>>,
-    descs: Vec<Desc>,
-}
-
-impl TcpRouteMetrics {
-    pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
-        let desc = |(name, help): (&str, &str), labels: &[&str]| {
-            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.into(), help.into(), labels, HashMap::new())
-        };
-        let descs = vec![
-            desc(ROUTE_OPEN, &["tcp_route"])?,
-            desc(ROUTE_CONNECTIONS, &["tcp_route"])?,
-            desc(ROUTE_BYTES, &["tcp_route", "direction"])?,
-        ];
-        Ok(Self { plan, descs })
-    }
-}
-
-impl Collector for TcpRouteMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let plan = self.plan.load();
+/// Registers the counters of the TCP routes in the current Plan.
+pub(super) fn register(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    let metrics: &[(_, &[&str])] = &[
+        (ROUTE_OPEN, &["tcp_route"]),
+        (ROUTE_CONNECTIONS, &["tcp_route"]),
+        (ROUTE_BYTES, &["tcp_route", "direction"]),
+    ];
+    registry.add_all(metrics, move || {
+        let plan = plan.load();
         let used = plan.tcp.all().filter(|route| route.state.stats.is_used()).take(ROUTES_MAX);
         let (mut open, mut connections, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
         for route in used {
@@ -65,5 +43,5 @@ impl Collector for TcpRouteMetrics {
             family(ROUTE_CONNECTIONS, MetricType::COUNTER, connections),
             family(ROUTE_BYTES, MetricType::COUNTER, bytes),
         ]
-    }
+    })
 }

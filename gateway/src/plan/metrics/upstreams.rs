@@ -1,22 +1,16 @@
 //! Metrics of each upstream in the current Plan.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
-use prometheus::{
-    core::{Collector, Desc},
-    proto::{Metric, MetricFamily, MetricType},
-};
+use prometheus::proto::{Metric, MetricType};
 
-use crate::observe::metrics::{
-    OTHERS, counter, family, gauge,
-    responses::{Families, Responses},
-};
 use crate::{
     base::timer,
+    observe::metrics::{
+        OTHERS, Registry, counter, family, gauge,
+        responses::{Families, Responses},
+    },
     plan::Plan,
     upstream::{
         compiled::CompiledUpstream,
@@ -88,31 +82,6 @@ const CHECKED: (&str, &str) = (
     "Targets with health checks, by the node that checks them: `here` or `others`.",
 );
 
-/// Exports the counters of the upstreams in the current Plan.
-pub(crate) struct UpstreamMetrics {
-    plan: Arc<ArcSwap<Plan>>,
-    descs: Vec<Desc>,
-}
-
-impl UpstreamMetrics {
-    pub(crate) fn new(plan: Arc<ArcSwap<Plan>>) -> Result<Self, prometheus::Error> {
-        let desc = |(name, help): (&str, &str), labels: &[&str]| {
-            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.into(), help.into(), labels, HashMap::new())
-        };
-        let mut descs = vec![
-            desc(RETRIES, &["upstream", "reason"])?,
-            desc(TARGETS, &["upstream", "state"])?,
-            desc(CHECKED, &["upstream", "by"])?,
-        ];
-        descs.extend(RESPONSES.descs()?);
-        for (name, help, _) in COUNTERS {
-            descs.push(desc((name, help), &["upstream"])?);
-        }
-        Ok(Self { plan, descs })
-    }
-}
-
 /// Returns the upstreams with traffic or health checks, in the order of their names. The first
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
 fn used(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
@@ -145,15 +114,20 @@ fn checked(used: &[(&str, Vec<&CompiledUpstream>)]) -> Vec<Metric> {
     used.iter().flat_map(of_one).collect()
 }
 
-impl Collector for UpstreamMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let plan = self.plan.load();
+/// Registers the counters of the upstreams in the current Plan.
+pub(super) fn register(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    let mut metrics = vec![
+        (RETRIES, &["upstream", "reason"][..]),
+        (TARGETS, &["upstream", "state"][..]),
+        (CHECKED, &["upstream", "by"][..]),
+        (RESPONSES.responses, &["upstream", "class"][..]),
+        (RESPONSES.duration, &["upstream"][..]),
+    ];
+    metrics.extend(COUNTERS.map(|(name, help, _)| ((name, help), &["upstream"][..])));
+    registry.add_all(&metrics, move || {
+        let plan = plan.load();
         let used = used(&plan);
-        let mut families = Vec::with_capacity(self.descs.len());
+        let mut families = Vec::new();
         for (name, help, read) in COUNTERS {
             let metrics = used.iter().map(|(name, of)| counter(&[("upstream", name)], sum(of, read)));
             families.push(family((name, help), MetricType::COUNTER, metrics.collect()));
@@ -180,5 +154,5 @@ impl Collector for UpstreamMetrics {
         families.extend(RESPONSES.collect(&responses.collect::<Vec<_>>()));
         families.push(family(CHECKED, MetricType::GAUGE, checked(&used)));
         families
-    }
+    })
 }
