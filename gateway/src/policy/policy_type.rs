@@ -154,7 +154,8 @@ impl Stage {
 /// What `route explain` does with a policy. It must not count a request or send one to a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Explain {
-    /// Runs a separate copy of the policy, and shows its decision.
+    /// Runs a separate copy of the policy, and shows its decision. If the policy has `shadow: true`, the
+    /// copy first runs with `shadow: false`, to show whether it would refuse the request.
     Run,
     /// Only lists the policy.
     Skip,

@@ -250,12 +250,15 @@ fn number_or_header<'de, D: Deserializer<'de>>(from: D) -> Result<CostSpec, D::E
     }
 }
 
-impl<A: CompileLimit> Spec<A> {
+impl<A> Spec<A> {
     pub(super) fn compile(
         self,
         name: &Name,
         context: BuildContext<'_>,
-    ) -> Result<RateLimit, Vec<model::Violation>> {
+    ) -> Result<RateLimit, Vec<model::Violation>>
+    where
+        A: CompileLimit,
+    {
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
         let by = self.by.compile(&format!("{path}.by"), &mut violations);
