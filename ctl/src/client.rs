@@ -415,7 +415,7 @@ pub(crate) fn random_text() -> Result<String, Failure> {
         .secure_random
         .fill(&mut bytes)
         .map_err(|_| Failure::refused("the system returned no random bytes"))?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(base::hex::encode(&bytes))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Building blocks that are independent of HTTP: time, randomness, address ranges, counters and
+//! Building blocks that are independent of HTTP: time, address ranges, counters and
 //! limits.
 
 pub(crate) mod addresses;
@@ -10,10 +10,8 @@ pub(crate) mod guard;
 pub(crate) mod helper;
 pub(crate) mod lease;
 pub(crate) mod limits;
-pub(crate) mod log_limit;
 pub(crate) mod memory;
 pub(crate) mod packed;
-pub(crate) mod random;
 pub(crate) mod rate_limits;
 pub(crate) mod socket;
 pub(crate) mod stripes;

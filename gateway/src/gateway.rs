@@ -7,6 +7,7 @@ mod watching;
 use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use base::clock;
 use model::{
     Config, Name, Revision,
     api::{ExplainRequest, Explanation, TargetHealthReport, TcpExplainRequest, TcpExplanation},
@@ -22,7 +23,7 @@ use prometheus::{
 use tokio::{sync::watch, task::JoinError};
 
 use crate::{
-    base::{memory::Memory, timer},
+    base::memory::Memory,
     message::error::Error,
     observe::metrics::{Collected, Exported, Metrics, Registry, gauge},
     plan::{
@@ -115,7 +116,7 @@ impl Gateway {
         metrics::register(registry, &plan)?;
         register_body_memory(registry, server.memories.clone())?;
         spawn_installer(plan.clone(), config, changes, publish, failures, ended)?;
-        let started_s = timer::unix_us() / 1_000_000;
+        let started_s = clock::unix_s();
         Ok(Self { server, settings, plan, installed, started_s, _installer: installer })
     }
 

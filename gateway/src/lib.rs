@@ -28,7 +28,6 @@ mod tls;
 mod upstream;
 
 pub use base::{
-    addresses::network,
     cidr::Cidr,
     lease::{Lease, Moment},
     limits::{Http2Limits, Limits},

@@ -21,7 +21,7 @@ mod upstream;
 use std::fmt;
 
 pub(crate) use self::references::references_of;
-pub use self::text::{REGEX_LEVELS_MAX, regex_error};
+pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
 pub use crate::violation::VIOLATIONS_MAX;
 use crate::{
     Change, Config, Kind, Name, NamedSecret, Op, PolicyCatalog, Revocation, Violation, file_set,

@@ -22,7 +22,7 @@ mod entry;
 pub mod event;
 pub mod feature;
 pub mod file_set;
-pub mod hexadecimal;
+mod hexadecimal;
 pub mod id;
 pub mod key;
 mod kind;

@@ -3,6 +3,7 @@
 //!
 //! The leader rotates them: see [`rotation`](crate::rotation).
 
+use base::hex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -25,10 +26,7 @@ pub struct RotatingKey {
 impl RotatingKey {
     /// Returns the decoded key, or `None` if it is damaged.
     pub fn bytes(&self) -> Option<Vec<u8>> {
-        let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-        let (pairs, rest) = self.value.0.as_bytes().as_chunks::<2>();
-        rest.is_empty().then_some(())?;
-        pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
+        hex::decode(&self.value.0)
     }
 }
 

@@ -8,6 +8,7 @@ mod backup;
 mod cache;
 mod certificates;
 mod cluster;
+mod connections;
 pub(crate) mod console;
 mod content;
 #[doc(hidden)]
@@ -23,7 +24,6 @@ mod memory;
 mod metrics;
 mod objects;
 mod outage;
-mod places;
 mod problems;
 mod public_certificate;
 mod reply;
@@ -48,6 +48,7 @@ mod write;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use base::hex;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Limited};
@@ -70,8 +71,8 @@ use crate::{
     admin::{
         access::check_access,
         api::ENDPOINTS,
+        connections::Permit,
         endpoint::{Call, Context, Endpoint},
-        places::Place,
         reply::{Answer, Body, Refusal},
     },
     node::Node,
@@ -96,22 +97,22 @@ pub(crate) enum Origin {
     /// The admin port.
     Network {
         address: IpAddr,
-        /// The place of the connection.
-        place: Arc<Place>,
+        /// The permit of the connection.
+        permit: Arc<Permit>,
     },
 }
 
 impl Origin {
     /// Notes whether the last request of the connection had a valid token.
     fn set_has_token(&self, has_token: bool) {
-        if let Self::Network { place, .. } = self {
-            place.set_has_token(has_token);
+        if let Self::Network { permit, .. } = self {
+            permit.set_has_token(has_token);
         }
     }
 }
 
 async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
-    let request_id = crate::tokens::hex(&crate::tokens::random::<8>());
+    let request_id = hex::encode(&crate::tokens::random::<8>());
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let stopped = async {
         node.stopping().cancelled().await;

@@ -2,12 +2,13 @@
 //! who tries stolen tokens.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     net::IpAddr,
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
+use base::log_limit::LogLimit;
 use gateway::Registry;
 use prometheus::{IntCounterVec, Opts};
 
@@ -20,7 +21,7 @@ pub(crate) const PEER_PORT: &str = "peer";
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of addresses that get a line in an interval, so that attackers can't fill the
 /// disk.
-const ADDRESSES_MAX: usize = 20;
+const ADDRESSES_MAX: u32 = 20;
 
 /// Counts and logs refused logins.
 pub(crate) struct AuthFailures {
@@ -28,10 +29,11 @@ pub(crate) struct AuthFailures {
     logged: Mutex<LogWindow>,
 }
 
-/// The addresses that have a line in this interval.
+/// Decides which failures are logged.
 struct LogWindow {
-    since: Instant,
-    addresses: BTreeSet<IpAddr>,
+    limit: LogLimit,
+    /// The time of the last line of each address, for one interval.
+    addresses: BTreeMap<IpAddr, Instant>,
     /// Refused logins without a line since the last line.
     omitted: u64,
 }
@@ -49,8 +51,7 @@ impl AuthFailures {
         for port in [ADMIN_PORT, PEER_PORT] {
             total.with_label_values(&[port]);
         }
-        let logged = LogWindow { since: Instant::now(), addresses: BTreeSet::new(), omitted: 0 };
-        Ok(Self { total, logged: Mutex::new(logged) })
+        Ok(Self { total, logged: Mutex::new(LogWindow::new()) })
     }
 
     /// Counts and logs a rejected login. `who` names the caller if it is known, for example by the
@@ -66,17 +67,19 @@ impl AuthFailures {
 }
 
 impl LogWindow {
+    fn new() -> Self {
+        Self { limit: LogLimit::new(ADDRESSES_MAX, INTERVAL), addresses: BTreeMap::new(), omitted: 0 }
+    }
+
     /// Returns `None` if this address gets no log line now. Otherwise returns the number of
     /// rejected logins without a line since the last one.
     fn may_log(&mut self, address: IpAddr, now: Instant) -> Option<u64> {
-        if now.saturating_duration_since(self.since) >= INTERVAL {
-            self.since = now;
-            self.addresses.clear();
-        }
-        if self.addresses.len() >= ADDRESSES_MAX || !self.addresses.insert(address) {
+        self.addresses.retain(|_, logged_at| now < *logged_at + INTERVAL);
+        if self.addresses.contains_key(&address) || !self.limit.admit_at(now) {
             self.omitted += 1;
             return None;
         }
+        self.addresses.insert(address, now);
         Some(std::mem::take(&mut self.omitted))
     }
 }
@@ -88,13 +91,13 @@ mod tests {
     #[test]
     fn log_lines_are_limited_per_address_and_in_total() {
         let begun = Instant::now();
-        let mut logged = LogWindow { since: begun, addresses: BTreeSet::new(), omitted: 0 };
+        let mut logged = LogWindow::new();
         let address = |last: usize| -> IpAddr { format!("192.0.2.{last}").parse().unwrap() };
         assert_eq!(logged.may_log(address(0), begun), Some(0));
         assert_eq!(logged.may_log(address(0), begun), None);
         assert_eq!(logged.may_log(address(1), begun), Some(1));
         let lines = (0..100).filter(|last| logged.may_log(address(*last), begun).is_some()).count();
-        assert_eq!(lines, ADDRESSES_MAX - 2);
+        assert_eq!(lines, ADDRESSES_MAX as usize - 2);
         assert_eq!(logged.may_log(address(0), begun + INTERVAL), Some(80));
     }
 }

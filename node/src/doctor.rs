@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use base::clock;
 use gateway::Registry;
 use model::{
     NodeId,
@@ -37,9 +38,8 @@ use crate::{
         member::Member,
         questions::{Question, Responders},
     },
-    identity,
     node::Node,
-    traffic::{Spans, now_s},
+    traffic::Spans,
 };
 
 /// How often the node checks whether it uses the newest config.
@@ -151,9 +151,9 @@ impl Doctor {
 
     /// Runs all checks.
     async fn examine(&self, node: &Node, member: &Member) -> Examined {
-        let looking = node.traffic.work(|traffic| traffic.worse_routes(&Spans::until(now_s())));
+        let looking = node.traffic.work(|traffic| traffic.worse_routes(&Spans::until(clock::unix_s())));
         let (followers, worse) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), looking);
-        let (worse, now_ms) = (worse.unwrap_or_default(), identity::now_ms());
+        let (worse, now_ms) = (worse.unwrap_or_default(), clock::unix_ms());
         let visit = Visit { doctor: self, node, member, followers, worse, now_ms };
         let found = CHECKS.iter().flat_map(|check| check(&visit)).collect();
         let problems = self.remember(found, member.identity.node_id, visit.now_ms);

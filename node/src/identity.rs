@@ -11,9 +11,9 @@ mod tls;
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
+use base::{clock, hex};
 use model::{
     Code, NodeId,
     cluster::{Cluster, ClusterChange, Founding, Node, Role, Secret},
@@ -141,8 +141,8 @@ pub(crate) struct Founded {
 /// node 1. Nothing is stored before [`NodeIdentity::store`].
 pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
     check_address("the advertised address", &info.advertise)?;
-    let now_ms = now_ms();
-    let cluster_id = tokens::hex(&tokens::random::<16>());
+    let now_ms = clock::unix_ms();
+    let cluster_id = hex::encode(&tokens::random::<16>());
     let authority = Authority::generate(&cluster_id)?;
     let key = Key::generate()?;
     let node_id = NodeId(1);
@@ -200,7 +200,7 @@ pub(crate) fn found_again(
         admin: info.admin.clone(),
         public_key: key.public_key_sha256(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        joined_at_ms: now_ms(),
+        joined_at_ms: clock::unix_ms(),
     };
     let founding = cluster.founding.as_ref();
     let stored = store::Stored {
@@ -340,7 +340,7 @@ pub(crate) fn new_authority(cluster_id: &str) -> Result<Authority, Error> {
 
 /// Names a CA's certificate (PEM) in gossip: the first 16 hexadecimal digits of its SHA-256 digest.
 pub(crate) fn ca_fingerprint(pem: &str) -> String {
-    certificate_sha256(pem).map(|digest| tokens::hex(&digest[..8])).unwrap_or_default()
+    certificate_sha256(pem).map(|digest| hex::encode(&digest[..8])).unwrap_or_default()
 }
 
 /// The CA of a formed cluster, with its key.
@@ -365,12 +365,6 @@ pub(crate) fn check_address(what: &str, address: &str) -> Result<(), Error> {
         Err(_) if rustls_pki_types::DnsName::try_from(bare).is_ok() => Ok(()),
         Err(_) => bad("needs a DNS name or an IP address before the port"),
     }
-}
-
-/// The present time, in milliseconds since the Unix epoch.
-pub(crate) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(crate) use store::{read as read_file, remove as remove_file, write as write_file};

@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use aws_lc_rs::{constant_time, digest, hmac, rand};
+use base::hex;
 use model::{
     Name,
     cluster::{AdminToken, Cluster, GossipKey, JoinToken, Role, Secret},
 };
-
-pub use model::hexadecimal::format as hex;
 
 const ADMIN: &str = "gwa1";
 const JOIN: &str = "gwj1";
@@ -55,7 +54,7 @@ pub struct Join {
 impl Admin {
     /// Creates a token.
     pub fn generate() -> Self {
-        Self { id: hex(&random::<5>()), secret: hex(&random::<SECRET_BYTES>()) }
+        Self { id: hex::encode(&random::<5>()), secret: hex::encode(&random::<SECRET_BYTES>()) }
     }
 
     /// Reads a token.
@@ -80,14 +79,14 @@ impl Admin {
 impl Join {
     /// Creates a token for the cluster with this CA.
     pub fn generate(ca_sha256: [u8; 32]) -> Self {
-        Self { ca_sha256, id: hex(&random::<5>()), secret: hex(&random::<SECRET_BYTES>()) }
+        Self { ca_sha256, id: hex::encode(&random::<5>()), secret: hex::encode(&random::<SECRET_BYTES>()) }
     }
 
     /// Reads a token.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         match split(text, "join", JOIN)?[..] {
             [ca, id, secret] => Ok(Self {
-                ca_sha256: unhex(ca).and_then(|ca| ca.try_into().ok()).ok_or(BadToken::Checksum)?,
+                ca_sha256: hex::decode(ca).and_then(|ca| ca.try_into().ok()).ok_or(BadToken::Checksum)?,
                 id: id.to_owned(),
                 secret: secret.to_owned(),
             }),
@@ -97,7 +96,7 @@ impl Join {
 
     /// The text of the token, which is shown only once.
     pub fn text(&self) -> String {
-        seal(format!("{JOIN}.{}.{}.{}", hex(&self.ca_sha256), self.id, self.secret))
+        seal(format!("{JOIN}.{}.{}.{}", hex::encode(&self.ca_sha256), self.id, self.secret))
     }
 
     /// SHA-256 digest of the secret, as 64 hexadecimal digits. It is stored instead of the secret.
@@ -133,7 +132,7 @@ impl JoinSecret {
     }
 
     fn derive(&self, purpose: &str, ca_sha256: &[u8; 32]) -> String {
-        hex(hmac::sign(&self.0, &[purpose.as_bytes(), ca_sha256].concat()).as_ref())
+        hex::encode(hmac::sign(&self.0, &[purpose.as_bytes(), ca_sha256].concat()).as_ref())
     }
 
     /// The join token for the cluster with this CA. It is not valid for other clusters.
@@ -177,7 +176,8 @@ pub(crate) fn issue_key() -> String {
 
 /// A new random id for an object. It begins with this letter.
 pub(crate) fn object_id(letter: char) -> Name {
-    Name::new(&format!("{letter}{}", hex(&random::<8>()))).expect("letters and digits are a valid name")
+    Name::new(&format!("{letter}{}", hex::encode(&random::<8>())))
+        .expect("letters and digits are a valid name")
 }
 
 /// The digest of an API key with this pepper. It is stored instead of the key.
@@ -193,7 +193,7 @@ pub fn gossip_key(id: u8) -> GossipKey {
 
 /// 256 random bits: 64 hexadecimal digits.
 pub fn secret() -> Secret<String> {
-    Secret(hex(&random::<32>()))
+    Secret(hex::encode(&random::<32>()))
 }
 
 /// Random bytes from the operating system's generator.
@@ -208,17 +208,9 @@ pub(crate) fn constant_time_eq(one: &str, other: &str) -> bool {
     constant_time::verify_slices_are_equal(one.as_bytes(), other.as_bytes()).is_ok()
 }
 
-/// The bytes of hexadecimal digits; `None` if the text has other characters.
-pub fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    rest.is_empty().then_some(())?;
-    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
-}
-
 /// SHA-256 as 64 lower-case hexadecimal digits.
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
+    hex::encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }
 
 fn seal(text: String) -> String {
@@ -276,7 +268,7 @@ mod tests {
             Some((&*token.id, &cluster.admin_tokens[&token.id]))
         );
         assert_eq!(verify_admin(&cluster, &token.text(), 1_000), None);
-        let forged = Admin { secret: hex(&[1; SECRET_BYTES]), ..token.clone() };
+        let forged = Admin { secret: hex::encode(&[1; SECRET_BYTES]), ..token.clone() };
         assert_eq!(verify_admin(&cluster, &forged.text(), 0), None);
         assert_eq!(verify_admin(&cluster, &Admin::generate().text(), 0), None);
     }
@@ -287,11 +279,5 @@ mod tests {
         assert_ne!(one, other);
         assert_eq!(one.len(), 8 + 30 + 6);
         assert!(model::key::is_well_formed(&one));
-    }
-
-    #[test]
-    fn unhex_reverses_hex() {
-        assert_eq!(unhex(&hex(&[0, 1, 0xab, 0xff])), Some(vec![0, 1, 0xab, 0xff]));
-        assert_eq!((unhex("abc"), unhex("zz"), unhex("é")), (None, None, None));
     }
 }

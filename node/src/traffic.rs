@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use base::clock;
 use gateway::{Installed, Samples};
 use prometheus::IntGauge;
 use tokio::sync::{Semaphore, watch};
@@ -30,10 +31,7 @@ use self::{
     steps::RecentSteps,
     store::{DAY_S, MINUTE_S, Store},
 };
-use crate::{
-    cluster::{member::Membership, questions::Responders},
-    identity::now_ms,
-};
+use crate::cluster::{member::Membership, questions::Responders};
 
 pub(crate) use report::{Received, Span, Steps, TrafficQuestion, ask, ask_except, installed_at};
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
@@ -74,11 +72,6 @@ struct Current {
     counts: Counts,
 }
 
-/// The time in seconds since 1970.
-pub(crate) fn now_s() -> u64 {
-    now_ms() / 1_000
-}
-
 impl Traffic {
     /// Opens the summaries in this folder, which may take `bytes_max` bytes. If the folder can't be
     /// read, only its statistics are lost.
@@ -95,10 +88,10 @@ impl Traffic {
         registry.register(Box::new(disk_bytes.clone()))?;
         let traffic = Self {
             samples: Arc::default(),
-            current: Mutex::new(Current { from_s: now_s(), counts: Counts::default() }),
+            current: Mutex::new(Current { from_s: clock::unix_s(), counts: Counts::default() }),
             steps: RwLock::default(),
             store: Store::open(folder, bytes_max),
-            copies: Copies::open(folder.join("copies"), bytes_max / 2, now_s()),
+            copies: Copies::open(folder.join("copies"), bytes_max / 2, clock::unix_s()),
             bytes_max,
             disk_bytes,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
@@ -141,7 +134,7 @@ impl Traffic {
         let mut revision = installed.borrow().revision;
         // Clients choose the counted values. A panic loses some counts, and is reported when it is
         // dropped.
-        drop(panics::catch(|| self.store.close_hours(now_s())));
+        drop(panics::catch(|| self.store.close_hours(clock::unix_s())));
         loop {
             let received = from_workers.recv_timeout(TICK);
             let has_ended = matches!(received, Err(RecvTimeoutError::Disconnected));
@@ -158,7 +151,7 @@ impl Traffic {
 
     /// Counts a batch and the revisions that were installed, and ends the step if it is due.
     fn count(&self, batch: Option<&Batch>, revisions: RangeInclusive<u64>, is_last: bool) {
-        let now_s = now_s();
+        let now_s = clock::unix_s();
         let mut current = self.current();
         revisions.for_each(|revision| current.counts.install(revision, now_s));
         if let Some(batch) = batch {
@@ -220,7 +213,7 @@ impl Traffic {
         }
         steps.read(times_s, !needs_disk, parts, each);
         let current = self.current();
-        let to_s = now_s().max(current.from_s);
+        let to_s = clock::unix_s().max(current.from_s);
         if current.from_s < times_s.end && times_s.start <= to_s {
             let present = current.counts.summary(current.from_s, to_s, parts);
             drop(current);

@@ -29,7 +29,6 @@ pub use consensus::{Admission, ClockOffsets, Consensus, Edit, Expect, Followers,
 pub use error::Error;
 pub use peer::{
     authorize::{OnRefusal, PeerId},
-    connection_limiter::{ConnectionLimiter, network_of},
     dial::{CallError, Channel},
     directory::{PeerCertificate, PeerConnection, PublicKeys},
     peers::{Identity, PeerTls, server_name},

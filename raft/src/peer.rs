@@ -5,7 +5,6 @@ pub(crate) mod addresses;
 pub(crate) mod authenticate;
 pub(crate) mod authorize;
 mod budget;
-pub(crate) mod connection_limiter;
 pub(crate) mod dial;
 pub(crate) mod directory;
 mod handshakes;

@@ -6,11 +6,11 @@ mod line;
 use std::{
     collections::BTreeMap,
     fmt::Write as _,
-    io::Write as _,
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
+use base::file::write_atomically;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
@@ -114,21 +114,8 @@ impl Contexts {
         let _lock = lock().map_err(|error| Failure::refused(format!("{}: {error}", path.display())))?;
         let mut newest = Self::load(path)?;
         self.merge_into(&mut newest);
-        let write = || -> std::io::Result<()> {
-            let mut name = path.file_name().unwrap_or_default().to_owned();
-            name.push(format!(".{}", std::process::id()));
-            let temporary = dir.join(name);
-            // Remove the file of an earlier failed attempt, which could have a different owner or
-            // mode.
-            let _ = std::fs::remove_file(&temporary);
-            let mut file =
-                std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-            file.write_all(newest.text().as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, path)?;
-            std::fs::File::open(dir)?.sync_all()
-        };
-        write().map_err(|error| Failure::refused(format!("{}: {error}", path.display())))
+        write_atomically(path, newest.text().as_bytes())
+            .map_err(|error| Failure::refused(format!("{}: {error}", path.display())))
     }
 
     /// Returns the context with this name, or the current context.

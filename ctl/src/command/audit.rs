@@ -1,5 +1,6 @@
 //! `gwctl audit`: lists the actions of admins, and refused requests.
 
+use base::clock;
 use clap::Args;
 use model::{
     api::{AuditReport, ListAuditEvents, ListRefusals, RefusalReport},
@@ -7,7 +8,6 @@ use model::{
 };
 
 use crate::{
-    clock::now_ms,
     command::history::{Range, objects, when},
     failure::Failure,
     global::Global,
@@ -31,12 +31,12 @@ impl Audit {
         if self.refused {
             let report = client.call(&ListRefusals { filter }).await?;
             return output::print(global.output, &report, |report| {
-                describe_refused(report, now_ms()) + &self.range.limit_note(report.items.len())
+                describe_refused(report, clock::unix_ms()) + &self.range.limit_note(report.items.len())
             });
         }
         let report = client.call(&ListAuditEvents { filter }).await?;
         output::print(global.output, &report, |report| {
-            describe(report, now_ms()) + &self.range.limit_note(report.items.len())
+            describe(report, clock::unix_ms()) + &self.range.limit_note(report.items.len())
         })
     }
 }

@@ -1,5 +1,6 @@
 //! `gwctl doctor`: checks the cluster for problems, and suggests fixes.
 
+use base::clock;
 use clap::Args;
 use model::{
     NodeId,
@@ -7,7 +8,6 @@ use model::{
 };
 
 use crate::{
-    clock::now_ms,
     command::history::age,
     failure::Failure,
     global::Global,
@@ -23,7 +23,7 @@ impl Doctor {
     /// Runs the command. Exits with [`crate::failure::FOUND`] if there is a problem.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         let report = global.client()?.call(&ListProblems {}).await?;
-        output::print(global.output, &report, |report| describe(report, now_ms()))?;
+        output::print(global.output, &report, |report| describe(report, clock::unix_ms()))?;
         if report.problems.is_empty() && report.silent.is_empty() { Ok(()) } else { Err(Failure::found()) }
     }
 }

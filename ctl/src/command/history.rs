@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use base::clock;
 use clap::Args;
 use model::{
     Kind, Name, Revision,
@@ -14,7 +15,6 @@ use model::{
 };
 
 use crate::{
-    clock::now_ms,
     command::{changes, token::format_span, traffic::format::time},
     failure::Failure,
     global::Global,
@@ -110,7 +110,7 @@ impl History {
         };
         let report = client.call(&list).await?;
         output::print(global.output, &report, |report| {
-            describe(report, now_ms()) + &self.range.limit_note(report.items.len())
+            describe(report, clock::unix_ms()) + &self.range.limit_note(report.items.len())
         })
     }
 }
@@ -194,8 +194,11 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
 pub(crate) fn describe_change(change: &ChangeReport) -> String {
     let ChangeReport { event, counts, steps } = change;
     let revision = event.revision.unwrap_or_default();
-    let mut text =
-        format!("revision {revision} by {}, {}\n", sanitize(&event.author), when(event.at_ms, now_ms()));
+    let mut text = format!(
+        "revision {revision} by {}, {}\n",
+        sanitize(&event.author),
+        when(event.at_ms, clock::unix_ms())
+    );
     if !event.action.message.is_empty() {
         text.push_str(&format!("  {}\n", sanitize(&event.action.message)));
     }

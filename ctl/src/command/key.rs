@@ -1,5 +1,6 @@
 //! `gwctl key`: creates, imports, rotates, deletes and lists API keys of consumers.
 
+use base::clock;
 use clap::{Args, Subcommand};
 use model::{
     Kind, Name,
@@ -8,7 +9,6 @@ use model::{
 
 use crate::{
     client::{Call, Client},
-    clock::now_s,
     command::{
         Wait,
         certificate::format_date,
@@ -150,7 +150,7 @@ impl Command {
             Self::List => {
                 let keys = ListObjects { last_use: Some(true), ..ListObjects::new(Kind::Key) };
                 let (items, silent) = list_with(&client, keys).await?;
-                output::print_list(global.output, &items, |items| listed(items, now_s()))?;
+                output::print_list(global.output, &items, |items| listed(items, clock::unix_s()))?;
                 for node in silent {
                     output::note(&format!(
                         "warning: node {node} has not answered, so uses of keys there are missing"

@@ -1,5 +1,6 @@
 //! `gwctl token`: manages tokens for the admin API.
 
+use base::clock;
 use clap::{Subcommand, ValueEnum};
 use model::{
     api::{AdminTokenRequest, CreateAdminToken, DeleteAdminToken, ListAdminTokens, NewAdminToken, TokenInfo},
@@ -9,7 +10,6 @@ use serde::Serialize;
 
 use crate::{
     client::{self, context::Context, members},
-    clock::now_ms,
     command::{cluster::status, object::parse_name},
     failure::Failure,
     global::Global,
@@ -131,7 +131,7 @@ pub(crate) fn listed(tokens: &[TokenInfo]) -> String {
 
 /// Formats the time until `at_ms` (milliseconds since the Unix epoch), for example `in 5m`.
 pub(crate) fn format_expiry(at_ms: u64) -> String {
-    let left_ms = at_ms.saturating_sub(now_ms());
+    let left_ms = at_ms.saturating_sub(clock::unix_ms());
     match left_ms.div_ceil(1_000) {
         0 => "expired".into(),
         left_s => format!("in {}", format_span(left_s)),

@@ -1,5 +1,6 @@
 //! `gwctl waf`: explains WAF findings, and suggests exceptions.
 
+use base::clock;
 use clap::Subcommand;
 use model::{
     Name,
@@ -10,7 +11,6 @@ use model::{
 };
 
 use crate::{
-    clock::now_ms,
     command::token::format_span,
     failure::Failure,
     global::Global,
@@ -71,7 +71,7 @@ fn describe_one(node: &str, report: &AttackReport) -> String {
         WafOutcome::WouldRefuse => "without shadow, refused by",
         WafOutcome::Passed => "let pass by",
     };
-    let age = format_span(now_ms().saturating_sub(report.at_ms) / 1_000);
+    let age = format_span(clock::unix_ms().saturating_sub(report.at_ms) / 1_000);
     let mut table = Table::new(&["RULE", "TARGET", "VALUE", "MATCHED", "SCORE", "FINDS"]);
     let mut exceptions: Vec<SuggestedException> = Vec::new();
     for finding in &report.findings {

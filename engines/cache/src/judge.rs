@@ -1,5 +1,6 @@
 //! Whether a response may be stored, and for how long (RFC 9111, section 3).
 
+use base::media_type;
 use http::{HeaderMap, StatusCode, header};
 
 use crate::{
@@ -239,9 +240,9 @@ pub fn may_have_status(status: StatusCode) -> bool {
 /// True for server-sent events. Such a body has no end, so a cache would read it long after its client
 /// has left, and would replay old events to later clients.
 fn is_event_stream(headers: &HeaderMap) -> bool {
-    let value = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let kind = value.and_then(|value| value.split(';').next());
-    kind.is_some_and(|kind| kind.trim().eq_ignore_ascii_case("text/event-stream"))
+    let value = headers.get(header::CONTENT_TYPE);
+    value
+        .is_some_and(|value| media_type::essence(value.as_bytes()).eq_ignore_ascii_case(b"text/event-stream"))
 }
 
 /// True if the meaning of this status is known.

@@ -1,5 +1,6 @@
 //! Bodies of requests and responses.
 
+use base::media_type;
 use serde_json::Value;
 
 use crate::{
@@ -54,13 +55,7 @@ impl Body {
 
     /// Returns the type of a body, and how it is read. The error has the allowed types.
     fn find(&self, content_type: Option<&str>) -> Result<(&MediaType, Format), String> {
-        let own = content_type
-            .unwrap_or_default()
-            .split(';')
-            .next()
-            .unwrap_or_default()
-            .trim()
-            .to_ascii_lowercase();
+        let own = media_type::lowercase_essence(content_type.unwrap_or_default());
         let matches = |range: &str| match range.strip_suffix('*') {
             Some("*/") => true,
             Some(start) => own.starts_with(start),

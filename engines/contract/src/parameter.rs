@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use base::cookie;
 use expression::Spelling;
 use http::HeaderMap;
 use serde_json::{Map, Value};
@@ -200,13 +201,7 @@ impl Parameter {
                 values.map(|value| value.to_str().unwrap_or("\u{fffd}").trim()).collect()
             }
             Location::Cookie => {
-                // A cookie that is not text must not hide the others in its line.
-                let lines = head.headers.get_all(http::header::COOKIE).iter();
-                let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-                let values = cookies.filter_map(|cookie| {
-                    let rest = cookie.trim_ascii().strip_prefix(self.name.as_bytes())?;
-                    rest.trim_ascii().strip_prefix(b"=")
-                });
+                let values = cookie::pairs(head.headers).filter_map(|pair| cookie::value(pair, &self.name));
                 values.map(|value| std::str::from_utf8(value).unwrap_or("\u{fffd}").trim()).collect()
             }
         }

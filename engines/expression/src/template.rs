@@ -243,15 +243,7 @@ fn to_text(value: &Value, program: &Program) -> Result<String, Failure> {
 /// Percent-encodes all characters except the unreserved ones (RFC 3986, section 2.3).
 #[expect(clippy::unnecessary_wraps, reason = "the form of all encoders")]
 fn encode_segment(value: &str, text: &mut String) -> Result<(), Failure> {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    for byte in value.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            text.push(byte.into());
-        } else {
-            let digit = |value: u8| char::from(DIGITS[usize::from(value & 15)]);
-            text.extend(['%', digit(byte >> 4), digit(byte)]);
-        }
-    }
+    text.extend(base::percent::encode_component(value));
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 //! bytes for a new token. The text is also read as `Accept-Encoding`, as for the files of the
 //! console.
 
+use base::hex;
 use http::{HeaderValue, Request};
 use model::cluster::{Cluster, Founding, Role, Secret};
 use node::{
@@ -58,8 +59,8 @@ fn check_text(text: &str, at: usize, to: u8) {
             .iter()
             .for_each(|other| assert!(!model::key::is_well_formed(other), "{other:?} for {text:?}"));
     }
-    if let Some(bytes) = tokens::unhex(text) {
-        assert_eq!(tokens::hex(&bytes), text.to_ascii_lowercase());
+    if let Some(bytes) = hex::decode(text) {
+        assert_eq!(hex::encode(&bytes), text.to_ascii_lowercase());
     }
 }
 
@@ -76,7 +77,7 @@ fn check_admin_token(token: &tokens::Admin, text: &str) {
 }
 
 fn check_generated(bytes: &[u8], at: usize, to: u8) {
-    assert_eq!(tokens::unhex(&tokens::hex(bytes)).as_deref(), Some(bytes));
+    assert_eq!(hex::decode(&hex::encode(bytes)).as_deref(), Some(bytes));
     if let Some(key) = model::key::generate(bytes) {
         assert!(model::key::is_well_formed(&key), "{key}");
         let damaged = damaged(&key, at, to);

@@ -4,15 +4,15 @@
 use std::{
     collections::{HashMap, hash_map::Entry},
     hash::{BuildHasher, RandomState},
-    net::{IpAddr, Ipv6Addr},
+    net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
+
+use base::address::network;
 
 /// The map is split into this many shards, each with its own lock. A shard is locked only when a
 /// connection begins or ends.
 const SHARDS: usize = 64;
-/// The part of an IPv6 address that is counted, because one client usually has a whole /64 network.
-const IPV6_NETWORK: u128 = !0 << 64;
 
 /// The number of connections of each address. An address without connections has no entry.
 #[derive(Debug)]
@@ -64,15 +64,6 @@ impl Drop for ConnectionSlot {
                 entry.remove();
             }
         }
-    }
-}
-
-/// Returns the address by which clients are counted: an IPv4 address itself, and the /64 network of
-/// an IPv6 address.
-pub fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from(u128::from(address) & IPV6_NETWORK).into(),
-        v4 => v4,
     }
 }
 

@@ -8,10 +8,9 @@ use std::{
     sync::Arc,
 };
 
-use super::{
-    helper::Waiter,
-    memory::{Memory, Reservation},
-};
+use base::budget::Permit;
+
+use super::{helper::Waiter, memory::Memory};
 
 /// Why a computation gets no more memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +25,7 @@ pub(crate) enum Shortage {
 #[derive(Debug)]
 pub(crate) struct Budget {
     memory: Arc<Memory>,
-    reserved: RefCell<Reservation>,
+    reserved: RefCell<Permit>,
     bytes_max: usize,
     shortage: Cell<Option<Shortage>>,
     waiter: Waiter,
@@ -46,7 +45,7 @@ impl Budget {
 
     /// Reserves memory for one stage of the computation, until the result is dropped. The stage itself
     /// must reserve nothing.
-    pub(crate) fn reserve_for_stage(&self, bytes: usize) -> Result<Reservation, Shortage> {
+    pub(crate) fn reserve_for_stage(&self, bytes: usize) -> Result<Permit, Shortage> {
         self.check_limit(bytes)?;
         self.memory.charge(bytes).ok_or_else(|| self.fail(Shortage::Memory))
     }
@@ -62,7 +61,7 @@ impl Budget {
     }
 
     fn check_limit(&self, bytes: usize) -> Result<(), Shortage> {
-        let total = self.reserved.borrow().bytes().saturating_add(bytes);
+        let total = self.reserved.borrow().amount().saturating_add(bytes);
         if total <= self.bytes_max { Ok(()) } else { Err(self.fail(Shortage::Limit)) }
     }
 

@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use crate::base::addresses;
+use base::address::network;
 
 /// A connection may cancel one more request after each interval of this many milliseconds.
 const EARN_MS: u64 = 100;
@@ -107,7 +107,7 @@ impl CancellationsByAddress {
             let left = (cell & u64::from(u32::MAX)).saturating_sub(passed);
             (left + count).min(self.busy + 1)
         };
-        let hash = self.hasher.hash_one(addresses::network(address));
+        let hash = self.hasher.hash_one(network(address));
         let least = (0..ROWS).map(|row| {
             let at = row * CELLS + (hash >> (row * 32)) % CELLS;
             let cell = &self.cells[usize::try_from(at).unwrap_or(0)];

@@ -1,6 +1,6 @@
 //! Resources that an exchange holds until it ends.
 
-use super::memory::Reservation;
+use base::budget::Permit;
 
 /// Something that an exchange holds until it ends, such as a permit of a concurrency limit.
 pub(crate) trait Guard: std::fmt::Debug {
@@ -10,4 +10,4 @@ pub(crate) trait Guard: std::fmt::Debug {
 
 impl Guard for limits::Permit {}
 
-impl Guard for Reservation {}
+impl Guard for Permit {}

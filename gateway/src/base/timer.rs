@@ -5,7 +5,7 @@ use std::{
     pin::Pin,
     sync::LazyLock,
     task::{Context, Poll, Waker},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use rustix::time::{ClockId, clock_gettime};
@@ -44,12 +44,6 @@ pub(crate) fn refresh() -> Instant {
 /// Returns the time at which this thread last read the clock.
 pub(crate) fn last() -> Instant {
     LAST.get().unwrap_or_else(refresh)
-}
-
-/// Returns the time of the system clock, in microseconds since the Unix epoch.
-pub(crate) fn unix_us() -> u64 {
-    let passed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(passed.as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Returns the duration in milliseconds, at most `u64::MAX`.

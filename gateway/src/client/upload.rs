@@ -8,12 +8,13 @@ use std::{
     time::Duration,
 };
 
+use base::budget::Permit;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use http_body::{Body, Frame, SizeHint};
 
 use crate::{
-    base::{memory::Reservation, timer},
+    base::timer,
     client::{
         filter::{BodyFilter, FilteredBody},
         incoming::Incoming,
@@ -139,7 +140,7 @@ pub(crate) struct Upload {
     /// The first bytes of the part that was read into memory.
     beginning: Bytes,
     /// The memory of a replaced body, until the target has responded.
-    memory: Option<Reservation>,
+    memory: Option<Permit>,
 }
 
 /// The content of a request body, for policies.
@@ -162,7 +163,7 @@ impl ChangedBody for InMemory {
         self.0.source()
     }
 
-    fn take_memory(&mut self) -> Option<Reservation> {
+    fn take_memory(&mut self) -> Option<Permit> {
         self.0.take_memory()
     }
 }
@@ -281,7 +282,7 @@ impl Upload {
     }
 
     /// Reads the body into this memory, up to this number of bytes. The target gets the same body.
-    pub(crate) async fn read(&mut self, bytes_max: usize, memory: Reservation) -> Result<(), Missing> {
+    pub(crate) async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
         let Some(body) = self.body.take() else { return Ok(()) };
         let (body, content) = buffered::read(body, bytes_max, memory).await;
         self.beginning = beginning(body.bytes());
@@ -303,7 +304,7 @@ impl Upload {
             self.memory = body.take_memory().or(self.memory.take());
         }
         if let Some(memory) = &mut self.memory
-            && !memory.grow(bytes.len().saturating_sub(memory.bytes()))
+            && !memory.grow(bytes.len().saturating_sub(memory.amount()))
         {
             return Err(Missing::NoMemory);
         }
@@ -358,7 +359,7 @@ pub(crate) trait ChangedBody: Body<Data = Bytes, Error = BodyError> + Unpin + st
     fn source(&self) -> &RequestBody;
 
     /// Takes the reservation for a body in memory.
-    fn take_memory(&mut self) -> Option<Reservation> {
+    fn take_memory(&mut self) -> Option<Permit> {
         None
     }
 }

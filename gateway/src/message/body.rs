@@ -7,17 +7,15 @@ use std::{
     task::{Context, Poll},
 };
 
+use base::budget::Permit;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
-use crate::{
-    base::memory::Reservation,
-    message::{
-        buffered::{self, Buffered, Missing},
-        encoded::EncodedBodies,
-        h1,
-    },
+use crate::message::{
+    buffered::{self, Buffered, Missing},
+    encoded::EncodedBodies,
+    h1,
 };
 
 /// The reason why a body is incomplete.
@@ -91,7 +89,7 @@ pub(crate) trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     }
 
     /// Takes the reservation for a body in memory.
-    fn take_memory(&mut self) -> Option<Reservation> {
+    fn take_memory(&mut self) -> Option<Permit> {
         None
     }
 
@@ -150,7 +148,7 @@ impl ResponseBody {
     }
 
     /// Reads a body of up to `bytes_max` bytes into this memory. A longer body stays a stream.
-    pub(crate) async fn read(self, bytes_max: usize, memory: Reservation) -> Self {
+    pub(crate) async fn read(self, bytes_max: usize, memory: Permit) -> Self {
         if self.is_full() {
             return self;
         }
@@ -167,7 +165,7 @@ impl ResponseBody {
         };
         if let Some(memory) = &mut memory {
             // If there is no room for a longer body, only its difference is not counted.
-            let _ = memory.grow(bytes.len().saturating_sub(memory.bytes()));
+            let _ = memory.grow(bytes.len().saturating_sub(memory.amount()));
         }
         *self = match memory {
             None => Self::full(bytes),
@@ -250,7 +248,7 @@ impl Body for ResponseBody {
 /// A body that replaces a buffered body.
 struct Replaced {
     bytes: Option<Bytes>,
-    _memory: Reservation,
+    _memory: Permit,
 }
 
 impl BodyStream for Replaced {
@@ -299,7 +297,7 @@ impl BodyStream for InMemory {
         self.body.trailers()
     }
 
-    fn take_memory(&mut self) -> Option<Reservation> {
+    fn take_memory(&mut self) -> Option<Permit> {
         self.body.take_memory()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use crate::base::memory::Reservation;
+use base::budget::Permit;
 
 /// The first bytes of a body.
 #[derive(Debug)]
@@ -13,12 +13,12 @@ struct Copied {
     bytes: Vec<u8>,
     bytes_max: usize,
     is_cut: bool,
-    memory: Reservation,
+    memory: Permit,
 }
 
 impl BodyCopy {
     /// Creates an empty copy, which takes up to this number of bytes from this memory.
-    pub(crate) fn new(bytes_max: usize, memory: Reservation) -> Self {
+    pub(crate) fn new(bytes_max: usize, memory: Permit) -> Self {
         Self(RefCell::new(Copied { bytes: Vec::new(), bytes_max, is_cut: false, memory }))
     }
 

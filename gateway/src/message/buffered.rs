@@ -6,12 +6,12 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use base::budget::Permit;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
 use super::body::BodyError;
-use crate::base::memory::Reservation;
 
 /// A buffer can be this many times as large as the bytes that have arrived, if the sender announces more.
 const TRUSTED_GROWTH: usize = 16;
@@ -27,7 +27,7 @@ pub(crate) struct Buffered<B> {
     error: Option<BodyError>,
     /// Released when the receiver of the bytes asks for more, or at the end: until then, the bytes
     /// may wait for a slow client.
-    memory: Option<Reservation>,
+    memory: Option<Permit>,
 }
 
 /// The reason why a body was not read completely.
@@ -46,7 +46,7 @@ pub(crate) enum Missing {
 pub(crate) async fn read<B>(
     mut body: B,
     bytes_max: usize,
-    mut reserved: Reservation,
+    mut reserved: Permit,
 ) -> (Buffered<B>, Result<Bytes, Missing>)
 where
     B: Body<Data = Bytes, Error = BodyError> + Unpin,
@@ -117,7 +117,7 @@ impl<B> Buffered<B> {
     }
 
     /// Takes over the memory reservation, for data that replaces the bytes.
-    pub(crate) fn take_memory(&mut self) -> Option<Reservation> {
+    pub(crate) fn take_memory(&mut self) -> Option<Permit> {
         self.memory.take()
     }
 

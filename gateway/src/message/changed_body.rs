@@ -1,5 +1,6 @@
 //! Corrects the headers of messages whose body was changed, for all policies.
 
+use base::media_type;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 
 use super::decoding;
@@ -37,9 +38,7 @@ impl ContentKind {
     }
 
     fn of_value(value: &HeaderValue) -> Self {
-        let value = value.as_bytes();
-        let end = value.iter().position(|byte| *byte == b';').unwrap_or(value.len());
-        let kind = value[..end].trim_ascii();
+        let kind = media_type::essence(value.as_bytes());
         let ends_with =
             |end: &[u8]| kind.len() > end.len() && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end);
         if kind.eq_ignore_ascii_case(b"application/json") || ends_with(b"+json") || ends_with(b"/json") {

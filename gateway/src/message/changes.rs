@@ -4,26 +4,13 @@ use std::collections::BTreeMap;
 
 use expression::{Facts, Failure, Name, Scope, Template};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use model::route::HeaderChanges;
+use model::{check::PROTECTED_HEADERS, route::HeaderChanges};
 use serde::de::IgnoredAny;
 
 use crate::{
     base::violations::Violations,
     message::header_map::{self, AppendLine},
 };
-
-/// Headers that control framing and routing. Routes can't change them.
-const FIXED: &[&str] = &[
-    "connection",
-    "content-length",
-    "host",
-    "keep-alive",
-    "proxy-connection",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-];
 
 /// Changes to headers, applied in this order: remove, set, add. Boxed because most routes have
 /// none.
@@ -266,7 +253,7 @@ impl HeaderText {
 
 pub(crate) fn header_name(name: &str, path: String, violations: &mut Violations) -> Option<HeaderName> {
     match HeaderName::from_bytes(name.as_bytes()) {
-        Ok(name) if FIXED.contains(&name.as_str()) => {
+        Ok(name) if PROTECTED_HEADERS.contains(&name.as_str()) => {
             violations.add(path, format!("the gateway sets {name} itself, so it can't be changed"));
             None
         }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use model::Code;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
 use crate::message::{
     body::{BodyError, BodyStream, ResponseBody},
@@ -158,13 +159,8 @@ fn status_of(error: &BodyError) -> (u8, &'static str) {
 
 /// Encodes a status message: everything except printable ASCII, and `%` itself, is percent-encoded.
 fn message(text: &str) -> HeaderValue {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b' '..=b'~' if byte != b'%' => encoded.push(char::from(byte)),
-            byte => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    let encoded = utf8_percent_encode(text, ESCAPED).to_string();
     // The text has only printable ASCII now, so this can't fail.
     HeaderValue::try_from(encoded).unwrap_or(HeaderValue::from_static(""))
 }
@@ -177,21 +173,7 @@ pub(crate) fn copy_status(trailers: &HeaderMap, headers: &mut HeaderMap) {
 
 /// Decodes a status message. Invalid parts stay unchanged.
 pub(crate) fn decode_message(encoded: &[u8]) -> String {
-    let (mut bytes, mut rest) = (Vec::with_capacity(encoded.len()), encoded);
-    while let [byte, after @ ..] = rest {
-        let digits = after.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.filter(|_| *byte == b'%').and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(decoded) => {
-                bytes.push(decoded);
-                rest = &after[2..];
-            }
-            None => {
-                bytes.push(*byte);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_decode(encoded).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use base::percent;
 use http::{HeaderMap, HeaderName, Method};
 use model::{
     cluster::Role,
@@ -349,33 +350,9 @@ pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a
 pub(crate) fn parameters<'a>(query: Option<&'a str>, name: &str) -> impl Iterator<Item = Cow<'a, [u8]>> {
     query.into_iter().flat_map(|query| query.split('&')).filter_map(move |pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (*form_decoded(key) == *name.as_bytes() && !pair.is_empty()).then(|| form_decoded(value))
+        (*percent::decode_form(key) == *name.as_bytes() && !pair.is_empty())
+            .then(|| percent::decode_form(value))
     })
-}
-
-/// Decodes a name or value of a form. Invalid escapes stay unchanged.
-pub(crate) fn form_decoded(text: &str) -> Cow<'_, [u8]> {
-    if !text.bytes().any(|byte| matches!(byte, b'+' | b'%')) {
-        return Cow::Borrowed(text.as_bytes());
-    }
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        match (byte, rest) {
-            (b'+', _) => out.push(b' '),
-            (b'%', [high, low, tail @ ..]) => match (digit(*high), digit(*low)) {
-                (Some(high), Some(low)) => {
-                    out.push(high << 4 | low);
-                    rest = tail;
-                }
-                _ => out.push(b'%'),
-            },
-            _ => out.push(byte),
-        }
-    }
-    Cow::Owned(out)
 }
 
 fn format_value(have: Option<Cow<'_, [u8]>>) -> String {
@@ -468,7 +445,7 @@ mod tests {
         ] {
             assert_eq!(explain_mismatch(spec, "GET", "/", query, &[]).is_none(), matches, "{query:?}");
         }
-        assert_eq!(&*form_decoded("%zz%4"), b"%zz%4");
+        assert_eq!(&*percent::decode_form("%zz%4"), b"%zz%4");
         assert_eq!(explain_mismatch(r#"{"query":{"a":{"present":true}}}"#, "GET", "/", Some("a"), &[]), None);
     }
 

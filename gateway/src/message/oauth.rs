@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
+use base::percent;
 use http::Uri;
 
 use crate::base::violations::Violations;
@@ -50,23 +51,11 @@ pub(crate) fn encode_parameters(
             let message = "is chosen by the gateway, or by another field: remove it here";
             violations.add(format!("{path}.{name}"), message.to_owned());
         }
-        encoded.extend(["&", &form_encoded(name), "=", &form_encoded(value)]);
+        encoded += &format!("&{}={}", percent::encode_component(name), percent::encode_component(value));
     }
     if encoded.len() > PARAMETERS_BYTES_MAX {
         let message = format!("may have {PARAMETERS_BYTES_MAX} bytes in all, but has {}", encoded.len());
         violations.add(path.to_owned(), message);
-    }
-    encoded
-}
-
-/// Encodes a value of a form.
-pub(crate) fn form_encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => encoded.push(byte.into()),
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
     }
     encoded
 }

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::matcher::form_decoded;
+use base::percent;
 
 /// Node.js and PHP ignore the parameters after the first 1,000, and can be set to fewer. All targets read
 /// this many.
@@ -10,7 +10,7 @@ pub(crate) const PARAMETERS_READ_MIN: usize = 100;
 
 /// Returns the decoded name of a pair such as `a=1`.
 pub(crate) fn name(pair: &str) -> Cow<'_, str> {
-    match form_decoded(pair.split('=').next().unwrap_or_default()) {
+    match percent::decode_form(pair.split('=').next().unwrap_or_default()) {
         Cow::Borrowed(name) => String::from_utf8_lossy(name),
         Cow::Owned(name) => String::from_utf8_lossy(&name).into_owned().into(),
     }

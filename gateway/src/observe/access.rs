@@ -20,7 +20,9 @@ use std::{
     sync::{Arc, mpsc::SyncSender},
 };
 
-use crate::{base::timer, observe::metrics::Metrics};
+use base::clock;
+
+use crate::observe::metrics::Metrics;
 
 pub(crate) use entry::{Entry, ExchangeRecord};
 pub(crate) use line::{Field, Fields, Line};
@@ -90,7 +92,7 @@ impl Log {
 
     /// Writes the line of a finished connection of a TCP route.
     pub(crate) fn write_tcp(&self, line: &TcpLine<'_>) {
-        let now_us = timer::unix_us();
+        let now_us = clock::unix_us();
         self.put(|buffer| if self.json { line.json(now_us, buffer) } else { line.text(now_us, buffer) });
     }
 

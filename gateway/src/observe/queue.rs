@@ -8,13 +8,11 @@ use std::{
     time::Duration,
 };
 
+use base::{budget::Permit, clock};
 use crossbeam_queue::SegQueue;
 use model::{Name, sink::SinkType};
 
-use crate::base::{
-    memory::{Memory, Reservation},
-    timer,
-};
+use crate::base::memory::Memory;
 
 /// The memory that a chunk needs besides its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>();
@@ -46,14 +44,14 @@ pub(crate) struct Chunk {
     /// When it was made, in milliseconds since 1970.
     pub(crate) at_ms: u64,
     pub(crate) bytes: Box<[u8]>,
-    _memory: Option<Reservation>,
+    _memory: Option<Permit>,
 }
 
 impl Chunk {
     /// Copies the bytes into this memory. Returns `None` if it is full.
     pub(crate) fn new(content: Content, count: u64, bytes: &[u8], memory: &Arc<Memory>) -> Option<Self> {
         let mut memory = memory.reserve(None);
-        let at_ms = timer::unix_us() / 1_000;
+        let at_ms = clock::unix_ms();
         memory.grow(bytes.len() + CHUNK_OVERHEAD_BYTES).then(|| Self {
             content,
             count,
@@ -127,7 +125,7 @@ impl Queue {
     /// Counts spans or lines that the receiver never gets.
     pub(crate) fn count_dropped(&self, count: u64) {
         self.dropped.fetch_add(count, Relaxed);
-        self.dropped_at_ms.store(timer::unix_us() / 1_000, Relaxed);
+        self.dropped_at_ms.store(clock::unix_ms(), Relaxed);
     }
 
     /// Records why a request has failed, or `None` for a success. Returns true if the previous request
@@ -149,7 +147,7 @@ impl Queue {
 
     /// Returns the state of the sink with this name, to which the queue belongs.
     pub(crate) fn state(&self, name: &Name) -> SinkState {
-        let now_ms = timer::unix_us() / 1_000;
+        let now_ms = clock::unix_ms();
         let age = |at_ms: &AtomicU64| {
             let at_ms = Some(at_ms.load(Relaxed)).filter(|at_ms| *at_ms > 0)?;
             Some(Duration::from_millis(now_ms.saturating_sub(at_ms)))

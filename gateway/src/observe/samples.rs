@@ -13,6 +13,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use base::{address::network, clock};
 use model::Name;
 use traffic::{Sampled, path_shape};
 
@@ -21,10 +22,7 @@ use self::{
     rate::SamplingRate,
     recent::{CopiedRequest, RecentRequests},
 };
-use crate::{
-    base::{addresses::network, timer},
-    message::matcher::Head,
-};
+use crate::{base::timer, message::matcher::Head};
 
 /// How many of the samples of a second are also copied.
 const COPIES_MAX: u32 = 20;
@@ -51,7 +49,7 @@ impl Samples {
 
     /// Returns up to 1,000 requests of the last day, with only these headers and query parameters.
     pub fn recent_requests(&self, names: &MatchedNames) -> Vec<RecentRequest> {
-        let requests = self.collected().recent.list(timer::unix_us() / 1_000_000);
+        let requests = self.collected().recent.list(clock::unix_s());
         requests.iter().map(|request| request.only(names)).collect()
     }
 }
@@ -113,7 +111,7 @@ impl Sampler {
         if taken.is_empty() {
             return;
         }
-        let now_s = timer::unix_us() / 1_000_000;
+        let now_s = clock::unix_s();
         let Collected { counts, recent } = &mut *self.to.collected();
         for Sample { requests, client, unrouted_path, copy } in taken {
             counts.addresses.add(&address_name(client), requests);

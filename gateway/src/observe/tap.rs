@@ -12,6 +12,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use base::budget::Permit;
 use crossbeam_queue::SegQueue;
 use http::{HeaderMap, HeaderName};
 use model::api::{TapFilter, TappedRequest};
@@ -21,10 +22,7 @@ use tokio::sync::Semaphore;
 pub(crate) use self::capture::Capture;
 use self::capture::CapturedMessage;
 use super::access::{Condition, Fields, Line, LogField};
-use crate::base::{
-    memory::{Memory, Reservation},
-    timer,
-};
+use crate::base::{memory::Memory, timer};
 
 /// The maximum number of taps on a node.
 const TAPS_MAX: usize = 4;
@@ -105,7 +103,7 @@ struct Seen {
     line: Vec<u8>,
     /// The request and the response.
     messages: Option<[CapturedMessage; 2]>,
-    _memory: Reservation,
+    _memory: Permit,
 }
 
 impl Taps {

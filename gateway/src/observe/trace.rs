@@ -1,9 +1,8 @@
 //! The trace context of a request (W3C Trace Context).
 
+use base::random;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use traffic::otlp::{SpanId, TraceId};
-
-use crate::base::random;
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -166,8 +165,7 @@ mod tests {
         let mut sent = headers(SENT);
         let trace = Trace::begin(&mut sent, true, 0.0);
         assert!(trace.is_sampled(0.0) && trace.link.is_none());
-        let target =
-            format!("00-4bf92f3577b34da6a3ce929d0e0e4736-{}-01", model::hexadecimal::format(&trace.target));
+        let target = format!("00-4bf92f3577b34da6a3ce929d0e0e4736-{}-01", base::hex::encode(&trace.target));
         assert!(sent[TRACEPARENT] == target && sent[TRACESTATE] == "a=b", "{sent:?}");
 
         let mut sent = headers(SENT);

@@ -8,6 +8,7 @@ use std::{
 };
 
 use ahash::HashMap;
+use base::clock;
 use http::{HeaderMap, StatusCode};
 use model::Name;
 use traffic::{Batch, Epoch, Record, Recorder};
@@ -92,7 +93,7 @@ impl Traffic {
             route_ids: RefCell::default(),
             to,
             given_at_ms: Cell::default(),
-            unix_ms: Cell::new(timer::unix_us() / 1_000),
+            unix_ms: Cell::new(clock::unix_ms()),
         }))
     }
 
@@ -153,7 +154,7 @@ impl Traffic {
     /// batch, so none gets lost.
     pub(crate) fn flush(&self) {
         let Some(counting) = &self.0 else { return };
-        counting.unix_ms.set(timer::unix_us() / 1_000);
+        counting.unix_ms.set(clock::unix_ms());
         if timer::now_ms().saturating_sub(counting.given_at_ms.get()) >= INTERVAL_MS {
             counting.give(&mut counting.recorder.borrow_mut());
         }

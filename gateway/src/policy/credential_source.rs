@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, fmt, slice};
 
+use base::{cookie, percent};
 use expression::Spelling;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use schemars::JsonSchema;
@@ -10,12 +11,7 @@ use serde::Deserialize;
 use super::{exchange::Exchange, sentence::list};
 use crate::{
     base::violations::Violations,
-    message::{
-        changes, headers,
-        matcher::{form_decoded, parameters},
-        query_edit, reading,
-        reason::Reason,
-    },
+    message::{changes, headers, matcher::parameters, query_edit, reading, reason::Reason},
 };
 
 /// The maximum number of sources in a list.
@@ -169,7 +165,9 @@ impl CredentialSource {
             Self::Bearer => has_scheme(exchange.headers, BEARER),
             Self::Basic => has_scheme(exchange.headers, BASIC),
             Self::Header(name) => exchange.headers.contains_key(name),
-            Self::Cookie(name) => cookies(exchange.headers).any(|pair| cookie_value(pair, name).is_some()),
+            Self::Cookie(name) => {
+                cookie::pairs(exchange.headers).any(|pair| cookie_value(pair, name).is_some())
+            }
             Self::Query(name) => parameters(exchange.query.as_deref(), name).next().is_some(),
             Self::Certificate => exchange.certificate.is_some(),
         }
@@ -221,7 +219,7 @@ pub(super) fn find<'e>(
                 exchange.headers.get_all(name).iter().try_for_each(|value| add(value.as_bytes().into()))?;
             }
             CredentialSource::Cookie(name) => {
-                let mut values = cookies(exchange.headers).filter_map(|pair| cookie_value(pair, name));
+                let mut values = cookie::pairs(exchange.headers).filter_map(|pair| cookie_value(pair, name));
                 values.try_for_each(|value| add(value.into()))?;
             }
             CredentialSource::Query(name) => {
@@ -284,18 +282,8 @@ fn authorization<'h>(headers: &'h HeaderMap, scheme: &[u8]) -> Result<Option<&'h
     if found.is_some() && lines.iter().nth(1).is_some() { Err(NotFound::Repeated) } else { Ok(found) }
 }
 
-/// Returns the cookies of a request, as `NAME=VALUE` (RFC 6265, section 4.2.1).
-pub(super) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
-    let lines = headers.get_all(header::COOKIE).iter();
-    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
-}
-
 fn cookie_value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
-    let end = pair.iter().position(|byte| *byte == b'=')?;
-    if pair[..end].trim_ascii_end() != name.as_bytes() {
-        return None;
-    }
-    let value = pair[end + 1..].trim_ascii_start();
+    let value = cookie::value(pair, name)?;
     Some(value.strip_prefix(b"\"").and_then(|value| value.strip_suffix(b"\"")).unwrap_or(value))
 }
 
@@ -356,7 +344,7 @@ fn resembles_cookie(pair: &[u8], name: &str) -> bool {
     let sent = pair.split(|byte| matches!(byte, b'=' | b'[')).next().unwrap_or_default().trim_ascii_end();
     sent.len() >= name.len()
         && std::str::from_utf8(sent).is_ok_and(|sent| {
-            let sent = String::from_utf8_lossy(&form_decoded(sent)).to_ascii_lowercase();
+            let sent = String::from_utf8_lossy(&percent::decode_form(sent)).to_ascii_lowercase();
             headers::is_same_for_some(sent, name.to_ascii_lowercase())
         })
 }
@@ -371,10 +359,11 @@ pub(crate) fn remove_cookies_with_prefix(headers: &mut HeaderMap, prefix: &str) 
 }
 
 fn remove_cookies(headers: &mut HeaderMap, is_removed: impl Fn(&[u8]) -> bool) {
-    if !cookies(headers).any(&is_removed) {
+    if !cookie::pairs(headers).any(&is_removed) {
         return;
     }
-    let left: Vec<&[u8]> = cookies(headers).filter(|pair| !pair.is_empty() && !is_removed(pair)).collect();
+    let left: Vec<&[u8]> =
+        cookie::pairs(headers).filter(|pair| !pair.is_empty() && !is_removed(pair)).collect();
     let left = HeaderValue::try_from(left.join(&b"; "[..])).ok().filter(|left| !left.is_empty());
     headers.remove(header::COOKIE);
     if let Some(left) = left {

@@ -1,6 +1,7 @@
 //! Protection against cross-site request forgery (CSRF). Browsers add cookies, Basic credentials and
 //! client certificates to a request by themselves, whichever page has caused it.
 
+use base::media_type;
 use http::{HeaderName, HeaderValue, Method, header};
 use model::{Code, route::Scheme};
 
@@ -91,8 +92,7 @@ fn needs_preflight(exchange: &Exchange<'_>) -> bool {
         // Forms, pings and reports have other types, and need no preflight.
         Method::POST => {
             let kind = exchange.headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
-            let essence = kind.and_then(|kind| kind.split(|byte| *byte == b';').next());
-            essence.is_some_and(|essence| essence.trim_ascii().eq_ignore_ascii_case(b"application/json"))
+            kind.is_some_and(|kind| media_type::essence(kind).eq_ignore_ascii_case(b"application/json"))
         }
         _ => true,
     }

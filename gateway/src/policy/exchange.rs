@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, pin::Pin, sync::Arc};
 
+use base::clock;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
@@ -15,7 +16,7 @@ use super::{
     remaining_chain::{EmptyChain, RemainingChain},
 };
 use crate::{
-    base::{lease::Lease, memory::Memory, rate_limits::RateLimits, timer},
+    base::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     client::{
         client_address::ClientAddress,
         forged,
@@ -128,7 +129,7 @@ impl<'a> Exchange<'a> {
             id: request.id,
             client: request.client,
             certificate: request.certificate,
-            now_us: timer::unix_us(),
+            now_us: clock::unix_us(),
             lease: environment.lease,
             rates: environment.rates,
             memory: environment.memory,

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use base::random;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use model::{
     Code, Name,
@@ -24,7 +25,7 @@ use serde::Deserialize;
 use self::panic::PanicSpec;
 use super::{BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage, StartContext};
 use crate::{
-    base::{random, violations::Violations},
+    base::violations::Violations,
     message::{
         body::ResponseBody,
         error::Error,

@@ -10,6 +10,7 @@ use std::sync::{
 };
 
 use aws_lc_rs::digest;
+use base::{log_limit::LogLimit, percent};
 use expression::Value;
 use http::{HeaderName, HeaderValue, StatusCode};
 use model::{
@@ -30,8 +31,8 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::{log_limit::LogLimit, violations::Violations},
-    message::{error::Error, oauth::form_encoded, reason::Reason, refusal::Refusal},
+    base::violations::Violations,
+    message::{error::Error, reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
 };
 
@@ -183,7 +184,7 @@ impl Introspect {
         let policy = self.clone();
         Ok(Verdict::wait(async move {
             let answer = asking.await.and_then(|response| policy.read(&response));
-            if policy.has_failed.load(Relaxed) != answer.is_err() && policy.reports.is_due() {
+            if policy.has_failed.load(Relaxed) != answer.is_err() && policy.reports.admit() {
                 policy.has_failed.store(answer.is_err(), Relaxed);
                 policy.report(answer.as_ref().err());
             }
@@ -206,7 +207,7 @@ impl Introspect {
             Some(url) => url.clone(),
             None => self.provider.endpoints()?.introspection.clone()?,
         };
-        let form = format!("token={}&token_type_hint=access_token", form_encoded(token));
+        let form = format!("token={}&token_type_hint=access_token", percent::encode_component(token));
         Some(self.provider.request(url, &self.client.credentials, form))
     }
 

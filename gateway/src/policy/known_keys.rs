@@ -96,7 +96,8 @@ impl KnownKeys {
 
 #[cfg(test)]
 mod tests {
-    use model::{Config, Kind, Name, Revision, config::StoredObject, hexadecimal};
+    use base::hex;
+    use model::{Config, Kind, Name, Revision, config::StoredObject};
 
     use super::*;
 
@@ -108,7 +109,7 @@ mod tests {
     }
 
     fn put(config: &mut Config, number: u8, issued_at_s: u64) {
-        let digest = hexadecimal::format(&digest(number));
+        let digest = hex::encode(&digest(number));
         let doc = format!(r#"{{"consumer":"c","digest":"{digest}","hint":"","issued_at_s":{issued_at_s}}}"#);
         let stored = StoredObject { created: Revision(1), changed: Revision(1), doc: doc.as_bytes().into() };
         config.insert(Kind::Key, Name::new(&format!("k{number}")).unwrap(), stored);

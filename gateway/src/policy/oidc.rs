@@ -26,6 +26,7 @@ mod tokens;
 
 use std::{net::IpAddr, sync::Arc};
 
+use base::log_limit::LogLimit;
 use compact_str::CompactString;
 use expression::Value;
 use http::{HeaderName, HeaderValue, Method, Response, header};
@@ -59,7 +60,7 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::{log_limit::LogLimit, violations::Violations},
+    base::violations::Violations,
     message::{
         body::ResponseBody, changed_body, error::Error, header_map::AppendLine, reason::Reason,
         refusal::Refusal,

@@ -11,7 +11,6 @@ pub(crate) mod refresh;
 #[cfg(test)]
 mod tests;
 mod tls;
-mod waiting;
 
 use std::{
     collections::HashMap,
@@ -25,6 +24,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use base::budget::Budget;
 use bytes::Bytes;
 use http::{HeaderValue, Response};
 use model::Revocation;
@@ -36,7 +36,6 @@ use self::{
     client::Credentials,
     own_token::OwnToken,
     refresh::{Answers, RefreshJob},
-    waiting::Waiting,
 };
 use super::{
     BuildContext,
@@ -45,6 +44,12 @@ use super::{
 
 /// The shortest time between two fetches because of unknown keys, and after a fetch has failed.
 const PAUSE_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
+/// Maximum number of requests that wait for a provider's answer: on a node, and from one client
+/// network. Each such request causes a request to the provider.
+const ANSWER_WAITERS_MAX: (usize, usize) = (4_096, 64);
+/// The same limits for requests that wait for keys. They share one fetch, so after a key rotation
+/// all requests of a busy client wait together.
+const KEY_WAITERS_MAX: (usize, usize) = (16_384, 4_096);
 /// How long a request waits for a provider.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(5);
 
@@ -197,7 +202,7 @@ impl Provider {
         &self,
         seen: Option<u64>,
         client: Option<IpAddr>,
-        waiting: &Arc<Waiting>,
+        waiting: &Arc<Budget>,
     ) -> Refresh<impl Future<Output = bool> + use<>> {
         let mut receiver = self.fetches.subscribe();
         let state = *receiver.borrow_and_update();
@@ -209,7 +214,7 @@ impl Provider {
         if !state.is_running && !may_start(&state) {
             return if state.has_failed { Refresh::Unavailable } else { Refresh::TooSoon };
         }
-        let Some(place) = waiting.enter(client) else { return Refresh::Unavailable };
+        let Some(permit) = waiting.try_acquire(client, 1) else { return Refresh::Unavailable };
         let is_new = self.fetches.send_if_modified(|state| {
             let is_new = !state.is_running && may_start(state);
             if is_new {
@@ -221,7 +226,7 @@ impl Provider {
             self.wake.notify_one();
         }
         Refresh::Wait(async move {
-            let _place = place;
+            let _permit = permit;
             let finished = receiver.wait_for(|now| now.finished > state.finished);
             matches!(tokio::time::timeout(WAIT_MAX, finished).await, Ok(Ok(now)) if !now.has_failed)
         })
@@ -231,7 +236,7 @@ impl Provider {
     pub(crate) fn fetch_endpoints(
         &self,
         client: Option<IpAddr>,
-        waiting: &Arc<Waiting>,
+        waiting: &Arc<Budget>,
     ) -> impl Future<Output = ()> + use<> {
         let refresh = self.refresh(self.keys().map(|keys| keys.version()), client, waiting);
         async move {
@@ -318,9 +323,9 @@ pub struct Providers {
     refreshed: Answers,
     pub(crate) tokens: TokenCache,
     /// The requests that wait for a key set.
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) waiting: Arc<Budget>,
     /// The requests for which the gateway asks a provider something.
-    asking: Arc<Waiting>,
+    asking: Arc<Budget>,
 }
 
 impl fmt::Debug for Providers {
@@ -333,7 +338,7 @@ impl Providers {
     /// Returns an empty registry, and the tasks for the thread that talks to the providers.
     fn new(sessions: Option<SessionChannels>) -> (Arc<Self>, ProviderTasks) {
         let (added, added_receiver) = mpsc::unbounded_channel();
-        let (requests, requests_receiver) = mpsc::channel(waiting::FOR_ANSWERS.total);
+        let (requests, requests_receiver) = mpsc::channel(ANSWER_WAITERS_MAX.0);
         let (own_tokens, own_tokens_receiver) = mpsc::unbounded_channel();
         let providers = Self {
             known: Mutex::default(),
@@ -343,8 +348,8 @@ impl Providers {
             sessions,
             refreshed: refresh::answers(),
             tokens: TokenCache::new(),
-            waiting: Arc::new(Waiting::new(waiting::FOR_KEYS)),
-            asking: Arc::new(Waiting::new(waiting::FOR_ANSWERS)),
+            waiting: Budget::new(KEY_WAITERS_MAX.0, KEY_WAITERS_MAX.1),
+            asking: Budget::new(ANSWER_WAITERS_MAX.0, ANSWER_WAITERS_MAX.1),
         };
         (
             Arc::new(providers),
@@ -379,11 +384,11 @@ impl Providers {
         let (sender, receiver) = oneshot::channel();
         // The thread ends the request after its timeout. This limit is for a thread that is stuck.
         let wait_max = request.timeout + WAIT_MAX;
-        let place = self.asking.enter(client);
-        // Without a place or if the queue is full, the sender is dropped, which ends the wait.
-        let is_sent = place.is_some() && self.requests.try_send((request, sender)).is_ok();
+        let permit = self.asking.try_acquire(client, 1);
+        // Without a permit or if the queue is full, the sender is dropped, which ends the wait.
+        let is_sent = permit.is_some() && self.requests.try_send((request, sender)).is_ok();
         async move {
-            let _place = place.filter(|_| is_sent).ok_or(ProviderFailure::Busy)?;
+            let _permit = permit.filter(|_| is_sent).ok_or(ProviderFailure::Busy)?;
             let answered = tokio::time::timeout(wait_max, receiver).await;
             answered.ok().and_then(Result::ok).unwrap_or(Err(ProviderFailure::Unreachable))
         }

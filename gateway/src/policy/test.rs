@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use base::clock;
 use boon::{Compiler, SchemaIndex, Schemas};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
@@ -20,7 +21,7 @@ use super::{
     outbound::{Outbound, Outcome},
 };
 use crate::{
-    base::{lease::Lease, memory::Memory, rate_limits::RateLimits, timer},
+    base::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     message::{
         body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern, reason::Reason,
         refusal::Refusal,
@@ -175,7 +176,7 @@ pub(crate) fn respond_to(
         id: &ID,
         is_from_policy: false,
         rates: &RateLimits::standalone(),
-        now_us: &timer::unix_us,
+        now_us: &clock::unix_us,
         memory: &MEMORY,
         worker: 0,
         has_recovered: Default::default(),

@@ -23,6 +23,7 @@ mod value;
 
 use std::borrow::Cow;
 
+use base::{budget::Permit, clock};
 use bytes::Bytes;
 use expression::Value;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
@@ -38,7 +39,6 @@ use self::{
 };
 use super::{Flow, Rejection, Target, authorize::unreadable, client_address};
 use crate::{
-    base::{memory::Reservation, timer},
     client::upload::Content,
     message::{
         body::ResponseBody,
@@ -102,7 +102,7 @@ impl Flow<'_> {
             headers: &head.headers,
             params: Params::Pattern(&route.matches[index].path),
             caller: caller.as_ref(),
-            now_s: timer::unix_us() / 1_000_000,
+            now_s: clock::unix_s(),
         };
         let request = ClientRequest { view, body };
         let upstreams = Upstreams {
@@ -162,7 +162,7 @@ impl Flow<'_> {
             Err(failed) => failed.failure.code() == Code::Timeout,
         };
         if shows_response_time {
-            self.hooks.responded(timer::unix_us);
+            self.hooks.responded(clock::unix_us);
         }
     }
 
@@ -188,7 +188,7 @@ impl Flow<'_> {
         &mut self,
         composition: &Composition,
         budget: &Budget,
-        memory: Reservation,
+        memory: Permit,
     ) -> Result<Option<Bytes>, Rejection> {
         let is_read = composition.client_body.is_json || composition.client_body.is_forwarded;
         let Some(upload) = self.upload.as_mut().filter(|_| is_read) else { return Ok(None) };

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, net::IpAddr};
 
+use base::clock;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
 use http_body::Body;
@@ -13,7 +14,6 @@ use super::{
     upgrade,
 };
 use crate::{
-    base::timer,
     client::{
         forged,
         upload::{RequestBody, Upload},
@@ -195,7 +195,7 @@ impl Flow<'_> {
             copies.send(client, self.connection);
         }
         if shows_response_time(&forwarded, has_body) {
-            self.hooks.responded(timer::unix_us);
+            self.hooks.responded(clock::unix_us);
         }
         let TargetResponse { response, lease, target: answered_by, .. } = forwarded?;
         self.upload = None;

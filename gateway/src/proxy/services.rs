@@ -9,6 +9,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Cache};
+use base::clock;
 use http::{HeaderValue, Response};
 
 use crate::{
@@ -153,12 +154,12 @@ impl Services {
 
     /// Watches a stream of this caller.
     pub(super) fn open_stream(&self, caller: CallerId) -> Rc<OwnedStream> {
-        self.owned_streams.open(caller, &self.plan(), timer::unix_us() / 1_000_000)
+        self.owned_streams.open(caller, &self.plan(), clock::unix_s())
     }
 
     /// Ends the streams of callers who have lost their access.
     pub(crate) fn end_revoked_streams(&self) {
-        self.owned_streams.end_revoked(&self.plan(), timer::unix_us() / 1_000_000);
+        self.owned_streams.end_revoked(&self.plan(), clock::unix_s());
     }
 
     /// Returns what policies can use while they decide about a request in this Plan.
@@ -178,7 +179,7 @@ impl Services {
             id,
             is_from_policy: false,
             rates: &self.settings.rate_limits,
-            now_us: &timer::unix_us,
+            now_us: &clock::unix_us,
             memory: &self.response_memory,
             worker: self.client.number,
             has_recovered: Cell::new(false),

@@ -2,11 +2,12 @@
 
 use std::rc::Rc;
 
+use base::budget::Permit;
 use http::request::Parts;
 
 use super::services::Services;
 use crate::{
-    base::{limits::Limit, memory::Reservation, timer},
+    base::{limits::Limit, timer},
     client::{connection::Connection, streams::Stream},
     message::error::ErrorResponse,
 };
@@ -22,7 +23,7 @@ pub(crate) struct OpenStream {
     connection: Rc<Connection>,
     stream: Rc<Stream>,
     /// The memory for a large head.
-    head_memory: Option<Box<Reservation>>,
+    head_memory: Option<Box<Permit>>,
 }
 
 impl std::ops::Deref for OpenStream {

@@ -2,10 +2,11 @@
 
 use std::sync::LazyLock;
 
+use base::log_limit::LogLimit;
 use http::request::Parts;
 
 use super::Flow;
-use crate::{base::log_limit::LogLimit, plan::CompiledRoute};
+use crate::plan::CompiledRoute;
 
 const ADVICE: &str =
     "its name has `_` or other punctuation. Use `-`, or turn on the setting `underscores_in_headers`";
@@ -23,7 +24,7 @@ impl Flow<'_> {
         for name in self.plan.drop_punctuated(route, &head.method, &mut head.headers) {
             // Clients choose the length of a name.
             let header = name.as_str().get(..64).unwrap_or(name.as_str());
-            if !settings.is_trial && REPORTS.is_due() {
+            if !settings.is_trial && REPORTS.admit() {
                 tracing::info!(route = %route.name, header, reason = ADVICE, "a request header was dropped");
             } else {
                 tracing::debug!(header, reason = ADVICE, "a request header was dropped");

@@ -3,6 +3,7 @@
 use std::sync::{Arc, LazyLock};
 
 use ::aws_lc_rs::digest;
+use base::hex;
 use model::{Name, Violation, upstream::TlsVersion};
 use rustls::{
     ServerConfig,
@@ -86,13 +87,9 @@ impl CertificateInfo {
             hosts: hosts.collect(),
             not_before_s: seconds(leaf.validity().not_before),
             not_after_s: seconds(leaf.validity().not_after),
-            fingerprint: hex(digest::digest(&digest::SHA256, der).as_ref()),
+            fingerprint: hex::encode(digest::digest(&digest::SHA256, der).as_ref()),
         })
     }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A server certificate that is ready for use.

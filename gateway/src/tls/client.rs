@@ -6,6 +6,7 @@ use ::aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use model::certificate::{ClientAuth, ClientMode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::{
     RootCertStore,
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
@@ -141,12 +142,6 @@ impl ClientCertificate {
 /// Encodes a name for a comma-separated list: `%`, `,` and all bytes that are not printable ASCII
 /// become `%XX`.
 fn list_item(name: &str) -> String {
-    let mut item = String::with_capacity(name.len());
-    for byte in name.bytes() {
-        match byte {
-            b' '..=b'~' if !matches!(byte, b'%' | b',') => item.push(char::from(byte)),
-            byte => item.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    item
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b',');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }

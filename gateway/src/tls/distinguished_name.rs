@@ -68,7 +68,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
         (Some(name), Ok(value)) => format!("{name}={}", escape(value)),
         (name, _) => {
             let der = attribute.attr_value().to_der_vec().unwrap_or_default();
-            format!("{}=#{}", name.unwrap_or(&oid), super::certificate::hex(&der))
+            format!("{}=#{}", name.unwrap_or(&oid), base::hex::encode(&der))
         }
     }
 }

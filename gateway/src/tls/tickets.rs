@@ -6,11 +6,7 @@
 //! salt at the beginning of the ticket. So keys change automatically, and a key never encrypts two
 //! tickets.
 
-use std::{
-    fmt,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::{
@@ -18,6 +14,7 @@ use aws_lc_rs::{
     hkdf::{HKDF_SHA256, Prk, Salt},
     rand,
 };
+use base::clock;
 use rustls::server::ProducesTickets;
 
 /// Tickets are created with the key of the current period. They are accepted until the end of the
@@ -91,8 +88,7 @@ impl Tickets {
 
 /// Returns the number of the current period.
 fn current_period() -> u32 {
-    let passed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u32::try_from(passed.as_secs() / PERIOD.as_secs()).unwrap_or(u32::MAX)
+    u32::try_from(clock::unix_s() / PERIOD.as_secs()).unwrap_or(u32::MAX)
 }
 
 /// Encrypts and decrypts tickets for clients with the same requirements.

@@ -10,6 +10,7 @@ mod load;
 mod maglev;
 mod slow_start;
 
+use base::random;
 use http::{HeaderValue, Request, Response, header};
 use model::upstream::Balance;
 use smallvec::SmallVec;
@@ -24,7 +25,7 @@ pub(crate) use maglev::Table;
 use self::levels::LevelHealth;
 use super::health;
 use crate::{
-    base::{random, timer},
+    base::timer,
     message::header_map::AppendLine,
     upstream::{
         compiled::CompiledUpstream,

@@ -2,6 +2,7 @@
 
 use std::{cell::Cell, rc::Rc, sync::Arc};
 
+use base::random;
 use http::{Request, header};
 use http_body::Body;
 use model::{
@@ -13,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::{Timeouts, admit, caller::Caller, forward, retry, stats};
 use crate::{
-    base::{random, task},
+    base::task,
     client::{connection::Connection, connection_auth, replay::Replay, upload::RequestBody},
     observe::access::ExchangeRecord,
     upstream::{Client, compiled::CompiledUpstream},

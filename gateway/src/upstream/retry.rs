@@ -6,11 +6,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use base::random;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use model::upstream::{Backoff, Condition, Retry};
 
 use crate::client::replay::Replay;
-use crate::{base::random, client::upload::RequestBody, message::reason::Reason};
+use crate::{client::upload::RequestBody, message::reason::Reason};
 
 /// The kinds of failures that a list of conditions in the config names.
 #[derive(Debug)]
@@ -191,14 +192,12 @@ pub(crate) fn without_body(request: &Request<RequestBody>) -> Box<Request<Reques
 
 /// Returns the longest backoff before a retry. It doubles with each retry, counted from 0.
 fn longest_backoff(backoff: &Backoff, retry: u32) -> Duration {
-    backoff.base.saturating_mul(1 << retry.min(16)).min(backoff.max)
+    base::backoff::Backoff { base: backoff.base, max: backoff.max }.delay(retry)
 }
 
 /// Returns a random backoff before a retry, up to the longest one.
 pub(crate) fn backoff(backoff: &Backoff, retry: u32) -> Duration {
-    let longest = longest_backoff(backoff, retry);
-    let ns = u64::try_from(longest.as_nanos()).unwrap_or(u64::MAX);
-    Duration::from_nanos(random::below(ns))
+    random::duration_below(longest_backoff(backoff, retry))
 }
 
 /// Returns the delay in the `Retry-After` header (RFC 9110, section 10.2.3).

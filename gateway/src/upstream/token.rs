@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::percent;
 use http::{HeaderValue, Request, header};
 use model::{Name, Violation, cluster::Secret, upstream::ClientMethod};
 use tokio::sync::watch;
@@ -11,7 +12,7 @@ use crate::{
     base::violations::Violations,
     message::{
         error::ErrorResponse,
-        oauth::{encode_parameters, form_encoded, parse_url},
+        oauth::{encode_parameters, parse_url},
         reason::Reason,
     },
     tls::roots,
@@ -96,10 +97,10 @@ pub(crate) fn check(
     }
     let mut form = "grant_type=client_credentials".to_owned();
     if !token.scopes.is_empty() {
-        form += &format!("&scope={}", form_encoded(&token.scopes.join(" ")));
+        form += &format!("&scope={}", percent::encode_component(&token.scopes.join(" ")));
     }
     if let Some(audience) = &token.audience {
-        form += &format!("&audience={}", form_encoded(audience));
+        form += &format!("&audience={}", percent::encode_component(audience));
     }
     let path = format!("upstreams.{name}.token.parameters");
     form + encode_parameters(&token.parameters, &["audience", "grant_type", "scope"], &path, violations)

@@ -4,12 +4,11 @@ use std::{
     any::Any,
     cell::Cell,
     panic::Location,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::{Duration, Instant},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
+
+use base::log_limit::LogLimit;
 
 /// Each kind of operation logs at most [`LINES_MAX`] panics in this time.
 const LOG_WINDOW: Duration = Duration::from_secs(10);
@@ -18,8 +17,8 @@ const LINES_MAX: u32 = 5;
 const MESSAGE_CHARS_MAX: usize = 300;
 
 static COUNTS: [AtomicU64; Operation::ALL.len()] = [const { AtomicU64::new(0) }; Operation::ALL.len()];
-static LOG_LIMITS: Mutex<[LogLimit; Operation::ALL.len()]> =
-    Mutex::new([const { LogLimit(None) }; Operation::ALL.len()]);
+static LOG_LIMITS: [LogLimit; Operation::ALL.len()] =
+    [const { LogLimit::new(LINES_MAX, LOG_WINDOW) }; Operation::ALL.len()];
 
 thread_local! {
     /// The details of the panic that unwinds this thread.
@@ -155,22 +154,9 @@ impl Drop for Panic {
     fn drop(&mut self) {
         let at = self.0.operation as usize;
         COUNTS[at].fetch_add(1, Relaxed);
-        let is_due = LOG_LIMITS.lock().unwrap_or_else(PoisonError::into_inner)[at].is_due(Instant::now());
-        if is_due {
+        if LOG_LIMITS[at].admit() {
             self.log();
         }
-    }
-}
-
-/// The start of the current window, and the number of panics in it.
-struct LogLimit(Option<(Instant, u32)>);
-
-impl LogLimit {
-    fn is_due(&mut self, now: Instant) -> bool {
-        let current = self.0.filter(|(start, _)| now.duration_since(*start) < LOG_WINDOW);
-        let (start, count) = current.unwrap_or((now, 0));
-        self.0 = Some((start, count.saturating_add(1)));
-        count < LINES_MAX
     }
 }
 
@@ -178,14 +164,6 @@ impl LogLimit {
 mod tests {
     use super::*;
     use crate::{STACK_BYTES, catch, with_label, with_stack};
-
-    #[test]
-    fn a_flood_of_panics_logs_only_the_first_lines_of_each_window() {
-        let (mut limit, start) = (LogLimit(None), Instant::now());
-        for now in [start, start + LOG_WINDOW] {
-            assert_eq!((0..1_000).filter(|_| limit.is_due(now)).count(), LINES_MAX as usize);
-        }
-    }
 
     #[test]
     fn a_panic_keeps_its_message_and_labels_across_threads_and_counts_once() {

@@ -2,7 +2,7 @@
 
 use std::{str::FromStr, time::Duration};
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
@@ -16,9 +16,6 @@ pub const CONFIG_READ: &[&str] = &["consistency", "timeout"];
 pub const CONFIG_WRITE: &[&str] = &["consistency", "timeout", "message", "wait", "confirm_within"];
 /// The common parameters of an operation that changes the cluster or its tokens.
 pub const CLUSTER_WRITE: &[&str] = &["timeout", "message"];
-
-/// All characters but the unreserved ones (RFC 3986, section 2.3).
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Query parameters that many operations share. [`Declaration::common`] lists the ones that an
 /// operation accepts.
@@ -217,7 +214,7 @@ fn write_target(declaration: &Declaration, parameters: [Value; 2]) -> String {
             _ if name == "kind" && declaration.is_in_path(name) => {
                 Kind::deserialize(value).map_or("", Kind::plural).to_owned()
             }
-            Value::String(text) => utf8_percent_encode(text, ESCAPED).to_string(),
+            Value::String(text) => base::percent::encode_component(text).to_string(),
             other => other.to_string(),
         };
         match declaration.is_in_path(name) {

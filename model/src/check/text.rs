@@ -80,28 +80,30 @@ pub(super) fn check_address(text: &str) -> Result<(), String> {
     whole(name).map_err(|_| wrong())
 }
 
+/// Headers that define the length of a message or belong to a connection (RFC 9110, section 7.6.1).
+/// Routes and policies can't change them.
+pub const PROTECTED_HEADERS: [&str; 10] = [
+    "connection",
+    "content-length",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "expect",
+];
+
 /// Accepts a header name in upper or lower case (a token, RFC 9110, section 5.6.2).
 pub(super) fn parse_header_name(text: &str) -> Result<HeaderName, String> {
     HeaderName::try_from(text).map_err(|_| format!("{text:?} is not a valid header name"))
 }
 
-/// Accepts the name of a header that routes may change. Headers that define the length of a message
-/// or belong to a connection are excluded (RFC 9110, section 7.6.1).
+/// Accepts the name of a header that routes may change.
 pub(super) fn check_header_is_changeable(text: &str) -> Result<(), String> {
-    const NEVER: [&str; 10] = [
-        "connection",
-        "content-length",
-        "host",
-        "keep-alive",
-        "proxy-connection",
-        "te",
-        "trailer",
-        "transfer-encoding",
-        "upgrade",
-        "expect",
-    ];
     let name = parse_header_name(text)?;
-    match NEVER.contains(&name.as_str()) {
+    match PROTECTED_HEADERS.contains(&name.as_str()) {
         true if name == "host" => Err("use request.host to change the Host header".to_owned()),
         true => Err(format!(
             "{text:?} cannot be changed, because it defines the length of the message or belongs to a connection"

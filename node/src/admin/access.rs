@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use base::clock;
 use http::Request;
 use model::{
     api::{Declaration, GetSession, Operation, ROLE_HEADER},
@@ -13,7 +14,6 @@ use super::{Origin, credentials, reply::Refusal};
 use crate::{
     auth_failures::ADMIN_PORT,
     cluster::member::Member,
-    identity,
     node::{Node, refusals::RefusalReason},
     tokens::{admin_label, verify_admin},
 };
@@ -29,9 +29,9 @@ impl Credential {
     /// Returns the caller if the credential is valid now.
     fn verify(&self, cluster: &Cluster) -> Option<Caller> {
         let (id, token) = match self {
-            Self::Token(token) => verify_admin(cluster, &token.0, identity::now_ms()),
+            Self::Token(token) => verify_admin(cluster, &token.0, clock::unix_ms()),
             Self::Session { cookie, key } => {
-                credentials::verify(cluster, &cookie.0, &key.0, identity::now_ms())
+                credentials::verify(cluster, &cookie.0, &key.0, clock::unix_ms())
             }
         }?;
         let (label, token_id) = (token.label.clone(), id.to_owned());

@@ -10,6 +10,7 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
+use base::hex;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, header};
@@ -22,7 +23,6 @@ use crate::{
         reply::{self, Refusal, Reply},
     },
     node::Node,
-    tokens::hex,
 };
 
 macro_rules! files {
@@ -53,7 +53,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
 /// can keep them.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let all: Vec<u8> = FILES.iter().flat_map(|(_, content)| content.iter().copied()).collect();
-    hex(&digest(&SHA256, &all).as_ref()[..8])
+    hex::encode(&digest(&SHA256, &all).as_ref()[..8])
 });
 
 /// A file, ready to be sent.

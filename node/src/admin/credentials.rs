@@ -11,6 +11,7 @@ use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
     hmac,
 };
+use base::hex;
 use http::{HeaderMap, Request, header};
 use model::cluster::{AdminToken, Cluster};
 
@@ -37,10 +38,7 @@ pub fn bearer(headers: &HeaderMap) -> Option<&str> {
 
 /// The value of the session cookie. Proxies may split cookies into several lines.
 pub fn cookie(headers: &HeaderMap) -> Option<&str> {
-    let lines = headers.get_all(header::COOKIE).into_iter();
-    let pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let mut pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok());
-    pairs.find_map(|pair| pair.trim().strip_prefix(COOKIE)?.strip_prefix('='))
+    str::from_utf8(base::cookie::get(headers, COOKIE)?).ok()
 }
 
 /// True if a page of this node has sent the request. Browsers also add the cookie to requests from other
@@ -65,7 +63,7 @@ pub fn issue(cluster: &Cluster, token: &str, ends_s: u64) -> Option<Issued> {
     let (key, ends_s, mut sealed) = (tokens::secret().0, ends_s.to_string(), token.as_bytes().to_vec());
     let nonce = Nonce::assume_unique_for_key(NONCE);
     derive_cipher(cluster, &key)?.seal_in_place_append_tag(nonce, Aad::from(&ends_s), &mut sealed).ok()?;
-    Some(Issued { cookie: format!("{ends_s}.{}", tokens::hex(&sealed)), key })
+    Some(Issued { cookie: format!("{ends_s}.{}", hex::encode(&sealed)), key })
 }
 
 /// Returns the session's token with its id, or `None` if the session is invalid at `now_ms`.
@@ -77,7 +75,7 @@ pub fn verify<'c>(
 ) -> Option<(&'c str, &'c AdminToken)> {
     let (ends_s, digits) = cookie.split_once('.')?;
     ends_s.parse::<u64>().ok().filter(|ends_s| now_ms / 1_000 < *ends_s)?;
-    let mut sealed = tokens::unhex(digits).filter(|sealed| tokens::hex(sealed) == digits)?;
+    let mut sealed = hex::decode(digits).filter(|sealed| hex::encode(sealed) == digits)?;
     let nonce = Nonce::assume_unique_for_key(NONCE);
     let token = derive_cipher(cluster, key)?.open_in_place(nonce, Aad::from(ends_s), &mut sealed).ok()?;
     tokens::verify_admin(cluster, std::str::from_utf8(token).ok()?, now_ms)

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::clock;
 use model::{
     Code, Config, Kind, Name, Op, Revision,
     api::{
@@ -20,7 +21,6 @@ use crate::{
         steps, write,
     },
     cluster::member::Member,
-    identity,
     node::Node,
 };
 
@@ -52,7 +52,7 @@ impl<'a> Filter<'a> {
     /// Fails if the parameters ask for more than `limit_max` events.
     pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
         let since_ms = parameters.since.map_or(0, |since| {
-            identity::now_ms().saturating_sub(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+            clock::unix_ms().saturating_sub(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
         });
         let limit = parameters.limit.unwrap_or(PAGE);
         if limit > limit_max {

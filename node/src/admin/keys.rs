@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use base::clock;
 use gateway::Catalog;
 use http::StatusCode;
 use model::{
@@ -20,7 +21,6 @@ use crate::{
         write,
     },
     cluster::questions::Answers,
-    identity,
     node::{Node, questions::GetKeyUses},
     tokens,
 };
@@ -106,7 +106,7 @@ fn new_key(
         HINTED_BYTES_MIN.. => &credential[credential.len() - 4..],
         _ => "",
     };
-    let issued_at_s = identity::now_ms() / 1_000;
+    let issued_at_s = clock::unix_s();
     model::Key {
         consumer,
         digest: tokens::key_digest(&secrets.pepper, credential),
@@ -208,7 +208,7 @@ pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
     if consumers.is_empty() {
         return;
     }
-    let now_s = identity::now_ms() / 1_000;
+    let now_s = clock::unix_s();
     let expired = config.keys.iter().filter(|key| key.is_expired(now_s) && consumers.contains(&key.consumer));
     let expired: Vec<Op> = expired.map(|key| Op::Delete { kind: Kind::Key, name: key.name() }).collect();
     ops.extend(expired);

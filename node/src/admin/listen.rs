@@ -20,7 +20,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::{Body, Origin, STOP_GRACE, answer, places::Places};
+use super::{Body, Origin, STOP_GRACE, answer, connections::Connections};
 use crate::{node::Node, os::descriptors::Descriptors};
 
 /// The most concurrent connections to the local socket. Further ones wait.
@@ -104,7 +104,7 @@ pub(crate) async fn serve_tls(
     tls: Arc<rustls::ServerConfig>,
     stop: CancellationToken,
 ) {
-    let (acceptor, places) = (TlsAcceptor::from(tls), Arc::new(Places::default()));
+    let (acceptor, limiter) = (TlsAcceptor::from(tls), Arc::new(Connections::new()));
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -121,13 +121,13 @@ pub(crate) async fn serve_tls(
                     }
                     let (api, acceptor, stop) = (api.clone(), acceptor.clone(), stop.clone());
                     let is_full = stream.as_raw_fd() >= api.descriptors().admin_end;
-                    let place = Arc::new(places.enter(from.ip(), is_full));
+                    let permit = Arc::new(limiter.admit(from.ip(), is_full));
                     connections.spawn(contain(Operation::Connection, async move {
                         let serving = async {
                             let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
                             match timeout(HANDSHAKE_TIMEOUT, handshake).await {
                                 Ok(Ok(stream)) => {
-                                    let origin = Origin::Network { address: from.ip(), place: place.clone() };
+                                    let origin = Origin::Network { address: from.ip(), permit: permit.clone() };
                                     serve(api, stream, origin, stop).await;
                                 }
                                 Ok(Err(error)) => tracing::debug!(%from, %error, "a TLS handshake on the admin port failed"),
@@ -136,7 +136,7 @@ pub(crate) async fn serve_tls(
                         };
                         tokio::select! {
                             () = serving => {}
-                            () = place.evicted() => tracing::debug!(%from, "closed an admin connection for a newer one"),
+                            () = permit.evicted() => tracing::debug!(%from, "closed an admin connection for a newer one"),
                         }
                     }));
                 }

@@ -1,5 +1,6 @@
 //! The admin API of a node that serves its last config because its disk accepts no writes.
 
+use base::hex;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use model::{
@@ -34,7 +35,7 @@ impl Api for Outage {
                     self.revision
                 );
                 let refusal = Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "disk", detail);
-                return refusal.response(&tokens::hex(&tokens::random::<8>()));
+                return refusal.response(&hex::encode(&tokens::random::<8>()));
             }
         };
         let reply = reply::json(&ProbeResult { status: status.to_owned() });

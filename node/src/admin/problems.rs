@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use base::clock;
 use model::{
     NodeId,
     api::{FoundProblem, ListProblems, ProblemKind, ProblemReport},
@@ -14,7 +15,6 @@ use crate::{
     },
     cluster::questions::Answers,
     doctor::{self, Examine, Examined},
-    identity,
     node::Node,
 };
 
@@ -28,7 +28,7 @@ pub(super) async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<Probl
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let Answers { answers, silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
     let mut problems = merge(&answers);
-    problems.extend(doctor::compare(&answers, identity::now_ms()));
+    problems.extend(doctor::compare(&answers, clock::unix_ms()));
     problems.sort_by(|a, b| (a.problem, &a.subject).cmp(&(b.problem, &b.subject)));
     let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
     reply::json(&ProblemReport { problems, checks, nodes, silent })

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use base::clock;
 use gateway::Catalog;
 use model::{
     Code, Config, Kind, Name, Op, PolicyCatalog, Revocation, RotatingKey,
@@ -15,7 +16,6 @@ use crate::{
         reply::{self, Refusal},
         write,
     },
-    identity,
     node::Node,
     tasks::rotation,
     tokens,
@@ -37,7 +37,7 @@ pub(super) async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Cre
     }
     let config = objects::config(&node, &call).await?;
     let (issuer, is_own) = find_issuer(&node.catalog, &config, &request.issuer)?;
-    let now_s = identity::now_ms() / 1_000;
+    let now_s = clock::unix_s();
     // Tokens of this second are refused, too.
     let difference_s = if is_own { 1 } else { revocation::CLOCK_DIFFERENCE_S };
     let revocation = Revocation {
@@ -81,7 +81,7 @@ pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> 
     if !declared.is_some_and(|declared| declared.issues_tokens) {
         return Err(Refusal::not_found(format!("there is no policy {name} of the type token-issuer")));
     }
-    let now_s = identity::now_ms() / 1_000;
+    let now_s = clock::unix_s();
     let is_waiting = |key: &RotatingKey| key.policy == name && key.used_from_s > now_s;
     if !request.now && config.rotating_keys.values().any(|key| is_waiting(&key.spec)) {
         let text = format!(

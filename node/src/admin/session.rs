@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::clock;
 use http::{HeaderValue, StatusCode, header};
 use model::api::{BeginSession, EndSession, GetSession, ROLE_HEADER, Session};
 
@@ -11,7 +12,6 @@ use crate::{
         credentials::{COOKIE, KEY_HEADER, bearer, cookie, issue},
         reply::{self, Refusal, Reply},
     },
-    identity,
     node::Node,
 };
 
@@ -39,7 +39,7 @@ pub(super) async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<S
     let token = bearer(&call.headers).ok_or_else(missing)?;
     let member = node.member.read().await;
     let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
-    let issued = issue(&cluster, token, identity::now_ms() / 1_000 + LIFETIME_S).ok_or_else(missing)?;
+    let issued = issue(&cluster, token, clock::unix_s() + LIFETIME_S).ok_or_else(missing)?;
     let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
     Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
 }

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use base::hex;
 use bytes::Bytes;
 use gateway::{TapBatch, TapError};
 use http_body_util::{BodyExt, StreamBody};
@@ -55,7 +56,7 @@ pub(super) async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine
             "headers and bodies need the role operator, but the token has the role viewer",
         ));
     }
-    let id = tokens::hex(&tokens::random::<16>());
+    let id = hex::encode(&tokens::random::<16>());
     {
         let member = node.member.read().await;
         let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::clock;
 use model::{
     api::{
         CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items, ListAdminTokens,
@@ -53,7 +54,7 @@ pub(super) async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> A
     if !(1..=1_000).contains(&uses) {
         return Err(Refusal::invalid("uses must be from 1 to 1,000"));
     }
-    let expires_at_ms = identity::now_ms() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
+    let expires_at_ms = clock::unix_ms() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let cluster = member.consensus.cluster().borrow().clone();
@@ -95,7 +96,7 @@ pub(super) async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) ->
     if request.label.is_empty() || request.label.len() > 128 {
         return Err(Refusal::invalid("label must name the owner of the token, in 1 to 128 bytes"));
     }
-    let expires_at_ms = ttl_ms(request.ttl.as_deref())?.map(|ttl| identity::now_ms() + ttl);
+    let expires_at_ms = ttl_ms(request.ttl.as_deref())?.map(|ttl| clock::unix_ms() + ttl);
     let token = tokens::Admin::generate();
     let change = ClusterChange::PutAdminToken {
         id: token.id.clone(),

@@ -7,6 +7,7 @@ mod cause;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
+use base::clock;
 use gateway::Catalog;
 use model::{
     Config, Kind, Name, NodeId, Revision,
@@ -30,9 +31,7 @@ use crate::{
     },
     cluster::{member::Member, questions::Answers},
     node::Node,
-    traffic::{
-        Received, SPAN_S, STEP_S, Span, Spans, Steps, TrafficQuestion, ask, ask_except, installed_at, now_s,
-    },
+    traffic::{Received, SPAN_S, STEP_S, Span, Spans, Steps, TrafficQuestion, ask, ask_except, installed_at},
 };
 
 const MINUTE_S: u64 = 60;
@@ -74,7 +73,7 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
 }
 
 pub(super) async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
-    let now_s = now_s();
+    let now_s = clock::unix_s();
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -269,7 +268,7 @@ pub(super) async fn of_objects(
         Kind::Consumer => traffic::By::Consumer,
         _ => return Err(Refusal::invalid("traffic: only routes and consumers have traffic")),
     };
-    let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, now_s());
+    let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, clock::unix_s());
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let sums = vec![Span::new(now_s.saturating_sub(last_s)..now_s + 1, query.parts())];
@@ -313,7 +312,7 @@ pub(super) async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answ
     let made_s = made_at_s(&past, revision);
     let (installs, silent) = match made_s {
         Some(made_s) => (BTreeMap::from([(revision, made_s)]), Vec::new()),
-        None => installed_at(&node.traffic, member, now_s()).await,
+        None => installed_at(&node.traffic, member, clock::unix_s()).await,
     };
     let Some(installed_s) = installs.get(&revision).copied() else {
         let known = installs.first_key_value().map_or_else(String::new, |(first, _)| {
@@ -354,7 +353,7 @@ fn compared(Comparison { route, before, after, worse: change }: Comparison) -> C
 }
 
 pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
-    let now_s = now_s();
+    let now_s = clock::unix_s();
     let times_s = times(&call.parameters.period, now_s)?;
     // At most some 400 points.
     let length_s = match times_s.end - times_s.start {
@@ -404,7 +403,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
 
 pub(super) async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
     const LAST_S: u64 = 90 * 86_400;
-    let now_s = now_s();
+    let now_s = clock::unix_s();
     let from_s = now_s.saturating_sub(seconds(call.parameters.since, LAST_S));
     let member = node.member.read().await;
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use base::clock;
 use model::{
     NodeId,
     api::{GetQuotas, NodeCount, QuotaReport, QuotaReportItem},
@@ -13,7 +14,6 @@ use crate::{
         Answer, Call, content, limits,
         reply::{self, Refusal},
     },
-    cluster::counters::now_us,
     node::Node,
 };
 
@@ -23,7 +23,7 @@ pub(super) async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<Quota
     let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
     let agreed = member.consensus.usage().borrow().clone();
     let here = member.limits.period_usage();
-    let (policy, now_s) = (call.parameters.policy.as_ref(), now_us() / 1_000_000);
+    let (policy, now_s) = (call.parameters.policy.as_ref(), clock::unix_s());
     let items =
         agreed.iter().filter(|used| policy.is_none_or(|policy| used.policy == policy.as_str())).map(|used| {
             let known = here.get(&used.key).filter(|(period, _)| *period == used.period);

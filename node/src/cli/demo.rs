@@ -6,19 +6,16 @@ mod greeter;
 mod visitors;
 
 use std::{
-    fs::{File, OpenOptions, Permissions},
-    io::{ErrorKind, Write},
+    fs::Permissions,
     net::{SocketAddr, TcpListener},
-    os::unix::{
-        fs::{OpenOptionsExt, PermissionsExt},
-        process::CommandExt,
-    },
+    os::unix::{fs::PermissionsExt, process::CommandExt},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, bail};
+use base::file::{create_private, write_atomically};
 use model::{
     Name,
     api::{
@@ -263,7 +260,7 @@ struct Stored {
 impl Stored {
     fn write(&self, file: &Path) -> anyhow::Result<()> {
         let text = serde_json::to_vec(self).context("write down the admin token")?;
-        write_private(file, &text).with_context(|| format!("write {}", file.display()))
+        write_atomically(file, &text).with_context(|| format!("write {}", file.display()))
     }
 }
 
@@ -393,23 +390,6 @@ async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Replaces a file atomically. Only its owner can read it.
-fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let temporary = path.with_extension("new");
-    create_private(&temporary)?.write_all(bytes)?;
-    std::fs::rename(&temporary, path)
-}
-
-/// Creates a file that only its owner can read. An existing file is removed first, because it would
-/// keep its owner and permissions.
-fn create_private(path: &Path) -> std::io::Result<File> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// The nodes' admin APIs.

@@ -14,9 +14,10 @@ use std::{
     net::SocketAddr,
     num::NonZeroU64,
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
+use base::clock;
 use gateway::{Pushers, RateLimits};
 use limits::{ReplicatedUsage, wire};
 use model::{
@@ -174,7 +175,7 @@ impl Counters {
         self.peers.insert(from, Peer { boot_ms, number, heard_at: now });
         let Some(number) = number else { return Ok(()) };
         self.numbers.touch(number, now);
-        let now_us = now_us();
+        let now_us = clock::unix_us();
         let records = match &body {
             wire::Body::Records(records) => {
                 records.iter().for_each(|record| self.pushers.counts.receive(number, record, now_us));
@@ -225,7 +226,7 @@ impl Counters {
         now: Instant,
         send: &mut impl FnMut(&[u8], &[NodeId]),
     ) {
-        let (mut records, mut gauges, now_us) = (Vec::new(), Vec::new(), now_us());
+        let (mut records, mut gauges, now_us) = (Vec::new(), Vec::new(), clock::unix_us());
         let counts_next_us = self.pushers.counts.poll(now_us, |record| records.push(record));
         let in_flight_next_us = self.pushers.in_flight.poll(now_us, |record| gauges.push(record));
         let next_us = counts_next_us.into_iter().chain(in_flight_next_us).min();
@@ -291,7 +292,7 @@ impl Counters {
             keys.extend(usage.iter().filter(has_arrived).map(|used| used.key));
         }
         keys.extend(unseeded.iter().map(|key| key.get()));
-        let (me, now_us) = (self.view.start(), now_us());
+        let (me, now_us) = (self.view.start(), clock::unix_us());
         let present = |used: &&Arc<QuotaUsage>| used.ends_at_s > now_us / 1_000_000;
         for used in keys.iter().filter_map(|key| usage.get(*key)).filter(present) {
             let Some(key) = NonZeroU64::new(used.key) else { continue };
@@ -324,12 +325,6 @@ fn share_of_limits(reached: usize, all: usize) -> (u32, f32) {
     let (reached, all) = (reached.min(all), all.max(1));
     let part = if 2 * reached > all { 1.0 } else { reached as f32 / all as f32 };
     (u32::try_from(reached).unwrap_or(u32::MAX), part)
-}
-
-/// Microseconds since the Unix epoch.
-pub(crate) fn now_us() -> u64 {
-    let passed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(passed.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ use std::{
 
 use anyhow::Context as _;
 use arc_swap::ArcSwap;
+use base::clock;
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat,
 };
@@ -274,7 +275,7 @@ fn started_ms(data: &Path) -> anyhow::Result<u64> {
     let file = data.join("boot.json");
     // The file holds only a number that must grow, so a corrupt file is treated like a missing one.
     let last = identity::read_file::<u64>(&file).ok().flatten().unwrap_or(0);
-    let started = identity::now_ms().max(last.saturating_add(1));
+    let started = clock::unix_ms().max(last.saturating_add(1));
     identity::write_file(&file, &started)?;
     Ok(started)
 }

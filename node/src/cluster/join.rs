@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use base::{address::network, connection_limiter::ConnectionLimiter};
 use cluster_proto::peer::{JoinReply, JoinRequest, join_client::JoinClient};
 use hyper_util::rt::TokioIo;
 use model::{Code, cluster::Secret};
@@ -26,7 +27,7 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{TcpListener, TcpStream},
-    task::JoinSet,
+    task::{AbortHandle, JoinSet},
     time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
@@ -252,20 +253,21 @@ fn answer<'a, R>(
     Ok(async move {
         let mut handshakes = JoinSet::new();
         // A limited number, so that attackers can't keep the leader from connecting.
-        let mut limiter = raft::ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX);
+        let mut limiter = ConnectionLimiter::new(HANDSHAKES_MAX, HANDSHAKES_MAX, AbortHandle::abort);
         loop {
             tokio::select! {
                 // Ended tasks come first. Otherwise they would pile up in a flood.
                 biased;
                 Some(ended) = handshakes.join_next_with_id() => {
-                    limiter.remove(ended.map_or_else(|error| error.id(), |(id, ())| id));
+                    let ended = ended.map_or_else(|error| error.id(), |(id, ())| id);
+                    limiter.remove(|task| task.id() == ended);
                 }
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
                         let handshake = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
                         // The side that connects reports errors.
                         let task = handshakes.spawn(panics::contain(panics::Operation::Connection, handshake));
-                        limiter.add(raft::network_of(from.ip()), task);
+                        limiter.add(network(from.ip()), task);
                     }
                     // Most likely there are no file descriptors left. Some are freed when other
                     // connections end.

@@ -5,6 +5,7 @@ use std::{
     sync::PoisonError,
 };
 
+use base::clock;
 use gateway::Catalog;
 use model::{
     Config, Kind, Name, PolicyCatalog, Revision, Route, Upstream,
@@ -52,7 +53,7 @@ fn describe(catalog: &Catalog, past: &Past, upstream: &Name, out: &[TargetHealth
     let addresses: Vec<&str> = out.iter().map(|target| target.target.as_str()).collect();
     let is_recent = |revision: &Revision| {
         let event = past.history.event_of(*revision);
-        event.is_some_and(|event| crate::identity::now_ms().saturating_sub(event.at_ms) < RECENT_MS)
+        event.is_some_and(|event| clock::unix_ms().saturating_sub(event.at_ms) < RECENT_MS)
     };
     if let Some(revision) = added_by(past, upstream, &addresses).filter(is_recent) {
         let targets = if is_one { "this target" } else { "these targets" };

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::clock;
 use model::{Code, cluster::Cluster};
 use tokio::{sync::watch, time::sleep};
 
@@ -54,7 +55,7 @@ fn has_current_ca(identity: &NodeIdentity, cluster: &Cluster) -> bool {
 /// replicated state yet or was removed, because it can't get one.
 fn is_due(identity: &NodeIdentity, cluster: &Cluster, jitter_ms: u64) -> bool {
     let Some(node) = cluster.nodes.get(&identity.node_id) else { return false };
-    let now_ms = identity::now_ms();
+    let now_ms = clock::unix_ms();
     let left_ms = identity.certificate_expires_at_ms().saturating_sub(now_ms);
     left_ms < LIFETIME_S * 1000 / 3 + jitter_ms
         // The clock was ahead when it was signed.

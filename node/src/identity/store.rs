@@ -1,13 +1,9 @@
 //! Small secret files with JSON and a checksum. Only the owner can read them, and they are replaced
 //! atomically.
 
-use std::{
-    fs::{self, File, OpenOptions},
-    io::{ErrorKind, Write},
-    os::unix::fs::OpenOptionsExt,
-    path::Path,
-};
+use std::{fs, io::ErrorKind, path::Path};
 
+use base::file::{sync_parent, write_atomically};
 use model::{NodeId, cluster::Secret};
 use raft::PublicKeys;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -59,32 +55,14 @@ fn seal(json: &[u8]) -> String {
 pub(crate) fn write<T: Serialize>(file: &Path, value: &T) -> Result<(), Error> {
     let mut text = serde_json::to_vec_pretty(value).map_err(|error| Error::Certificate(error.to_string()))?;
     text.extend_from_slice(seal(&text).as_bytes());
-    let beside = file.with_extension("tmp");
-    let replace = || {
-        // An existing file is removed first, because opening it would keep its permissions.
-        fs::remove_file(&beside).or_else(|error| match error.kind() {
-            ErrorKind::NotFound => Ok(()),
-            _ => Err(error),
-        })?;
-        let mut to = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&beside)?;
-        to.write_all(&text)?;
-        to.sync_all()?;
-        fs::rename(&beside, file)?;
-        sync_directory(file)
-    };
-    replace().map_err(|source| Error::File { file: file.to_owned(), source })
+    write_atomically(file, &text).map_err(|source| Error::File { file: file.to_owned(), source })
 }
 
 /// Removes the file durably, if it exists.
 pub(crate) fn remove(file: &Path) -> Result<(), Error> {
     match fs::remove_file(file) {
-        Ok(()) => sync_directory(file).map_err(|source| Error::File { file: file.to_owned(), source }),
+        Ok(()) => sync_parent(file).map_err(|source| Error::File { file: file.to_owned(), source }),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(source) => Err(Error::File { file: file.to_owned(), source }),
     }
-}
-
-fn sync_directory(file: &Path) -> std::io::Result<()> {
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }

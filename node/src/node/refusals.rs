@@ -6,11 +6,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use base::clock;
 use gateway::Registry;
 use model::{api::RefusedAttempt, event::Action};
 use prometheus::{IntCounterVec, Opts};
-
-use crate::identity;
 
 /// The maximum number of attempts that are kept with known tokens, and also without.
 const KEPT_MAX: usize = 1_000;
@@ -99,7 +98,7 @@ impl Refusals {
     pub(crate) fn add(&self, reason: RefusalReason, owner: Option<&str>, action: Action) {
         self.total.with_label_values(&[reason.as_str()]).inc();
         let attempt = RefusedAttempt {
-            at_ms: identity::now_ms(),
+            at_ms: clock::unix_ms(),
             reason: reason.as_str().to_owned(),
             author: owner.unwrap_or_default().to_owned(),
             node_id: None,

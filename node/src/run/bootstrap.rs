@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base::backoff::Backoff;
 use model::Code;
 
 use super::{
@@ -98,8 +99,8 @@ impl Runner {
 
     async fn bootstrap_join(&self) {
         let Some(address) = self.node.settings.join.first() else { return };
-        let mut wait = Duration::from_millis(200);
-        loop {
+        let backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
+        for retry in 0.. {
             let token = self
                 .node
                 .settings
@@ -119,8 +120,7 @@ impl Runner {
                 Ok(()) => return,
                 Err(error) => tracing::info!(%error, %address, "not joined yet"),
             }
-            tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(Duration::from_secs(5));
+            tokio::time::sleep(backoff.jittered_delay(retry)).await;
         }
     }
 

@@ -1,16 +1,14 @@
 //! Forms a cluster, or joins one.
 
 use std::{
-    fs::OpenOptions,
-    io::Write,
     net::SocketAddr,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::Context;
+use base::{clock, file::write_atomically};
 use model::{
     Code,
     api::{JoinResult, NewCluster},
@@ -40,16 +38,7 @@ const JOINING_MAX: Duration = Duration::from_secs(15);
 
 /// Writes a file that only its owner can read, completely or not at all.
 pub(super) fn write_secret(file: &Path, text: &str) -> Result<(), Error> {
-    let temporary = file.with_extension("new");
-    // A file that an earlier attempt left behind would keep its mode. Usually there is none.
-    let _ = std::fs::remove_file(&temporary);
-    let write = || {
-        let mut to = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        to.write_all(text.as_bytes())?;
-        to.sync_all()?;
-        std::fs::rename(&temporary, file)
-    };
-    write().map_err(|source| Error::File { file: file.to_owned(), source })
+    write_atomically(file, text.as_bytes()).map_err(|source| Error::File { file: file.to_owned(), source })
 }
 
 #[async_trait::async_trait]
@@ -174,7 +163,7 @@ impl Runner {
 
     pub(super) async fn first_join_token(&self, identity: &NodeIdentity) -> Result<String, Error> {
         let token = tokens::Join::generate(identity.ca_sha256()?);
-        let expires_at_ms = identity::now_ms() + FIRST_TOKEN_TTL_MS;
+        let expires_at_ms = clock::unix_ms() + FIRST_TOKEN_TTL_MS;
         let change = ClusterChange::PutJoinToken {
             id: token.id.clone(),
             token: token.stored(expires_at_ms, FIRST_TOKEN_USES),

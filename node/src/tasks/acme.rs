@@ -15,6 +15,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use base::clock;
 use gateway::CertificateInfo;
 use instant_acme::ChallengeType;
 use model::{Acme, Certificate, Kind, Name, Op, Revision, document};
@@ -24,10 +25,7 @@ use tokio::sync::watch;
 
 use self::{account::Accounts, order::Issued};
 pub(crate) use self::{account::deactivate_accounts, order::add_responders};
-use crate::{
-    cluster::member::{Member, Membership},
-    identity::now_ms,
-};
+use crate::cluster::member::{Member, Membership};
 
 /// The author of new certificates in the audit log.
 const AUTHOR: &str = "acme";
@@ -109,10 +107,10 @@ impl Attempts {
             ..Edit::default()
         };
         if let Err(error) = member.consensus.change(edit, STORE_TIMEOUT).await {
-            self.unstored = (!is_due(&spec, now_ms() / 1_000)).then_some(issued);
+            self.unstored = (!is_due(&spec, clock::unix_s())).then_some(issued);
             return Err(error).context("store the certificate");
         }
-        if is_due(&spec, now_ms() / 1_000) {
+        if is_due(&spec, clock::unix_s()) {
             bail!(
                 "the new certificate lacks a host, or must be renewed already: check the clock of the node"
             );
@@ -162,11 +160,11 @@ async fn order_due(
     let config = member.consensus.config().borrow().clone();
     attempts.retain(|name, made| {
         let entry = config.certificates.get(name);
-        entry.is_some_and(|entry| made.is_for(&entry.spec) && is_due(&entry.spec, now_ms() / 1_000))
+        entry.is_some_and(|entry| made.is_for(&entry.spec) && is_due(&entry.spec, clock::unix_s()))
     });
     failed.replace(attempts);
     for (name, entry) in &config.certificates {
-        let Some(acme) = entry.spec.acme.as_ref().filter(|_| is_due(&entry.spec, now_ms() / 1_000)) else {
+        let Some(acme) = entry.spec.acme.as_ref().filter(|_| is_due(&entry.spec, clock::unix_s())) else {
             continue;
         };
         let made = attempts.entry(name.clone()).or_insert_with(|| Attempts::new(&entry.spec, acme));

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use base::clock;
 use gateway::CertificateInfo;
 use model::Config;
 
-use crate::{cluster::member::Membership, identity};
+use crate::cluster::member::Membership;
 
 /// The time between two checks.
 const INTERVAL: Duration = Duration::from_secs(12 * 3_600);
@@ -24,7 +25,7 @@ pub(crate) async fn watch(membership: Membership) {
             Some(member) => member.consensus.config().borrow().clone(),
             None => continue,
         };
-        for (name, days_left) in expiring(&config, identity::now_ms() / 1_000).into_iter().take(NAMED_MAX) {
+        for (name, days_left) in expiring(&config, clock::unix_s()).into_iter().take(NAMED_MAX) {
             if days_left < 0 {
                 tracing::warn!(certificate = %name, "a certificate has expired: clients reject it");
             } else {

@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
+use base::clock;
 use model::{
     Config, Kind, NodeId, Op,
     cluster::{Cluster, ClusterChange},
 };
 use raft::{Consensus, Edit};
-
-use crate::identity;
 
 /// How often the leader looks for such keys and tokens.
 const INTERVAL: Duration = Duration::from_secs(3_600);
@@ -32,7 +31,7 @@ pub(crate) async fn keep(consensus: Consensus, me: NodeId) {
         if consensus.status().leader != Some(me) || !is_clock_confirmed(&consensus) {
             continue;
         }
-        let now_s = identity::now_ms() / 1_000;
+        let now_s = clock::unix_s();
         remove_keys(&consensus, now_s).await;
         remove_tokens(&consensus, now_s).await;
     }

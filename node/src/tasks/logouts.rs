@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use aws_lc_rs::digest;
+use base::hex;
 use futures::future::join_all;
 use gateway::Logout;
 use model::{Code, Kind, Name, Op, Outcome, Revision, Revocation, document, revocation::LOGOUTS_MAX};
@@ -12,7 +13,6 @@ use tokio::sync::{mpsc, watch};
 use crate::{
     cluster::{member::others, peer_service},
     identity::NodeIdentity,
-    tokens,
 };
 
 /// The maximum number of revocations that wait. While the cluster has no quorum, further logouts
@@ -108,7 +108,7 @@ async fn store(consensus: &Consensus, logouts: &[Logout]) -> Option<Revision> {
 fn operation(revocation: &Revocation) -> Option<Op> {
     let doc = document::canonical(&serde_json::to_value(revocation).ok()?);
     let digest = digest::digest(&digest::SHA256, &doc);
-    let name = Name::new(&format!("v{}", tokens::hex(digest.as_ref().first_chunk::<8>()?))).ok()?;
+    let name = Name::new(&format!("v{}", hex::encode(digest.as_ref().first_chunk::<8>()?))).ok()?;
     Some(Op::Put { kind: Kind::Revocation, name, doc })
 }
 

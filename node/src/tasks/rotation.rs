@@ -7,6 +7,7 @@ use aws_lc_rs::{
     rsa::{self, KeySize},
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair},
 };
+use base::{clock, hex};
 use gateway::Catalog;
 use model::{
     Config, Kind, Name, NodeId, Op, PolicyCatalog, RotatingKey,
@@ -18,7 +19,7 @@ use model::{
 };
 use raft::{Consensus, Edit};
 
-use crate::{identity, tasks::expiry, tokens};
+use crate::{tasks::expiry, tokens};
 
 /// How often the leader looks for keys to rotate. It also does after each change of a policy.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -50,7 +51,7 @@ pub(crate) async fn keep(consensus: Consensus, catalog: Catalog, me: NodeId) {
 }
 
 async fn replace_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
-    let now_s = identity::now_ms() / 1_000;
+    let now_s = clock::unix_s();
     let mut due = rotation::due(config, now_s, catalog);
     let is_alone = consensus.cluster().borrow().nodes.len() == 1;
     if !is_alone && !expiry::is_clock_confirmed(consensus) {
@@ -101,7 +102,7 @@ pub(crate) fn replace(
     is_selected: impl Fn(&Name) -> bool,
     now: bool,
 ) -> Vec<Op> {
-    let now_s = identity::now_ms() / 1_000;
+    let now_s = clock::unix_s();
     let mut due = Due::default();
     for (name, entry) in config.policies.iter().filter(|(name, _)| is_selected(name)) {
         let declared = catalog.credentials(name, &entry.spec);
@@ -120,7 +121,7 @@ pub(crate) fn replace(
 fn operations(due: Due) -> Vec<Op> {
     let deleted = due.delete.into_iter().map(|name| Op::Delete { kind: Kind::RotatingKey, name });
     let created = due.create.into_iter().filter_map(|(policy, algorithm, used_from_s)| {
-        let value = Secret(tokens::hex(&generate(algorithm)?));
+        let value = Secret(hex::encode(&generate(algorithm)?));
         let name = tokens::object_id('r');
         let key = serde_json::to_value(RotatingKey { policy, algorithm, value, used_from_s }).ok()?;
         Some(Op::Put { kind: Kind::RotatingKey, name, doc: document::canonical(&key) })

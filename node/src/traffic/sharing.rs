@@ -4,6 +4,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use anyhow::Context;
+use base::clock;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures::future::join_all;
 use model::NodeId;
@@ -14,7 +15,6 @@ use traffic::{Parts, Summary};
 use super::{
     Traffic,
     copies::Day,
-    now_s,
     store::{DAY_PARTS, DAY_S},
 };
 use crate::{
@@ -69,27 +69,27 @@ impl Question for CopyDays {
 impl Traffic {
     /// The days with requests of this node, whose id is `me`. Today is included.
     fn own_days(&self, me: NodeId) -> Vec<Day> {
-        let today = now_s() / DAY_S;
+        let today = clock::unix_s() / DAY_S;
         let ended = self.store.days().into_iter().filter(|(number, _)| *number != today);
         let days = ended.chain([(today, self.requests_today())]).filter(|(_, requests)| *requests > 0);
         days.map(|(number, requests)| Day { number, node: me, requests }).collect()
     }
 
     fn requests_today(&self) -> u64 {
-        self.own_day(now_s() / DAY_S, Parts::default()).map_or(0, |today| today.requests())
+        self.own_day(clock::unix_s() / DAY_S, Parts::default()).map_or(0, |today| today.requests())
     }
 
     fn own_day(&self, number: u64, parts: Parts) -> Option<Summary> {
         let times_s = number.checked_mul(DAY_S)?..number.checked_add(1)?.checked_mul(DAY_S)?;
         let (counts, from_s) = self.sum(&times_s, parts);
-        Some(counts.summary(from_s?, times_s.end.min(now_s() + 1), parts))
+        Some(counts.summary(from_s?, times_s.end.min(clock::unix_s() + 1), parts))
     }
 
     /// Stores a day that another node has sent.
     fn store_copy(&self, day: Day, encoded: &[u8]) -> io::Result<()> {
         // Today may have got more requests since it was listed.
         let requests = Summary::decode(encoded, Parts::ALL).map_err(io::Error::other)?.requests();
-        self.copies.store(Day { requests, ..day }, encoded, now_s())?;
+        self.copies.store(Day { requests, ..day }, encoded, clock::unix_s())?;
         self.share_disk();
         Ok(())
     }
@@ -135,7 +135,7 @@ impl Sharing {
         days.retain(|day| day.node != self.identity.node_id && !members.contains(&day.node));
         days.sort_unstable();
         while let Some(day) = days.pop() {
-            if self.traffic.copies.lacks(day, now_s())
+            if self.traffic.copies.lacks(day, clock::unix_s())
                 && let Some(text) = self.ask(id, FetchDay(day)).await?
             {
                 let encoded = STANDARD.decode(text)?;

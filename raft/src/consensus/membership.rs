@@ -197,7 +197,7 @@ async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
 fn secret() -> Secret<String> {
     let mut bytes = [0; 32];
     aws_lc_rs::rand::fill(&mut bytes).expect("AWS-LC aborts the process if it has no randomness");
-    Secret(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Secret(base::hex::encode(&bytes))
 }
 
 /// On the leader: transfers the leadership to the voter `to`. With `None`, to the voter with the

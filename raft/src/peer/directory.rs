@@ -69,7 +69,7 @@ impl PeerCertificate {
         // handshake has verified exactly this key.
         let public_key = ParsedCertificate::try_from(der).ok()?.subject_public_key_info();
         let digest = digest::digest(&digest::SHA256, &public_key);
-        let public_key = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let public_key = base::hex::encode(digest.as_ref());
         Some(Self { node_id, public_key })
     }
 }

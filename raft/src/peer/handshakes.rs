@@ -7,10 +7,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use base::{address::network, connection_limiter::ConnectionLimiter};
 use model::NodeId;
 use tokio::task::{AbortHandle, Id};
-
-use crate::peer::connection_limiter::{ConnectionLimiter, network_of};
 
 /// The number of handshake slots that all addresses share. `cargo xtask bench security`
 /// measures their memory.
@@ -44,16 +43,16 @@ impl MemberIps {
 
 /// The slots of the handshakes in progress.
 pub(crate) struct HandshakeLimiter {
-    shared: ConnectionLimiter<IpAddr>,
-    reserved: ConnectionLimiter<IpAddr>,
+    shared: ConnectionLimiter<IpAddr, AbortHandle>,
+    reserved: ConnectionLimiter<IpAddr, AbortHandle>,
     members: MemberIps,
 }
 
 impl HandshakeLimiter {
     pub(crate) fn new(members: MemberIps) -> Self {
         Self {
-            shared: ConnectionLimiter::new(SHARED_MAX, SHARED_MAX),
-            reserved: ConnectionLimiter::new(usize::MAX, RESERVED_MAX),
+            shared: ConnectionLimiter::new(SHARED_MAX, SHARED_MAX, AbortHandle::abort),
+            reserved: ConnectionLimiter::new(usize::MAX, RESERVED_MAX, AbortHandle::abort),
             members,
         }
     }
@@ -61,21 +60,21 @@ impl HandshakeLimiter {
     /// Adds a handshake. An attacker can have the address of a member, for example behind NAT. So a
     /// handshake in a reserved slot is never displaced. If none is free, a shared slot is used.
     pub(crate) fn add(&mut self, address: IpAddr, task: AbortHandle) {
-        if self.members.contains(address) && self.reserved.count_of(address) < RESERVED_MAX {
+        if self.members.contains(address) && self.reserved.count(address) < RESERVED_MAX {
             self.reserved.add(address, task);
         } else {
-            self.shared.add(network_of(address), task);
+            self.shared.add(network(address), task);
         }
     }
 
     /// Aborts a handshake in a shared slot.
     pub(crate) fn displace(&mut self) {
-        self.shared.displace();
+        self.shared.evict();
     }
 
     /// Frees the slot of a handshake that has ended.
     pub(crate) fn remove(&mut self, ended: Id) {
-        self.shared.remove(ended);
-        self.reserved.remove(ended);
+        self.shared.remove(|task| task.id() == ended);
+        self.reserved.remove(|task| task.id() == ended);
     }
 }

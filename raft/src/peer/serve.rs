@@ -5,14 +5,9 @@
 //! displace the connections of members. [`crate::peer::authorize`] decides which calls a caller may
 //! make.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    os::fd::AsRawFd,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
 
+use base::{address::network, connection_limiter::ConnectionLimiter};
 use http::Request;
 use hyper::server::conn::http2;
 use hyper_util::{
@@ -27,7 +22,7 @@ use tokio::{
         TcpListener, TcpStream,
         tcp::{OwnedReadHalf, OwnedWriteHalf},
     },
-    task::{JoinError, JoinSet},
+    task::{AbortHandle, JoinError, JoinSet},
     time::{sleep, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -38,7 +33,6 @@ use crate::{
     Error,
     peer::{
         authorize::Authorized,
-        connection_limiter::{ConnectionLimiter, network_of},
         directory::{PeerCertificate, PeerConnection, PeerStatus},
         handshakes::{Direction, HandshakeLimiter},
         peers::PeerTls,
@@ -88,9 +82,9 @@ pub(crate) async fn serve(
     let member_ips = &services.authenticator().directory.ips;
     let mut handshake_limiter = HandshakeLimiter::new(member_ips.clone());
     let mut connections = JoinSet::<()>::new();
-    let mut member_limiter = ConnectionLimiter::<NodeId>::new(usize::MAX, MEMBER_CONNECTIONS_MAX);
+    let mut member_limiter = ConnectionLimiter::new(usize::MAX, MEMBER_CONNECTIONS_MAX, AbortHandle::abort);
     let mut preauth_limiter =
-        ConnectionLimiter::<IpAddr>::new(PREAUTH_CONNECTIONS_MAX, PREAUTH_CONNECTIONS_MAX);
+        ConnectionLimiter::new(PREAUTH_CONNECTIONS_MAX, PREAUTH_CONNECTIONS_MAX, AbortHandle::abort);
     loop {
         tokio::select! {
             // New connections come last. Otherwise ended tasks would pile up in a flood, and the
@@ -98,8 +92,8 @@ pub(crate) async fn serve(
             biased;
             () = shutdown.cancelled() => break,
             Some(ended) = connections.join_next_with_id() => {
-                member_limiter.remove(task_id(&ended));
-                preauth_limiter.remove(task_id(&ended));
+                member_limiter.remove(|task| task.id() == task_id(&ended));
+                preauth_limiter.remove(|task| task.id() == task_id(&ended));
             }
             Some(ended) = handshakes.join_next_with_id() => {
                 handshake_limiter.remove(task_id(&ended));
@@ -114,7 +108,7 @@ pub(crate) async fn serve(
                                 member_ips.record(member, Direction::Incoming, address.ip());
                                 member_limiter.add(member, task);
                             }
-                            None => preauth_limiter.add(network_of(address.ip()), task),
+                            None => preauth_limiter.add(network(address.ip()), task),
                         }
                     }
                     Err(error) => tracing::debug!(%error, "a connection to the peer port failed in its handshake"),
@@ -126,7 +120,7 @@ pub(crate) async fn serve(
                     // rest.
                     if tcp.as_raw_fd() >= descriptors_end {
                         handshake_limiter.displace();
-                        preauth_limiter.displace();
+                        preauth_limiter.evict();
                         // The displaced connections are closed a little later.
                         if tcp.as_raw_fd() >= descriptors_end.saturating_add(DISPLACED_MAX) {
                             continue;

@@ -92,9 +92,5 @@ pub(super) fn secrets(cluster: &Cluster) -> Option<Arc<Secrets>> {
 
 /// The 32 bytes that these 64 hexadecimal digits encode.
 fn secret_bytes(hex: &Secret<String>) -> Option<[u8; 32]> {
-    let mut bytes = [0; 32];
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(hex.0.get(2 * at..2 * at + 2)?, 16).ok()?;
-    }
-    Some(bytes)
+    base::hex::decode(hex.0.get(..64)?)?.try_into().ok()
 }

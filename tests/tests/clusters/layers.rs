@@ -15,19 +15,21 @@ use self::imports::Import;
 
 /// For each crate of the workspace, the crates of the workspace that it may use.
 const LAYERS: &[(&str, &[&str])] = &[
+    ("base", &[]),
     ("yaml", &[]),
-    ("model", &["yaml"]),
-    ("cache", &[]),
+    ("model", &["base", "yaml"]),
+    ("cache", &["base"]),
     ("limits", &[]),
-    ("expression", &[]),
+    ("expression", &["base"]),
     ("import", &["model", "yaml"]),
     ("formats", &["expression"]),
     ("transcode", &[]),
-    ("contract", &["expression", "panics", "yaml"]),
+    ("contract", &["base", "expression", "panics", "yaml"]),
     ("waf", &[]),
     (
         "gateway",
         &[
+            "base",
             "cache",
             "contract",
             "expression",
@@ -44,12 +46,23 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("cluster-proto", &["model"]),
     ("traffic", &[]),
     ("journal", &[]),
-    ("panics", &[]),
-    ("raft", &["cluster-proto", "journal", "model", "panics"]),
-    ("ctl", &["import", "model", "waf", "yaml"]),
+    ("panics", &["base"]),
+    ("raft", &["base", "cluster-proto", "journal", "model", "panics"]),
+    ("ctl", &["base", "import", "model", "waf", "yaml"]),
     (
         "node",
-        &["cluster-proto", "gateway", "journal", "limits", "model", "panics", "raft", "traffic", "yaml"],
+        &[
+            "base",
+            "cluster-proto",
+            "gateway",
+            "journal",
+            "limits",
+            "model",
+            "panics",
+            "raft",
+            "traffic",
+            "yaml",
+        ],
     ),
     ("tests", &["limits", "yaml"]),
     ("chaos", &["tests"]),
@@ -57,6 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "fuzz",
         &[
+            "base",
             "cluster-proto",
             "contract",
             "expression",
@@ -76,7 +90,18 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     (
         "microbench",
-        &["contract", "expression", "formats", "gateway", "limits", "model", "tests", "traffic", "waf"],
+        &[
+            "base",
+            "contract",
+            "expression",
+            "formats",
+            "gateway",
+            "limits",
+            "model",
+            "tests",
+            "traffic",
+            "waf",
+        ],
     ),
 ];
 

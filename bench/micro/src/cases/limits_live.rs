@@ -11,9 +11,10 @@ use std::{
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     thread,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
+use base::clock::unix_us;
 use phalanx_tests::{Cluster, rng::Rng, until};
 use serde_json::json;
 
@@ -30,11 +31,6 @@ struct Windows {
     warm_up: u64,
     /// The number of windows that count.
     measured: u64,
-}
-
-fn now_us() -> u64 {
-    let passed = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970");
-    u64::try_from(passed.as_micros()).expect("it is before the year 500,000")
 }
 
 /// Limits all requests to this number per window.
@@ -119,10 +115,10 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
                 due += Duration::from_secs_f64(number as f64 / rate);
                 while !stop.load(Relaxed) {
                     thread::park_timeout(due.saturating_duration_since(Instant::now()));
-                    let sent_us = now_us();
+                    let sent_us = unix_us();
                     client.send(1);
                     let status = client.read_status();
-                    counted.count(sent_us.midpoint(now_us()) / windows.length_us, status);
+                    counted.count(sent_us.midpoint(unix_us()) / windows.length_us, status);
                     let chance = 1.0 - rng.below(1 << 53) as f64 / (1_u64 << 53) as f64;
                     due += Duration::from_secs_f64(if is_even { 1.0 } else { -chance.ln() } / each);
                 }
@@ -130,9 +126,9 @@ fn send_requests(proxies: &[SocketAddr], rate: f64, is_even: bool, windows: Wind
             })
         })
         .collect();
-    let first = now_us() / windows.length_us + windows.warm_up;
+    let first = unix_us() / windows.length_us + windows.warm_up;
     let end = first + windows.measured;
-    until("enough windows have passed", || (now_us() / windows.length_us >= end).then_some(()));
+    until("enough windows have passed", || (unix_us() / windows.length_us >= end).then_some(()));
     stop.store(true, Relaxed);
     let mut counted = Counts::default();
     clients.into_iter().for_each(|client| counted.add(client.join().expect("the thread does not panic")));
@@ -146,7 +142,7 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
     let clients = proxies.len() * CLIENTS;
     let each = requests.div_ceil(clients * PARTS);
     let (window_us, ready) = (windows.length_us, Arc::new(Barrier::new(clients)));
-    let begin_us = (now_us() / window_us + windows.warm_up) * window_us + window_us / 10;
+    let begin_us = (unix_us() / window_us + windows.warm_up) * window_us + window_us / 10;
     let threads = proxies.iter().flat_map(|proxy| std::iter::repeat_n(*proxy, CLIENTS));
     let threads: Vec<_> = threads
         .map(|proxy| {
@@ -156,7 +152,7 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
                 ready.wait();
                 for part in 0..PARTS as u64 {
                     let at_us = begin_us + part * 5_000;
-                    thread::park_timeout(Duration::from_micros(at_us.saturating_sub(now_us())));
+                    thread::park_timeout(Duration::from_micros(at_us.saturating_sub(unix_us())));
                     client.send(each);
                 }
                 (0..each * PARTS).filter(|_| client.read_status() == 200).count() as u64
@@ -164,7 +160,7 @@ fn burst(proxies: &[SocketAddr], requests: usize, windows: Windows) -> u64 {
         })
         .collect();
     let admitted = threads.into_iter().map(|thread| thread.join().expect("the thread does not panic")).sum();
-    let took_ms = now_us().saturating_sub(begin_us) / 1_000;
+    let took_ms = unix_us().saturating_sub(begin_us) / 1_000;
     if took_ms > window_us * 85 / 100_000 {
         println!("(the burst took {took_ms} ms, longer than its window)");
     }

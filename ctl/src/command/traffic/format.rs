@@ -1,5 +1,6 @@
 //! Formats the reports of `gwctl traffic` as text.
 
+use base::clock;
 use jiff::{Timestamp, tz::TimeZone};
 use model::{
     NodeId,
@@ -10,7 +11,6 @@ use model::{
 };
 
 use crate::{
-    clock::now_s,
     command::token::format_span,
     output::table::{Table, omitted_rows},
     text::{LINE_WIDTH, sanitize, wrap},
@@ -90,7 +90,7 @@ pub(super) fn report(report: &TrafficReport) -> String {
     if let Some(ms) = total.ms {
         text.push_str(&format!(", p99 {}", duration(ms.p99)));
     }
-    let time = match now_s().saturating_sub(*to_s) {
+    let time = match clock::unix_s().saturating_sub(*to_s) {
         0..=60 => format!("last {}", format_span(seconds)),
         _ => format!("{} to {}", time(*from_s), time(*to_s)),
     };
@@ -190,7 +190,9 @@ pub(crate) fn cell(row: &TrafficRow, column: &str) -> String {
         "P99" => quantile(|ms| ms.p99),
         "AVERAGE" => row.average_ms.map(duration),
         "BYTES" => row.bytes.map(size),
-        "LAST" => row.last_s.map(|last_s| format!("{} ago", format_span(now_s().saturating_sub(last_s)))),
+        "LAST" => {
+            row.last_s.map(|last_s| format!("{} ago", format_span(clock::unix_s().saturating_sub(last_s))))
+        }
         _ => row
             .busiest
             .as_ref()
@@ -264,7 +266,7 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64) -> String {
         routes => format!("{routes} routes were not used"),
     };
     text.push_str(&format!(" since {}\n", time(unused.from_s)));
-    let known_s = now_s().saturating_sub(unused.from_s);
+    let known_s = clock::unix_s().saturating_sub(unused.from_s);
     if known_s < period_s - period_s / 10 {
         text.push_str(&format!("Careful: the nodes have numbers of only {}\n", format_span(known_s)));
     }
@@ -284,13 +286,13 @@ mod tests {
     fn example() -> TrafficReport {
         let ms = Some(Quantiles { p50: 4.04, p95: 9.9, p99: 18.3 });
         TrafficReport {
-            from_s: now_s() - 300,
-            to_s: now_s(),
+            from_s: clock::unix_s() - 300,
+            to_s: clock::unix_s(),
             total: TrafficTotal { requests: 372_000, client_errors: 3, errors: 10_044, bytes: 1, ms },
             worse: vec![WorseRoute {
                 route: "orders".into(),
                 change: Worse::Errors { from: 0.001, to: 0.041 },
-                since_s: Some(now_s()),
+                since_s: Some(clock::unix_s()),
                 revision: Some(Revision(42)),
                 author: "ana".into(),
                 message: "new target".into(),
@@ -333,8 +335,12 @@ mod tests {
         let side = |errors| ComparedSide { requests: 1_000, errors, p99_ms: Some(12.0) };
         let worse = Some(Worse::Errors { from: 0.0, to: 0.1 });
         let routes = vec![ComparedRoute { route: "orders".into(), before: side(0), after: side(100), worse }];
-        let compared =
-            TrafficComparison { revision: Revision(42), installed_s: now_s(), routes, silent: Vec::new() };
+        let compared = TrafficComparison {
+            revision: Revision(42),
+            installed_s: clock::unix_s(),
+            routes,
+            silent: Vec::new(),
+        };
         let text = comparison(&compared);
         assert!(text.contains("1 route has become worse") && text.contains("  errors\n"), "{text}");
     }
@@ -355,7 +361,7 @@ mod tests {
         assert!(compared(9, 9).contains("no route has become worse"));
         assert!(compared(9, 0).contains("no requests to compare yet"));
         assert!(compared(0, 9).contains("no requests before it"));
-        let routes = UnusedRoutes { from_s: now_s() - 3_600, routes: Vec::new(), silent: Vec::new() };
+        let routes = UnusedRoutes { from_s: clock::unix_s() - 3_600, routes: Vec::new(), silent: Vec::new() };
         assert!(unused(&routes, 86_400).contains("only 60m") && !unused(&routes, 3_600).contains("only"));
     }
 

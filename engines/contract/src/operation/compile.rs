@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use base::media_type;
 use serde_json::{Map, Value};
 
 use super::{Response, Responses, Rules};
@@ -219,7 +220,7 @@ impl<'d> Compiler<'d> {
                 self.schemas.insert(name.clone(), schema);
                 name
             });
-            let range = range.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+            let range = media_type::lowercase_essence(range);
             types.push(MediaType { range, schema, shape: Shape::default() });
         }
         let is_required = body.get("required").and_then(Value::as_bool).unwrap_or_default();

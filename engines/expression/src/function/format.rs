@@ -1,7 +1,5 @@
 //! `'%s: %d'.format([a, b])`
 
-use std::fmt::Write;
-
 use super::{Function, list, number, of_value, text, wrong_type};
 use crate::{
     Failure, Value,
@@ -122,11 +120,7 @@ fn ticks_to_format(value: f64, precision: usize) -> u64 {
 
 fn hex(bytes: &[u8], cost: &mut Cost<'_>) -> Result<String, Failure> {
     cost.spend_memory(bytes.len() * 2)?;
-    let mut digits = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        let _ = write!(digits, "{byte:02x}");
-    }
-    Ok(digits)
+    Ok(base::hex::encode(bytes))
 }
 
 /// Writes an exponent with a sign and at least two digits, as C does.

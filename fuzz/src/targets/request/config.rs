@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+use base::hex;
 use model::{
     Config, Kind, Name, Op,
     config::Secrets,
     document::{self, Document},
-    hexadecimal,
 };
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ fn create_other_objects() -> [(Kind, &'static str, Value); 7] {
         json!(gateway::pack(&[(name.to_owned(), text.to_owned())].into()).expect("the file is small"))
     };
     let rotating_key = |policy: &str, algorithm: &str, key: &[u8]| {
-        let value = hexadecimal::format(key);
+        let value = hex::encode(key);
         json!({"policy": policy, "algorithm": algorithm, "value": value, "used_from_s": 1})
     };
     let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).expect("a key can be created");

@@ -3,6 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Method, Request, Uri, Version, request::Parts};
 use memchr::{memchr, memrchr};
+use percent_encoding::percent_encode_byte;
 
 use super::{ParseError, decoder::Decoder, fields, lines::Lines};
 use crate::base::limits::Limits;
@@ -123,7 +124,7 @@ fn encode_target(target: &[u8]) -> Option<Uri> {
     let mut encoded = Vec::with_capacity(target.len() + 32);
     for &byte in target {
         match byte {
-            b'"' | b'<' | b'>' | b'`' => encoded.extend_from_slice(format!("%{byte:02X}").as_bytes()),
+            b'"' | b'<' | b'>' | b'`' => encoded.extend_from_slice(percent_encode_byte(byte).as_bytes()),
             byte => encoded.push(byte),
         }
     }

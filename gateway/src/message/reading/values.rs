@@ -3,6 +3,7 @@
 
 use std::{borrow::Cow, str};
 
+use base::percent;
 use expression::Spelling;
 use http::{HeaderMap, HeaderName};
 use smallvec::SmallVec;
@@ -11,7 +12,6 @@ use super::READINGS_MAX;
 use crate::message::{
     headers::is_same_for_some,
     host,
-    matcher::form_decoded,
     path::{self, RawPath},
 };
 
@@ -209,11 +209,11 @@ pub(crate) fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     for (position, pair) in query.split('&').enumerate() {
         let Some((is_exact, value)) = find_value(pair, name) else { continue };
         if is_exact && first.is_none() {
-            first = Some(form_decoded(value));
+            first = Some(percent::decode_form(value));
             // Go ignores a pair with a semicolon. Go and Tomcat ignore a pair with an invalid escape.
             may_be_missing = position >= PARAMETERS_READ || pair.contains(';') || has_invalid_escape(value);
         }
-        all.push(form_decoded(value));
+        all.push(percent::decode_form(value));
     }
     let mut values = Values::new(first);
     if may_be_missing {
@@ -228,7 +228,7 @@ pub(crate) fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     if has_semicolon {
         // Older libraries also separate parameters by semicolons.
         for (_, value) in query.split(['&', ';']).filter_map(|pair| find_value(pair, name)) {
-            values.add(Some(form_decoded(value)));
+            values.add(Some(percent::decode_form(value)));
         }
     }
     values.with_repairs()
@@ -241,7 +241,7 @@ fn find_value<'p>(pair: &'p str, name: &str) -> Option<(bool, &'p str)> {
         return None;
     }
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-    let key = form_decoded(key);
+    let key = percent::decode_form(key);
     let is_exact = *key == *name.as_bytes();
     (is_exact || Spelling::Parameter.matches(&String::from_utf8_lossy(&key), name))
         .then_some((is_exact, value))

@@ -7,6 +7,7 @@ mod tests;
 use std::{io::Write, net::IpAddr, time::Duration};
 
 use http::HeaderName;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::line::{Field, Fields, Item, Line, truncate};
 use crate::observe::trace;
@@ -160,16 +161,11 @@ fn ascii(character: char, to: &mut Vec<u8>) {
 /// Writes a text as one word, or `-` if it is empty. Escapes the bytes with which a client could end
 /// the line, or begin another word or field.
 fn word(text: &str, to: &mut Vec<u8>) {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'=').add(b'"');
     if text.is_empty() {
         to.push(b'-');
     }
-    for byte in text.bytes() {
-        if byte.is_ascii_graphic() && byte != b'=' && byte != b'"' {
-            to.push(byte);
-        } else {
-            let _ = write!(to, "%{byte:02X}");
-        }
-    }
+    utf8_percent_encode(text, ESCAPED).for_each(|part| to.extend_from_slice(part.as_bytes()));
 }
 
 fn number(value: u64, to: &mut Vec<u8>) {

@@ -3,12 +3,13 @@
 
 use std::{cell::OnceCell, net::IpAddr, time::Duration};
 
+use base::clock;
 use compact_str::CompactString;
 use http::HeaderName;
 use traffic::otlp::TraceId;
 
 use super::{Entry, StepLine};
-use crate::{base::timer, message::reason::Reason, observe::Outcome};
+use crate::{message::reason::Reason, observe::Outcome};
 
 /// The maximum length of a method in a log record, in bytes. Longer ones are truncated.
 const METHOD_BYTES_MAX: usize = 32;
@@ -153,7 +154,7 @@ impl<'e> Line<'e> {
 
     /// Returns the end of the request, in microseconds since 1970.
     pub(super) fn unix_us(&self) -> u64 {
-        *self.unix_us.get_or_init(timer::unix_us)
+        *self.unix_us.get_or_init(clock::unix_us)
     }
 
     /// True for a response with a server error.

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use base::hex;
 use expression::{COST_ON_WORKER, Facts, Name, Problem, Program, Scope, Value};
 use model::route::AccessLog;
 
@@ -130,7 +131,7 @@ impl Facts for LineFacts<'_, '_> {
             Some(Item::Millis(duration)) => millis(duration).into(),
             Some(Item::True) => true.into(),
             Some(Item::Address(ip)) => ip.to_string().into(),
-            Some(Item::Trace(id)) => model::hexadecimal::format(id).into(),
+            Some(Item::Trace(id)) => hex::encode(id).into(),
             Some(Item::Time(_) | Item::Steps(_)) => return None,
             None => "".into(),
         })

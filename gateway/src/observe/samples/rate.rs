@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use crate::base::random;
+use base::random;
 
 /// The number of samples that is wanted in a second.
 const SAMPLES_PER_S: u32 = 100;

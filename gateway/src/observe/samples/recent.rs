@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use base::percent;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use model::{Config, Name, credential::is_credential, route::Listener};
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use traffic::path_shape;
 
 use crate::message::{
     forwarded::X_FORWARDED_PROTO,
-    matcher::{Arrival, Head, form_decoded},
+    matcher::{Arrival, Head},
 };
 
 /// The maximum number of requests that a node keeps.
@@ -65,7 +66,7 @@ impl MatchedNames {
 /// Returns the name of a pair in a query, in its raw and its decoded form.
 fn parameter_name(pair: &str) -> (&str, String) {
     let name = pair.split_once('=').map_or(pair, |(name, _)| name);
-    (name, String::from_utf8_lossy(&form_decoded(name)).into_owned())
+    (name, String::from_utf8_lossy(&percent::decode_form(name)).into_owned())
 }
 
 impl RecentRequest {

@@ -1,5 +1,7 @@
 //! The addresses of pages, as people write them in purges.
 
+use percent_encoding::{AsciiSet, utf8_percent_encode};
+
 use crate::message::{
     host,
     path::{self, RawPath},
@@ -93,11 +95,8 @@ impl PageAddress {
 /// Percent-encodes the characters that browsers show in a path, but encode in requests (WHATWG URL standard,
 /// section 1.3).
 fn encode(path: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b' ' | b'"' | b'<' | b'>' | b'`' | 0x80.. => format!("%{byte:02X}"),
-        _ => char::from(byte).to_string(),
-    };
-    path.bytes().map(encode).collect()
+    const ESCAPED: &AsciiSet = &AsciiSet::EMPTY.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+    utf8_percent_encode(path, ESCAPED).to_string()
 }
 
 #[cfg(test)]

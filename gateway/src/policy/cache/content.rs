@@ -8,6 +8,7 @@ use std::{
     task::{Poll, Waker},
 };
 
+use base::budget::Permit;
 use bytes::Bytes;
 use cache::Unstorable;
 use futures::future::poll_fn;
@@ -16,7 +17,7 @@ use http_body_util::BodyExt;
 
 pub(super) use self::reader::Reader;
 use super::{encoded::EncodedForms, entry::copy_headers};
-use crate::{base::memory::Reservation, message::body::ResponseBody};
+use crate::message::body::ResponseBody;
 
 /// The longest part of a stored body, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;
@@ -45,7 +46,7 @@ struct Complete {
     parts: Box<[Part]>,
     length: u64,
     trailers: Option<HeaderMap>,
-    _memory: Option<Reservation>,
+    _memory: Option<Permit>,
 }
 
 /// The parts that have arrived.
@@ -63,7 +64,7 @@ struct Arriving {
     readers: Vec<Option<(u64, Option<Waker>)>>,
     writer: Option<Waker>,
     /// The memory for parts that are left after the end.
-    memory: Option<Reservation>,
+    memory: Option<Permit>,
 }
 
 /// How a body that is not stored has ended.
@@ -176,7 +177,7 @@ impl Content {
         &self,
         mut body: ResponseBody,
         bytes_max: u64,
-        mut memory: Reservation,
+        mut memory: Permit,
     ) -> Result<(), Unstorable> {
         // Also ends the readers if the task is dropped before the end.
         let _guard = EndOnDrop(self);
@@ -213,7 +214,7 @@ impl Content {
     }
 
     /// Adds a part. If the body is not stored, waits for the slowest reader.
-    async fn push(&self, part: Bytes, bytes_max: u64, memory: &mut Reservation) -> Result<(), Unstorable> {
+    async fn push(&self, part: Bytes, bytes_max: u64, memory: &mut Permit) -> Result<(), Unstorable> {
         let length = part.len();
         let is_passing = {
             let mut arriving = self.lock();

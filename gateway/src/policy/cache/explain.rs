@@ -1,5 +1,6 @@
 //! Lists the stored responses of a URL, or says why there are none, for people who run the gateway.
 
+use base::clock;
 use cache::Unstorable;
 use model::{
     Config,
@@ -13,7 +14,6 @@ use super::{
     purges::Purged,
 };
 use crate::{
-    base::timer,
     message::{host, path},
     policy::PolicyType,
 };
@@ -22,7 +22,7 @@ impl NodeCache {
     /// Returns the stored pages of a URL, with any query. This searches the whole cache, so a
     /// worker must not call it.
     pub fn explain(&self, address: &PageAddress) -> Vec<StoredPage> {
-        let now_ms = timer::unix_us() / 1000;
+        let now_ms = clock::unix_ms();
         let is_wanted = |url: KeyUrl<'_>| {
             address.paths.iter().any(|path| *path == path::equivalent(url.path))
                 && (url.host.is_empty() || host::canonical(url.host).is_some_and(|host| host == address.host))

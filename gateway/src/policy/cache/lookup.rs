@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use base::clock;
 use cache::{
     Directives, Usable,
     status::{CACHE_STATUS, CacheStatus, Forwarded},
@@ -22,7 +23,7 @@ use super::{
     request::Request,
 };
 use crate::{
-    base::{task, timer},
+    base::task,
     message::{body::ResponseBody, header_map::AppendLine, refusal::Refusal},
     policy::{
         caller::Caller,
@@ -64,7 +65,7 @@ impl Cache {
         exchange: &mut Exchange<'_>,
         request: Request,
     ) -> Result<Verdict, Refusal> {
-        let now_ms = timer::unix_us() / 1000;
+        let now_ms = clock::unix_ms();
         let mut fetch = None;
         let (page, stale, why) = loop {
             let page = self.node.store.get(&request.key);
@@ -217,7 +218,7 @@ impl Cache {
             url: (exchange.host.into(), exchange.path.into()),
             method: Method::GET,
             headers: exchange.headers.clone(),
-            requested_ms: timer::unix_us() / 1000,
+            requested_ms: clock::unix_ms(),
             known_purge: self.node.purges.newest(),
             stale: Some(entry.clone()),
             is_validation: true,

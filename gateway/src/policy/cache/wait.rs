@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use base::clock;
 use cache::{Usable, status::CacheStatus, variant};
 use http::HeaderMap;
 use tokio::sync::watch;
@@ -16,10 +17,7 @@ use super::{
     purges::{Purged, Purges},
     request::Request,
 };
-use crate::{
-    base::timer,
-    policy::exchange::{Exchange, Verdict},
-};
+use crate::policy::exchange::{Exchange, Verdict};
 
 /// How often a request waits. A fetch can end without a response for others.
 const WAITS_MAX: usize = 8;
@@ -81,7 +79,7 @@ impl Cache {
         request: &mut Request,
         progress: Progress,
     ) -> Option<Verdict> {
-        let (now_ms, purges) = (timer::unix_us() / 1000, &self.node.purges);
+        let (now_ms, purges) = (clock::unix_ms(), &self.node.purges);
         let (entry, outcome, status) = match progress {
             Progress::Found(entry) | Progress::Failed(entry) if !entry.fits(exchange.headers) => {
                 request.other = Some(entry);

@@ -1,5 +1,6 @@
 //! The media types that are compressed.
 
+use base::media_type;
 use http::HeaderValue;
 
 use crate::base::violations::Violations;
@@ -72,8 +73,7 @@ impl Types {
 
     /// True if a body with this `Content-Type` should be compressed.
     pub(super) fn contain(&self, kind: &HeaderValue) -> bool {
-        let kind = kind.as_bytes();
-        let essence = kind.split(|byte| *byte == b';').next().unwrap_or_default().trim_ascii();
+        let essence = media_type::essence(kind.as_bytes());
         !starts_with_ignoring_case(essence, GRPC) && self.0.iter().any(|one| one.matches(essence))
     }
 }

@@ -25,7 +25,7 @@ impl Binding {
         let digest = value.as_text().and_then(|text| URL_SAFE_NO_PAD.decode(&*text).ok());
         match digest {
             Some(digest) if name == "x5t#S256" && digest.len() == 32 => {
-                Self::Certificate(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+                Self::Certificate(base::hex::encode(&digest[..]))
             }
             _ => Self::Unsupported,
         }

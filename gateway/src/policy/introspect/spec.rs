@@ -2,6 +2,7 @@
 
 use std::{sync::atomic::AtomicBool, time::Duration};
 
+use base::log_limit::LogLimit;
 use model::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -11,7 +12,7 @@ use super::{
     answers::{Answers, Durations},
 };
 use crate::{
-    base::{log_limit::LogLimit, violations::Violations},
+    base::violations::Violations,
     message::oauth::parse_url,
     policy::{
         BuildContext,

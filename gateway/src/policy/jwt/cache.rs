@@ -8,11 +8,12 @@ use std::{
 
 use ahash::AHashMap;
 use aws_lc_rs::digest::{Context, SHA256};
+use base::clock;
 use compact_str::CompactString;
 use moka::{Expiry, sync::Cache};
 
 use super::token::LEEWAY_S;
-use crate::{base::timer, policy::identity::ClaimedIdentity};
+use crate::policy::identity::ClaimedIdentity;
 
 /// The memory for checked tokens on a node.
 const BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -100,7 +101,7 @@ impl Expiry<TokenDigest, Arc<CheckedToken>> for UntilExpiry {
         checked: &Arc<CheckedToken>,
         _: Instant,
     ) -> Option<Duration> {
-        let now_s = timer::unix_us() / 1_000_000;
+        let now_s = clock::unix_s();
         let left_s = checked.expires_s.saturating_add(LEEWAY_S).saturating_sub(now_s);
         // A provider may write any number.
         Some(Duration::from_secs(left_s.min(24 * 60 * 60)))

@@ -2,6 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use base::{clock, percent};
 use http::Method;
 
 use super::{
@@ -9,8 +10,7 @@ use super::{
     tokens::GrantProblem,
 };
 use crate::{
-    base::timer,
-    message::{matcher::parameter, oauth::form_encoded, reason::Reason, refusal::Refusal},
+    message::{matcher::parameter, reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
         provider::{ProviderRequest, ProviderResponse},
@@ -80,8 +80,8 @@ impl Login {
             };
             let form = format!(
                 "grant_type=authorization_code&code={}&redirect_uri={}&code_verifier={}",
-                form_encoded(code),
-                form_encoded(&login.callback_url(&site)),
+                percent::encode_component(code),
+                percent::encode_component(&login.callback_url(&site)),
                 proofs.verifier,
             );
             let client = exchange.client.single();
@@ -104,7 +104,7 @@ impl Login {
         client: Option<IpAddr>,
     ) -> Result<Session, GrantProblem> {
         let grant = self.read_tokens(response.as_ref().ok(), Some(&proofs.nonce), client).await?;
-        let session = Session::new(random_id(), grant, &self.rules, timer::unix_us() / 1_000_000);
+        let session = Session::new(random_id(), grant, &self.rules, clock::unix_s());
         session.ok_or_else(|| self.invalid(Reason::TokenMalformed))
     }
 

@@ -1,10 +1,11 @@
 //! The cookies of logins. The prefix `__Host-` makes browsers keep them for one host, and accept them
 //! only from there.
 
+use base::cookie;
 use http::{HeaderMap, HeaderValue};
 use model::Name;
 
-use crate::policy::credential_source::{CredentialSource, cookies};
+use crate::policy::credential_source::CredentialSource;
 
 /// The names of all cookies of logins begin with this.
 pub(super) const PREFIX: &str = "__Host-auth-";
@@ -85,7 +86,7 @@ impl Cookies {
 }
 
 fn value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
-    let value = cookies(headers).find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"="))?;
+    let value = cookie::get(headers, name)?;
     std::str::from_utf8(value).ok()
 }
 

@@ -62,7 +62,7 @@ impl Logins {
         let sealed = self.sealer.seal(Purpose::Session, HOST, 1, b"{}")?;
         let set = self.cookies.store_session(&sealed, 60, &HeaderMap::new())?;
         let session = set.first()?.as_bytes().split(|byte| *byte == b';').next()?;
-        let others: Vec<&[u8]> = credential_source::cookies(&others).collect();
+        let others: Vec<&[u8]> = base::cookie::pairs(&others).collect();
         let with_session = [&[session], &others[..]].concat().join(&b"; "[..]);
         let is_hidden = |cookie: &&[u8]| cookie.is_empty() || cookie.starts_with(b"__Host-auth-");
         let others: Vec<&[u8]> = others.into_iter().filter(|cookie| !is_hidden(cookie)).collect();

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use base::percent;
 use http::{Method, Response, StatusCode, header};
 use model::{
     Code, Revocation,
@@ -13,8 +14,7 @@ use super::{Login, is_get, page, redirect, site::Site};
 use crate::{
     client::upload::Content,
     message::{
-        body::ResponseBody, header_map::AppendLine, matcher::parameter, oauth::form_encoded, reason::Reason,
-        refusal::Refusal,
+        body::ResponseBody, header_map::AppendLine, matcher::parameter, reason::Reason, refusal::Refusal,
     },
     policy::{
         csrf,
@@ -83,7 +83,7 @@ impl Login {
     /// Returns the parameters for the logout at the provider (OpenID Connect RP-Initiated Logout 1.0,
     /// section 2). The person returns to `back`.
     fn logout_query(&self, back: &str, id_token: Option<&str>) -> String {
-        let (client, back) = (form_encoded(&self.client_id), form_encoded(back));
+        let (client, back) = (percent::encode_component(&self.client_id), percent::encode_component(back));
         // Cognito publishes the endpoint, but shows an error for the parameters of the standard.
         if self.expected.issuer.contains("cognito-idp.") {
             return format!("client_id={client}&logout_uri={back}");
@@ -134,7 +134,7 @@ impl Login {
                 }
                 Err(reason) => {
                     let (policy, reason) = (login.identity.name(), reason.as_str());
-                    if login.warnings.logout.is_due() {
+                    if login.warnings.logout.admit() {
                         tracing::warn!(%policy, reason, "refused a logout token");
                     }
                     Err(invalid_token())

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest;
+use base::percent;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Login, SessionProblem, page, random_id, redirect, seal::Purpose, site, site::Site};
 use crate::{
-    message::{oauth::form_encoded, refusal::Refusal},
+    message::refusal::Refusal,
     policy::exchange::{Exchange, Verdict},
 };
 
@@ -104,9 +105,9 @@ impl Login {
                 "{endpoint}{}response_type=code&client_id={}&redirect_uri={}&scope={}&state={state}&nonce={}\
                  &code_challenge={}&code_challenge_method=S256{}",
                 if endpoint.contains('?') { '&' } else { '?' },
-                form_encoded(&login.client_id),
-                form_encoded(&login.callback_url(&site)),
-                form_encoded(&login.scopes),
+                percent::encode_component(&login.client_id),
+                percent::encode_component(&login.callback_url(&site)),
+                percent::encode_component(&login.scopes),
                 proofs.nonce,
                 URL_SAFE_NO_PAD.encode(challenge),
                 login.parameters,

@@ -2,6 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use base::clock;
 use bytes::Bytes;
 use expression::Value;
 use futures::FutureExt;
@@ -9,7 +10,7 @@ use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize;
 
 use super::{Login, session::Grant};
-use crate::{base::timer, message::reason::Reason, policy::jwt::token::Claims};
+use crate::{message::reason::Reason, policy::jwt::token::Claims};
 
 /// Errors of the token endpoint that are not about one session (RFC 6749, section 5.2).
 const GENERAL_ERRORS: [&str; 5] = [
@@ -80,7 +81,7 @@ impl Login {
             return Err(GrantProblem::Ended);
         }
         let (policy, status) = (self.identity.name(), response.status().as_u16());
-        if self.warnings.grant.is_due() {
+        if self.warnings.grant.admit() {
             tracing::warn!(%policy, status, error, "the identity provider grants no tokens; check the client and its secret");
         }
         Err(if response.status().is_server_error() {
@@ -99,7 +100,7 @@ impl Login {
     ) -> Result<Value, GrantProblem> {
         let is_type = |of: &str| of.eq_ignore_ascii_case("jwt");
         let check = |claims: &Claims| {
-            claims.check(&self.expected, timer::unix_us() / 1_000_000)?;
+            claims.check(&self.expected, clock::unix_s())?;
             let found = claims.0.member("nonce");
             let is_ours = |nonce: &str| found.is_some_and(|found| found.as_text().as_deref() == Some(nonce));
             if nonce.is_none_or(is_ours) { Ok(()) } else { Err(Reason::TokenBinding) }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::HeaderValue;
 use model::{Config, Kind, Name, policy::Reference, upstream::ClientMethod};
@@ -9,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Endpoints;
-use crate::{base::violations::Violations, message::oauth::form_encoded};
+use crate::base::violations::Violations;
 
 /// How the gateway identifies itself to a provider.
 #[derive(Deserialize, JsonSchema)]
@@ -77,7 +78,8 @@ impl fmt::Debug for Credentials {
 impl Credentials {
     /// Creates the credentials. Without a method, the provider's discovery document decides.
     pub(crate) fn new(id: &str, secret: &str, method: Option<ClientMethod>) -> Self {
-        let (id, secret) = (form_encoded(id), form_encoded(secret));
+        let (id, secret) =
+            (percent::encode_component(id).to_string(), percent::encode_component(secret).to_string());
         Self {
             authorization: format!("Basic {}", STANDARD.encode(format!("{id}:{secret}"))),
             fields: format!("&client_id={id}&client_secret={secret}"),

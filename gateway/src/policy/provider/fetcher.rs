@@ -14,6 +14,10 @@ use std::{
 };
 
 use ::http::{Response, StatusCode};
+use base::{
+    backoff::{Backoff, jitter},
+    clock,
+};
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use model::credential::hide_in_urls;
@@ -26,7 +30,6 @@ use self::{
     store::Store,
 };
 use crate::{
-    base::{random, timer},
     message::error::Error,
     observe::metrics::Registry,
     policy::{
@@ -38,8 +41,8 @@ use crate::{
 
 /// The time between two fetches.
 const INTERVAL: Duration = Duration::from_secs(600);
-/// The pause after the first failure. It doubles with each further failure, up to the second value.
-const FAILURE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The backoff after a failure.
+const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(60) };
 /// The most concurrent fetches.
 const FETCHES_MAX: usize = 16;
 
@@ -195,7 +198,7 @@ async fn keep_fetched(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
     let age = fetcher.load(&first, &mut known);
     drop(first);
     if let Some(left) = age.and_then(|age| INTERVAL.checked_sub(age)) {
-        wait(&wake, spread(left)).await;
+        wait(&wake, jitter(left)).await;
     }
     while let Some(provider) = provider.upgrade() {
         let pause = fetcher.refresh(&provider, &mut known).await;
@@ -224,7 +227,7 @@ impl Fetcher {
 
     /// Uses the stored keys of a provider, and returns their age.
     fn load(&self, provider: &Provider, known: &mut Known) -> Option<Duration> {
-        let now_s = timer::unix_us() / 1_000_000;
+        let now_s = clock::unix_s();
         let (documents, fetched_s) = self.store.load(&provider.source, now_s)?;
         let (keys, _) = documents.read_keys().ok()?;
         provider.store(keys);
@@ -241,27 +244,27 @@ impl Fetcher {
         let issuer = &*provider.source.issuer;
         let outcome = match self.slots.acquire().await {
             Ok(_slot) => document::fetch(&provider.source, &known.documents, &self.client).await,
-            Err(_) => return FAILURE_PAUSE.1,
+            Err(_) => return BACKOFF.max,
         };
         let read = outcome.and_then(|documents| self.accept(provider, documents, known));
         self.metrics.count(issuer, read.is_ok());
-        provider.end_fetch(read.is_ok().then(|| timer::unix_us() / 1_000_000));
+        provider.end_fetch(read.is_ok().then(|| clock::unix_s()));
         match read {
             Ok(()) => {
                 if known.failures > 0 {
                     tracing::info!(issuer, "the keys of an identity provider can be fetched again");
                 }
                 known.failures = 0;
-                spread(INTERVAL)
+                jitter(INTERVAL)
             }
             Err(error) => {
                 if known.failures == 0 {
                     let keeps_keys = provider.keys().is_some();
                     tracing::warn!(issuer, %error, keeps_keys, "can't fetch the keys of an identity provider; known keys stay in use");
                 }
-                let pause = FAILURE_PAUSE.0.saturating_mul(1 << known.failures.min(6)).min(FAILURE_PAUSE.1);
+                let delay = BACKOFF.jittered_delay(known.failures);
                 known.failures = known.failures.saturating_add(1);
-                spread(pause)
+                delay
             }
         }
     }
@@ -284,16 +287,9 @@ impl Fetcher {
             provider.store(keys);
         }
         known.documents = documents;
-        let now_s = timer::unix_us() / 1_000_000;
+        let now_s = clock::unix_s();
         self.metrics.set_fetched(issuer, now_s);
         self.store.save(&provider.source, &known.documents, now_s);
         Ok(())
     }
-}
-
-/// Returns the duration minus a random part of up to a tenth, so that nodes that started together
-/// don't send their requests together.
-fn spread(duration: Duration) -> Duration {
-    let tenth_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX) / 10;
-    duration - Duration::from_millis(random::below(tenth_ms + 1))
 }

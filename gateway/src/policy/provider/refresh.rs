@@ -7,6 +7,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{SHA256, digest};
+use base::{clock, percent};
 use bytes::Bytes;
 use futures::{
     FutureExt,
@@ -18,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::Credentials};
-use crate::{base::timer, message::oauth::form_encoded};
 
 /// How long the answers of providers are kept, for requests with the old cookies.
 pub(in crate::policy) const ANSWER_KEPT: Duration = Duration::from_secs(60);
@@ -144,9 +144,7 @@ impl Providers {
             match refreshed {
                 Ok(Ok(Refreshed::Elsewhere(answer))) => answer.into_response().map(Arc::new),
                 Ok(Ok(Refreshed::Here)) => providers.refresh_here(refresh).await,
-                _ if refresh.expires_s <= timer::unix_us() / 1_000_000 => {
-                    providers.refresh_here(refresh).await
-                }
+                _ if refresh.expires_s <= clock::unix_s() => providers.refresh_here(refresh).await,
                 _ => None,
             }
         };
@@ -175,7 +173,8 @@ impl Providers {
         let TokenRefresh { provider, client, refresh_token, .. } = refresh;
         // Other nodes can only name providers of the config, so they can't make this node send anything else.
         let provider = self.known(&provider)?;
-        let form = format!("grant_type=refresh_token&refresh_token={}", form_encoded(&refresh_token));
+        let form =
+            format!("grant_type=refresh_token&refresh_token={}", percent::encode_component(&refresh_token));
         let request = provider.request(provider.endpoints()?.token.clone()?, &client, form);
         let request = ProviderRequest { is_repeatable: false, timeout: REFRESH_TIMEOUT, ..request };
         // The client has a valid session, so it needs no limit of its own.

@@ -2,15 +2,13 @@
 
 use std::borrow::Cow;
 
+use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, header};
 use model::Name;
 
 use super::TokenError;
-use crate::{
-    message::matcher::{form_decoded, parameter},
-    policy::exchange::Exchange,
-};
+use crate::{message::matcher::parameter, policy::exchange::Exchange};
 
 /// Returns the consumer and the name of its key.
 ///
@@ -61,7 +59,8 @@ fn basic(headers: &HeaderMap) -> Result<Option<(String, String)>, TokenError> {
     let decoded = STANDARD.decode(encoded.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let decoded = decoded.ok_or(TokenError::Client)?;
     let (client, secret) = decoded.split_once(':').ok_or(TokenError::Client)?;
-    let decode =
-        |text: &str| String::from_utf8(form_decoded(text).into_owned()).map_err(|_| TokenError::Client);
+    let decode = |text: &str| {
+        String::from_utf8(percent::decode_form(text).into_owned()).map_err(|_| TokenError::Client)
+    };
     Ok(Some((decode(client)?, decode(secret)?)))
 }

@@ -8,6 +8,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
+use base::budget::Permit;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
@@ -17,10 +18,7 @@ use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
 
 use super::{Transcode, budget::Limits};
 use crate::{
-    base::{
-        helper,
-        memory::{Memory, Reservation},
-    },
+    base::{helper, memory::Memory},
     message::{
         body::{BodyError, BodyStream, ResponseBody},
         buffered::Missing,
@@ -254,7 +252,7 @@ struct JsonStream {
     limits: Limits,
     memory: Arc<Memory>,
     /// The memory for incomplete messages, and for the JSON that the client is reading.
-    reserved: Option<Reservation>,
+    reserved: Option<Permit>,
     schema: Arc<Schema>,
     /// Converted messages for the client.
     json: Vec<u8>,

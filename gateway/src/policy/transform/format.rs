@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use base::media_type;
 use bytes::Bytes;
 use expression::{Problem, Spelling, Value};
 use formats::{Envelope, Form, SoapVersion, Xml};
@@ -124,7 +125,7 @@ impl Format {
             return Some(Self::Json);
         }
         let kind = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
-        let kind = kind.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        let kind = media_type::lowercase_essence(kind);
         match &*kind {
             "application/xml" | "text/xml" => Some(Self::Xml),
             kind if kind.ends_with("+xml") => Some(Self::Xml),

@@ -5,9 +5,11 @@ use std::{
     sync::Arc,
 };
 
+use base::budget::Permit;
+
 use crate::base::{
     helper::{self, Waiter},
-    memory::{Memory, Reservation},
+    memory::Memory,
 };
 
 /// The step budget of a check on the worker thread, which lasts about a millisecond.
@@ -19,7 +21,7 @@ pub(super) struct Overloaded;
 
 /// The time and memory of one check.
 pub(super) struct Budget<'w> {
-    reserved: RefCell<Reservation>,
+    reserved: RefCell<Permit>,
     /// `None` on the worker thread.
     waiter: Option<&'w Waiter>,
     lacks_memory: Cell<bool>,

@@ -7,6 +7,7 @@ use ::waf::{
     request::Request,
     rules::{self, Phase, Program},
 };
+use base::budget::Permit;
 use bytes::Bytes;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 use crate::{
-    base::memory::{Memory, Reservation},
+    base::memory::Memory,
     message::decoding::{BodyEncoding, DecodeError, Decompression},
 };
 
@@ -67,7 +68,7 @@ pub(super) enum Obstacle {
 /// The result of reading a part of a request.
 enum ReadResult {
     Head,
-    Body(Reservation),
+    Body(Permit),
     NoMemory,
     Unclear(Unclear),
     /// The body has more than `max` bytes without its compression.
@@ -97,7 +98,7 @@ pub(super) struct Inspection {
     /// Reads the head or the body. This future owns the request, so `request` is empty meanwhile.
     reading: Option<Reading<(Request, ReadResult)>>,
     /// The memory for the values of the body.
-    reserved: Option<Reservation>,
+    reserved: Option<Permit>,
     search: Search,
     /// True once the last part has begun.
     is_last_part: bool,
@@ -369,14 +370,14 @@ pub(super) fn decompressing_max(bytes_max: usize) -> Duration {
 }
 
 /// Reserves the memory for the copies of a body of this size.
-pub(super) fn charge(memory: &Arc<Memory>, bytes: usize) -> Option<Reservation> {
+pub(super) fn charge(memory: &Arc<Memory>, bytes: usize) -> Option<Permit> {
     memory.charge(COPIES * bytes)
 }
 
 /// Grows the reservation for a body of this size, so that it covers the transformations that the
 /// rules have computed. Returns `false` if the budget is used up.
 pub(super) fn charge_transformations(
-    reserved: &mut Option<Reservation>,
+    reserved: &mut Option<Permit>,
     rules: &rules::Inspection,
     body_bytes: usize,
 ) -> bool {
@@ -384,7 +385,7 @@ pub(super) fn charge_transformations(
     let needed = (COPIES - 1) * body_bytes + rules.memory();
     reserved
         .as_mut()
-        .is_none_or(|reserved| needed <= reserved.bytes() || reserved.grow(needed - reserved.bytes()))
+        .is_none_or(|reserved| needed <= reserved.amount() || reserved.grow(needed - reserved.amount()))
 }
 
 /// Reads a body into its request. `time_max` limits its decompression.

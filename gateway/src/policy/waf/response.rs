@@ -7,6 +7,7 @@ use ::waf::{
     request::{Field, Request, Response as Inspected},
     rules::{self, Phase, Program},
 };
+use base::{budget::Permit, media_type};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Name, api::WafOutcome};
@@ -18,7 +19,7 @@ use super::{
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 use crate::{
-    base::memory::{Memory, Reservation},
+    base::memory::Memory,
     message::{
         body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
         reason::Reason,
@@ -75,7 +76,7 @@ struct Job {
     is_partial: bool,
     memory: Arc<Memory>,
     /// The memory for inspecting the body.
-    reserved: Option<Reservation>,
+    reserved: Option<Permit>,
     lacks_memory: bool,
 }
 
@@ -203,7 +204,7 @@ impl Job {
 fn is_text(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let Some(content_type) = content_type else { return true };
-    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let essence = media_type::lowercase_essence(content_type);
     (essence.starts_with("text/") && essence != "text/event-stream")
         || essence == "application/json"
         || essence == "application/xml"

@@ -2,16 +2,14 @@
 
 use std::cell::RefCell;
 
+use base::budget::Permit;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Body;
 use http_body_util::BodyExt;
 
 use super::failure::{Cause, StepFailure};
-use crate::{
-    base::memory::Reservation,
-    message::{body::BodyError, reason::Reason},
-};
+use crate::message::{body::BodyError, reason::Reason};
 
 /// The memory that a composition reserves before its first request, and each time when it needs
 /// more.
@@ -25,13 +23,13 @@ struct Spent {
     left: usize,
     /// The reserved bytes that are not in use.
     reserved: usize,
-    reservation: Reservation,
+    reservation: Permit,
 }
 
 impl Budget {
     /// Reserves memory for a composition whose bodies may have up to `bytes_max` bytes. Returns
     /// `None` if there is no room.
-    pub(super) fn reserve(mut reservation: Reservation, bytes_max: usize) -> Option<Self> {
+    pub(super) fn reserve(mut reservation: Permit, bytes_max: usize) -> Option<Self> {
         let reserved = MEMORY_BYTES.min(bytes_max);
         reservation
             .grow(reserved)
@@ -73,7 +71,7 @@ impl Budget {
     }
 
     /// Returns the reservation, for as long as the response is in memory.
-    pub(super) fn into_reservation(self) -> Reservation {
+    pub(super) fn into_reservation(self) -> Permit {
         self.0.into_inner().reservation
     }
 

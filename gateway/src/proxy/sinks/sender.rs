@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use base::{backoff::Backoff, random};
 use futures::future::join_all;
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,7 @@ use super::{
     transport::{self, Answer},
 };
 use crate::{
-    base::{memory::Memory, random, timer},
+    base::{memory::Memory, timer},
     observe::queue::{Chunk, Content},
     plan::sinks::CompiledSink,
     proxy::services::Services,
@@ -33,9 +34,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const BATCH_BYTES: usize = 512 << 10;
 /// The maximum number of concurrent requests to a sink.
 const PARALLEL_MAX: usize = 4;
-/// The shortest and the longest pause after a failure.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The backoff after a failure.
+const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// The longest pause that a receiver can ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// How many of the newest records of the audit log a new leader sends. The previous one may not have.
@@ -54,8 +54,8 @@ pub(super) struct Sender {
     audit_memory: Arc<Memory>,
     /// The number of the last record of the audit log that was collected, while this node is the leader.
     audit_number: Cell<Option<u64>>,
-    /// The pause after the last failure. Zero after a success.
-    pause: Cell<Duration>,
+    /// The number of failed attempts since the last success.
+    failures: Cell<u32>,
     collected: Notify,
     /// True once the workers have ended and all their data was collected.
     is_complete: Cell<bool>,
@@ -77,7 +77,7 @@ impl Sender {
             waiting: RefCell::default(),
             audit_memory: Memory::new(AUDIT_BYTES),
             audit_number: Cell::new(None),
-            pause: Cell::default(),
+            failures: Cell::default(),
             collected: Notify::new(),
             is_complete: Cell::new(false),
             changed: Notify::new(),
@@ -196,7 +196,7 @@ impl Sender {
         while !batches.is_empty() {
             let sink = self.sink();
             // A receiver that has failed gets one request, until it has taken that.
-            let count = batches.len().min(if self.pause.get().is_zero() { PARALLEL_MAX } else { 1 });
+            let count = batches.len().min(if self.failures.get() == 0 { PARALLEL_MAX } else { 1 });
             let sending = batches[..count].iter().map(|batch| transport::send(&self.services, &sink, batch));
             let mut answers = join_all(sending).await.into_iter();
             let mut retry_after = None::<Duration>;
@@ -207,7 +207,7 @@ impl Sender {
                 after.is_some()
             });
             match retry_after {
-                None => self.pause.set(Duration::ZERO),
+                None => self.failures.set(0),
                 Some(_) if self.ending.is_cancelled() => return false,
                 Some(after) => self.wait(after).await,
             }
@@ -217,12 +217,11 @@ impl Sender {
 
     /// Pauses after a failure, at least as long as the receiver has asked for.
     async fn wait(&self, retry_after: Duration) {
-        let pause = (2 * self.pause.get()).clamp(PAUSE_MIN, PAUSE_MAX);
-        self.pause.set(pause);
+        let delay = BACKOFF.delay(self.failures.replace(self.failures.get().saturating_add(1)));
         // Otherwise all nodes would retry at the same moment.
-        let pause = pause - Duration::from_millis(random::below(timer::millis(pause) / 2));
+        let delay = delay - random::duration_below(delay / 2);
         tokio::select! {
-            () = tokio::time::sleep(retry_after.clamp(pause, RETRY_AFTER_MAX)) => {}
+            () = tokio::time::sleep(retry_after.clamp(delay, RETRY_AFTER_MAX)) => {}
             () = self.changed.notified() => {}
             () = self.ending.cancelled() => {}
         }

@@ -3,7 +3,7 @@
 use std::{fmt, net::IpAddr};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use model::{
     Name, Upstream, Violation,
     upstream::{Balance, HashKey, SameSite, Sticky},
@@ -112,7 +112,7 @@ impl AffinityRules {
     ) -> Affinity {
         let hash = self.hash_key.as_ref().and_then(|key| self.hash(key, headers, query, client));
         let bound = self.sticky.as_ref().and_then(|cookie| {
-            let value: Value = cookie_value(headers, &cookie.name)?.try_into().ok()?;
+            let value: Value = base::cookie::get(headers, &cookie.name)?.try_into().ok()?;
             let at = cookie.values.binary_search_by_key(&value, |(value, _)| *value).ok()?;
             Some(cookie.values[at].1)
         });
@@ -136,7 +136,7 @@ impl AffinityRules {
                 }
                 (bytes.len() > 1).then(|| hash(&bytes))
             }
-            Key::Cookie(name) => cookie_value(headers, name).filter(|value| !value.is_empty()).map(hash),
+            Key::Cookie(name) => base::cookie::get(headers, name).filter(|value| !value.is_empty()).map(hash),
             Key::Query(name) => {
                 matcher::parameter(query, name).filter(|value| !value.is_empty()).map(|value| hash(&value))
             }
@@ -155,17 +155,6 @@ impl AffinityRules {
         let value = std::str::from_utf8(value).ok()?;
         HeaderValue::try_from(format!("{}={value}{}", cookie.name, cookie.attributes)).ok()
     }
-}
-
-/// Returns the value of the first cookie with this name (RFC 6265, section 4.2.1).
-fn cookie_value<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h [u8]> {
-    let lines = headers.get_all(header::COOKIE).iter();
-    let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    pairs.find_map(|pair| {
-        let pair = pair.trim_ascii();
-        let value = pair.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?;
-        Some(value)
-    })
 }
 
 fn value(secret: (u64, u64), upstream: &Name, label: &str) -> Value {
@@ -195,6 +184,8 @@ fn attributes(sticky: &Sticky) -> String {
 
 #[cfg(test)]
 mod tests {
+    use http::header;
+
     use super::*;
 
     #[test]
@@ -204,10 +195,10 @@ mod tests {
             headers.try_append(header::COOKIE, HeaderValue::from_static(line)).unwrap();
         }
         for (name, value) in [("a", "1"), ("bb", "2"), ("c", "3"), ("d", "\"4\""), ("e", "")] {
-            assert_eq!(cookie_value(&headers, name), Some(value.as_bytes()), "{name}");
+            assert_eq!(base::cookie::get(&headers, name), Some(value.as_bytes()), "{name}");
         }
         for name in ["b", "f", "A", ""] {
-            assert_eq!(cookie_value(&headers, name), None, "{name}");
+            assert_eq!(base::cookie::get(&headers, name), None, "{name}");
         }
     }
 

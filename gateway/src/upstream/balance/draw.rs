@@ -1,6 +1,6 @@
 //! Chooses items by weight, in rotation or at random.
 
-use crate::base::random;
+use base::random;
 
 /// The step between two positions of a weighted rotation, so that heavy items are spread evenly.
 /// Being prime, it reaches every position if the total weight is smaller.

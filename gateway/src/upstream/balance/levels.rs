@@ -3,7 +3,9 @@
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
-use crate::base::{random, timer};
+use base::random;
+
+use crate::base::timer;
 
 /// All requests, as the sum of all shares.
 pub(crate) const WHOLE: u64 = 1 << 16;

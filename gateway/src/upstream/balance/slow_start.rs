@@ -2,10 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::{
-    base::{random, timer},
-    upstream::state::TargetState,
-};
+use base::random;
+
+use crate::{base::timer, upstream::state::TargetState};
 
 /// True if the target accepts this request. During the window, it accepts only a part of the
 /// requests.

@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
+use base::random;
 use model::upstream::Active;
 use siphasher::sip128::SipHasher13;
 
@@ -14,7 +15,7 @@ use super::{
     probe::CheckFailure,
 };
 use crate::{
-    base::{random, timer},
+    base::timer,
     upstream::{
         checks::{CheckResult, CheckingNodes, Checks},
         compiled::CompiledUpstream,

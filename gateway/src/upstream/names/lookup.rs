@@ -8,18 +8,18 @@ use std::{
     time::Duration,
 };
 
+use base::{backoff::Backoff, random};
 use futures::{StreamExt, stream::FuturesUnordered};
 use prometheus::{IntCounter, IntGauge};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{Names, Resolution, WatchedName, resolver::Resolver};
-use crate::{base::random, message::error::Error, observe::metrics::Registry};
+use crate::{message::error::Error, observe::metrics::Registry};
 
 /// The limits for the time until a name is resolved again, whatever its TTL is.
 const TTL_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
-/// The backoff after the first failure. It doubles with each further failure, up to the second
-/// value.
-const FAILURE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+/// The backoff after a failure.
+const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// The maximum number of concurrent queries.
 const QUERIES_MAX: usize = 64;
 
@@ -113,7 +113,7 @@ async fn keep_resolved(resolving: Rc<Resolving>, watched: Weak<WatchedName>) {
     let mut failures: u32 = 0;
     while let Some(name) = watched.upgrade() {
         let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
-        let pause = resolved.unwrap_or(FAILURE_PAUSE.1);
+        let pause = resolved.unwrap_or(BACKOFF.max);
         // Holding the name during the backoff would keep it in use.
         drop(name);
         tokio::time::sleep(pause).await;
@@ -126,7 +126,7 @@ async fn keep_resolved(resolving: Rc<Resolving>, watched: Weak<WatchedName>) {
 
 /// Resolves the name once. Returns the time until the next query.
 async fn resolve(resolving: &Resolving, watched: &WatchedName, failures: &mut u32) -> Duration {
-    let Ok(_slot) = resolving.query_slots.acquire().await else { return FAILURE_PAUSE.1 };
+    let Ok(_slot) = resolving.query_slots.acquire().await else { return BACKOFF.max };
     resolving.resolver.borrow_mut().refresh();
     let handle = resolving.resolver.borrow().handle();
     let (before, _) = watched.resolution();
@@ -141,7 +141,8 @@ async fn resolve(resolving: &Resolving, watched: &WatchedName, failures: &mut u3
             *failures = 0;
             resolving.names.store(watched, Resolution::Resolved(found.addresses));
             // A random delay keeps nodes that started together from sending their queries together.
-            spread(found.ttl.clamp(TTL_RANGE.0, TTL_RANGE.1))
+            let ttl = found.ttl.clamp(TTL_RANGE.0, TTL_RANGE.1);
+            ttl + random::duration_below(ttl / 10)
         }
         Err(error) => {
             resolving.metrics.failures.inc();
@@ -151,15 +152,9 @@ async fn resolve(resolving: &Resolving, watched: &WatchedName, failures: &mut u3
                 tracing::warn!(%name, %error, keeps_addresses, "can't resolve a target's name; known addresses stay in use");
             }
             resolving.names.store(watched, Resolution::Failed);
-            let pause = FAILURE_PAUSE.0.saturating_mul(1 << (*failures).min(5)).min(FAILURE_PAUSE.1);
+            let delay = BACKOFF.jittered_delay(*failures);
             *failures = failures.saturating_add(1);
-            spread(pause)
+            delay
         }
     }
-}
-
-/// Returns the duration plus a random part of up to a tenth.
-fn spread(duration: Duration) -> Duration {
-    let tenth_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX) / 10;
-    duration + Duration::from_millis(random::below(tenth_ms + 1))
 }

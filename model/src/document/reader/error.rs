@@ -175,29 +175,10 @@ fn most_similar<'k>(word: &str, known: &[&'k str]) -> Option<&'k str> {
     let close = known.iter().filter_map(|known| {
         let common = word.chars().zip(known.chars()).take_while(|(a, b)| a == b).count();
         let most = if common >= 4 { known.len() / 2 } else { (word.chars().count() / 3).clamp(1, 3) };
-        let distance = edit_distance(&word, known);
+        let distance = strsim::osa_distance(&word, known);
         (distance <= most).then_some((distance, *known))
     });
     close.min().map(|(_, known)| known)
-}
-
-/// Returns how many characters must be inserted, removed, replaced or swapped with their neighbour
-/// to turn `one` into `other`.
-fn edit_distance(one: &str, other: &str) -> usize {
-    let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
-    let mut rows = vec![(0..=other.len()).collect::<Vec<usize>>()];
-    for (i, a) in one.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in other.iter().enumerate() {
-            let mut least = (rows[i][j + 1] + 1).min(row[j] + 1).min(rows[i][j] + usize::from(a != b));
-            if i > 0 && j > 0 && one[i - 1] == *b && other[j - 1] == *a {
-                least = least.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows[one.len()][other.len()]
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Metrics of the process, under the names that Prometheus' client libraries use.
 
-use std::{fs, time::SystemTime};
+use std::fs;
 
 use rustix::{
     process::{Resource, getrlimit},
@@ -43,8 +43,7 @@ fn start_time() -> Option<f64> {
     let fields = stat.rsplit_once(") ")?.1;
     let ticks: f64 = fields.split(' ').nth(START_TIME)?.parse().ok()?;
     let age_s = seconds(clock_gettime(ClockId::Boottime)) - ticks / TICKS_PER_S;
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
-    Some(now.as_secs_f64() - age_s)
+    Some(base::clock::unix_time().as_secs_f64() - age_s)
 }
 
 fn seconds(time: Timespec) -> f64 {
@@ -62,7 +61,7 @@ mod tests {
             let found = metrics.iter().find(|metric| metric.0 == name).and_then(|metric| metric.2);
             found.unwrap_or_else(|| panic!("{name} is not in {metrics:?}"))
         };
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs_f64();
+        let now = base::clock::unix_time().as_secs_f64();
         let age_s = now - value("process_start_time_seconds");
         assert!((-1.0..86_400.0).contains(&age_s), "{age_s}");
         for name in ["process_resident_memory_bytes", "process_threads", "process_open_fds"] {

@@ -6,9 +6,8 @@ use std::{
 };
 
 use anyhow::Context as _;
+use base::file::write_atomically;
 use serde::{Deserialize, Serialize};
-
-use super::write_private;
 
 const NAME: &str = "demo";
 
@@ -105,7 +104,7 @@ impl Contexts {
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder).with_context(what)?;
         }
-        write_private(path, text.as_bytes()).with_context(what)
+        write_atomically(path, text.as_bytes()).with_context(what)
     }
 }
 

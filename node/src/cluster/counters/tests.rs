@@ -1,3 +1,4 @@
+use base::clock;
 use limits::{Decision, Record, Rule};
 
 use super::*;
@@ -26,7 +27,7 @@ fn members(many: u64) -> BTreeMap<NodeId, Option<SocketAddr>> {
 fn admitted(counters: &Counters, times: u32) -> u32 {
     let rule = Rule::new(RULE.0, RULE.1).unwrap();
     let limiter = counters.rates().limiter();
-    let ask = || limiter.acquire(std::num::NonZeroU64::MIN, rule, 1, now_us(), &mut false);
+    let ask = || limiter.acquire(std::num::NonZeroU64::MIN, rule, 1, clock::unix_us(), &mut false);
     (0..times).map(|_| u32::from(matches!(ask(), Decision::Admit { .. }))).sum()
 }
 

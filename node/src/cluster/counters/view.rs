@@ -10,6 +10,7 @@ use std::{
     },
 };
 
+use base::clock;
 use gateway::{KeyName, RateLimits};
 use limits::{GaugeUsage, PeriodUsage, Usage};
 use model::{
@@ -86,9 +87,9 @@ impl View {
         self.take_names(&mut seen);
         if seen.names.len() > NAMES_MAX {
             let limiter = self.rates.limiter();
-            let counted = limiter.usage(super::now_us()).map(|usage| usage.key);
+            let counted = limiter.usage(clock::unix_us()).map(|usage| usage.key);
             let in_flight = self.rates.gauges().usage().map(|usage| usage.key);
-            let periods = limiter.periods(super::now_us()).map(|known| known.key);
+            let periods = limiter.periods(clock::unix_us()).map(|known| known.key);
             let used: HashSet<_> = counted.chain(in_flight).chain(periods).collect();
             seen.names.retain(|key, _| used.contains(key));
             // Removes more than necessary, so that the next new name doesn't cause this work again.
@@ -133,7 +134,7 @@ impl View {
             Some(policy) => seen.names.get(&usage.key).is_some_and(|name| name.policy.as_str() == policy),
         };
         let limiter = self.rates.limiter();
-        let mut all: Vec<Usage> = limiter.usage(super::now_us()).filter(is_wanted).collect();
+        let mut all: Vec<Usage> = limiter.usage(clock::unix_us()).filter(is_wanted).collect();
         let keys = all.len();
         let order = |one: &Usage, other: &Usage| {
             let by_use = other.used_fraction().total_cmp(&one.used_fraction());
@@ -160,7 +161,7 @@ impl View {
     /// received from nodes that can't report them now.
     pub(crate) fn unreported(&self, agreed: &CommittedUsage) -> Vec<QuotaUsage> {
         // This reads the whole table, so it happens before the lock that the gossip task waits for.
-        let known: Vec<PeriodUsage> = self.rates.limiter().periods(super::now_us()).collect();
+        let known: Vec<PeriodUsage> = self.rates.limiter().periods(clock::unix_us()).collect();
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         self.take_names(&mut seen);
         let known = known.into_iter();
@@ -218,7 +219,7 @@ impl View {
 
     /// Removes the counts of quota periods that are over.
     pub(crate) fn end_periods(&self) {
-        let now_s = super::now_us() / 1_000_000;
+        let now_s = clock::unix_s();
         let quotas: HashMap<_, _> = {
             let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
             seen.names.values().filter_map(|name| Some((name.key, name.quota?))).collect()
@@ -235,7 +236,7 @@ impl View {
 
     /// The period and the usage of each quota key, as far as this node knows.
     pub(crate) fn period_usage(&self) -> HashMap<u64, (u32, u64)> {
-        let known = self.rates.limiter().periods(super::now_us());
+        let known = self.rates.limiter().periods(clock::unix_us());
         known.map(|known| (known.key.get(), (known.period, known.total()))).collect()
     }
 }

@@ -1,3 +1,4 @@
+use base::hex;
 use model::cluster::{GossipKey, Secret};
 use proptest::prelude::*;
 
@@ -167,7 +168,7 @@ fn a_datagram_of_another_implementation_opens() {
     let secret = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
     let mut pair = Pair::new(&GossipKey { id: 5, secret: Secret(secret.to_owned()) });
     pair.opener.confirm(TWO, Session { boot: Boot { started_ms: 1_000, nonce: 7 }, secret: Vec::new() });
-    assert_eq!(pair.open(&tokens::unhex(datagram).unwrap()), Ok((Kind::Gossip, b"hello".to_vec())));
+    assert_eq!(pair.open(&hex::decode(datagram).unwrap()), Ok((Kind::Gossip, b"hello".to_vec())));
 }
 
 #[test]

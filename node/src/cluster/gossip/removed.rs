@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use base::log_limit::LogLimit;
 use model::NodeId;
 
 /// The minimum time between two lines. It applies to all senders together, because anyone can forge
@@ -14,13 +15,13 @@ const INTERVAL: Duration = Duration::from_secs(60);
 /// Logs dropped datagrams whose sender claims to be a removed node.
 pub(crate) struct RemovedSenderLog {
     is_gone: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
-    logged_at: Option<Instant>,
+    limit: LogLimit,
 }
 
 impl RemovedSenderLog {
     /// `is_gone` must only return `true` for a node that may be stopped.
     pub(crate) fn new(is_gone: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        Self { is_gone: Box::new(is_gone), logged_at: None }
+        Self { is_gone: Box::new(is_gone), limit: LogLimit::new(1, INTERVAL) }
     }
 
     /// Reports a datagram in the name of a node that is not a member.
@@ -32,11 +33,7 @@ impl RemovedSenderLog {
     }
 
     fn may_log(&mut self, node: NodeId, now: Instant) -> bool {
-        let may_log = self.logged_at.is_none_or(|at| now >= at + INTERVAL) && (self.is_gone)(node);
-        if may_log {
-            self.logged_at = Some(now);
-        }
-        may_log
+        (self.is_gone)(node) && self.limit.admit_at(now)
     }
 }
 

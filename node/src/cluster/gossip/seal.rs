@@ -24,6 +24,7 @@ use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
     digest, hkdf, hmac,
 };
+use base::hex;
 use model::{NodeId, cluster::GossipKey};
 
 use crate::tokens;
@@ -199,7 +200,7 @@ impl Keyring {
         let mut cluster = [0; 4];
         cluster.copy_from_slice(&hash.as_ref()[..4]);
         let bytes =
-            |key: &GossipKey| Some((key.id, tokens::unhex(&key.secret.0).filter(|key| key.len() == 32)?));
+            |key: &GossipKey| Some((key.id, hex::decode(&key.secret.0).filter(|key| key.len() == 32)?));
         Self { cluster, cluster_id: cluster_id.to_owned(), keys: keys.iter().filter_map(bytes).collect() }
     }
 

@@ -1,3 +1,4 @@
+use base::clock;
 use model::cluster::{ClusterChange, MemberSecrets, Node};
 use tempfile::TempDir;
 
@@ -44,7 +45,7 @@ impl Ring {
     /// Nodes 1 and 2 gossip, and the test controls node 3.
     async fn attacked() -> (Self, Attacker) {
         let (ring, socket) = Self::with_attacker(true).await;
-        let (socket, boot) = (socket.unwrap(), LocalBoot::new(identity::now_ms()));
+        let (socket, boot) = (socket.unwrap(), LocalBoot::new(clock::unix_ms()));
         ring.boots.lock().unwrap().insert(NodeId(3), boot.clone());
         let keyring = Keyring::new("c", &ring.cluster.borrow().gossip_keys);
         let start = (NodeId(3), boot.boot.started_ms);
@@ -243,7 +244,7 @@ async fn a_forged_start_does_not_silence_the_real_node() {
     let (ring, attacker) = Ring::attacked().await;
     let one = &ring.gossips[0];
     until("node 2", || hears(one, 2, "starting")).await;
-    let later = LocalBoot::new(identity::now_ms() + 3_600_000);
+    let later = LocalBoot::new(clock::unix_ms() + 3_600_000);
     let mut forger = Sealer::new(Kind::Gossip, NodeId(2), later);
     let before = dropped(one, "boot");
     let datagram = forger.seal(&attacker.keyring, NodeId(1), &forge::syn("c", &[])).unwrap();
@@ -285,7 +286,7 @@ async fn a_member_can_not_change_facts_of_others() {
 #[test]
 fn start_times_increase_even_if_the_clock_goes_back() {
     let data = tempfile::tempdir().unwrap();
-    let ahead = identity::now_ms() + 3_600_000;
+    let ahead = clock::unix_ms() + 3_600_000;
     identity::write_file(&data.path().join("boot.json"), &ahead).unwrap();
     assert_eq!(started_ms(data.path()).unwrap(), ahead + 1);
     std::fs::write(data.path().join("boot.json"), "?").unwrap();

@@ -1,5 +1,6 @@
 //! Tests joining with real Raft and gossip.
 
+use base::clock;
 use gateway::Registry;
 use model::{
     Change, Config, NodeId, Revision, Violation,
@@ -107,7 +108,7 @@ async fn nodes_join_by_any_member_and_become_voters_that_gossip() {
     one.consensus.form(&info.advertise, founded.change).await.unwrap();
 
     let token = tokens::Join::generate(one.identity.ca_sha256().unwrap());
-    let stored = token.stored(identity::now_ms() + 3_600_000, 2);
+    let stored = token.stored(clock::unix_ms() + 3_600_000, 2);
     let change = ClusterChange::PutJoinToken { id: token.id.clone(), token: stored };
     assert_eq!(one.consensus.propose(change, "test").await.unwrap(), ClusterOutcome::Done);
 

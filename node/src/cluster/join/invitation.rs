@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::clock;
 use model::cluster::ClusterChange;
 use raft::{Consensus, Role};
 
@@ -33,7 +34,7 @@ async fn invite(consensus: &Consensus, secret: &JoinSecret) {
     let cluster = consensus.cluster().borrow().clone();
     let Some(founding) = &cluster.founding else { return };
     let Ok(ca_sha256) = identity::certificate_sha256(&founding.ca_certificate) else { return };
-    let (token, now_ms) = (secret.token(ca_sha256), identity::now_ms());
+    let (token, now_ms) = (secret.token(ca_sha256), clock::unix_ms());
     let is_valid = cluster
         .join_tokens
         .get(&token.id)

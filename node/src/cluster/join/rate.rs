@@ -29,7 +29,7 @@ impl AddressRates {
 
     /// Counts a request from this address at the time `now`. Returns `false` if it must be refused.
     pub(super) fn admit(&self, address: IpAddr, now: Instant) -> bool {
-        let address = gateway::network(address);
+        let address = base::address::network(address);
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if now.saturating_duration_since(window.started) >= WINDOW {
             *window = Window { started: now, requests: HashMap::new() };

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use base::clock;
 use cluster_proto::{
     PROTOCOL, PROTOCOL_MIN,
     peer::{
@@ -260,7 +261,7 @@ impl<G: Group> JoinService<G> {
         check_form(&request)?;
         let leads = self.group.leader() == Some(self.identity.node_id);
         let digest = tokens::sha256_hex(request.token_secret.as_bytes());
-        let is_usable = |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > identity::now_ms();
+        let is_usable = |token: &JoinToken| token.uses_left > 0 && token.expires_at_ms > clock::unix_ms();
         let invited = find_token(&self.cluster.borrow(), &request.token_id, &digest).map(is_usable);
         let slot = match invited {
             Err(unknown) if leads => return Err(unknown),
@@ -333,7 +334,7 @@ fn check_token(cluster: &Cluster, id: &str, digest: &str, public_key: &str) -> R
     if cluster.nodes.values().any(|node| node.public_key == public_key) {
         return Ok(());
     }
-    if token.expires_at_ms <= identity::now_ms() {
+    if token.expires_at_ms <= clock::unix_ms() {
         return refused("the join token has expired: create another one");
     }
     if token.uses_left == 0 {

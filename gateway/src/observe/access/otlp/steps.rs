@@ -83,8 +83,9 @@ fn write_request(request: &StepRequest, entry: &Entry, trace: &Trace, now: &Now,
 mod tests {
     use std::time::Instant;
 
+    use base::hex::encode as hex;
     use http::{HeaderMap, Method};
-    use model::{Name, hexadecimal::format as hex};
+    use model::Name;
 
     use super::*;
     use crate::observe::access::ExchangeRecord;

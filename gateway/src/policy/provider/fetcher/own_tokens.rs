@@ -6,15 +6,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+use base::backoff::{Backoff, jitter};
 use bytes::Bytes;
 use http::{HeaderValue, Response};
 use serde::Deserialize;
 
-use super::{Fetcher, spread};
+use super::Fetcher;
 use crate::policy::provider::own_token::OwnToken;
 
-/// The pause after the first failure. It doubles with each further failure, up to the second value.
-const FAILURE_PAUSE: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+/// The backoff after a failure.
+const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(5) };
 /// The lifetime of a token if the provider does not tell it.
 const LIFETIME_DEFAULT_S: u64 = 60;
 /// The longest time until a new token is fetched, in seconds.
@@ -40,7 +41,7 @@ pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
                 expires = Instant::now() + lifetime;
                 failures = 0;
                 last_error.clear();
-                spread(lifetime * 4 / 5)
+                jitter(lifetime * 4 / 5)
             }
             Err(error) => {
                 // At first, the provider's discovery document may not be there yet.
@@ -52,12 +53,12 @@ pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
                 if Instant::now() >= expires {
                     token.header.send_replace(None);
                 }
-                let pause = FAILURE_PAUSE.0.saturating_mul(1 << failures.min(10)).min(FAILURE_PAUSE.1);
+                let delay = BACKOFF.jittered_delay(failures);
                 failures = failures.saturating_add(1);
-                spread(pause)
+                delay
             }
         };
-        let _ = tokio::time::timeout(pause.max(FAILURE_PAUSE.0), token.header.closed()).await;
+        let _ = tokio::time::timeout(pause.max(BACKOFF.base), token.header.closed()).await;
     }
 }
 

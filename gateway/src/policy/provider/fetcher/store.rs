@@ -7,6 +7,7 @@ use std::{
 };
 
 use aws_lc_rs::digest::{SHA256, digest};
+use base::{file::write_atomically, hex};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -69,9 +70,7 @@ impl Store {
                 keys_url: keys_url.clone(),
                 endpoints: endpoints.clone(),
             })?;
-            let unfinished = path.with_extension("new");
-            fs::write(&unfinished, stored)?;
-            fs::rename(unfinished, &path)
+            write_atomically(&path, &stored)
         });
         if let Err(error) = written {
             report(&path, &error);
@@ -82,7 +81,7 @@ impl Store {
         let KeySource { issuer, url, ca } = source;
         let text = serde_json::to_vec(&(issuer, url, ca)).ok()?;
         let digest = digest(&SHA256, &text);
-        let name: String = digest.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect();
+        let name = hex::encode(&digest.as_ref()[..16]);
         Some(self.0.as_ref()?.join(format!("{name}.json")))
     }
 }

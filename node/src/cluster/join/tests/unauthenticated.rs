@@ -1,5 +1,6 @@
 //! Unauthenticated clients can't block joins, hide their attempts or cause much work.
 
+use base::clock;
 use futures::FutureExt;
 
 use super::*;
@@ -47,7 +48,7 @@ async fn the_token_is_checked_before_the_signing_request_and_unknown_tokens_do_n
         futures::future::join_all(more).await;
         let (data, listener) = (tempfile::tempdir().unwrap(), listen().await);
         let token = tokens::Join::generate(fixture.token.ca_sha256);
-        let stored = token.stored(identity::now_ms() + 3_600_000, 1);
+        let stored = token.stored(clock::unix_ms() + 3_600_000, 1);
         let change = ClusterChange::PutJoinToken { id: token.id.clone(), token: stored };
         fixture.group.propose(change, "").await.unwrap();
         join(data.path(), member, &Invitation::Token(&token.text()), &node_info(name, &listener), &listener)

@@ -1,15 +1,20 @@
 //! Random numbers for load balancing, jitter and similar. They are predictable: never use them for
 //! secrets.
 
-use std::cell::Cell;
+use std::{
+    cell::Cell,
+    hash::{BuildHasher, RandomState},
+    time::Duration,
+};
 
 thread_local! {
-    static STATE: Cell<u64> = Cell::new(ahash::RandomState::new().hash_one(0_u8));
+    static STATE: Cell<u64> = Cell::new(RandomState::new().hash_one(0_u8));
 }
 
 /// Returns a random number of 64 bits (SplitMix64: G. L. Steele, D. Lea and C. H. Flood, "Fast
 /// splittable pseudorandom number generators", 2014).
-pub(crate) fn number() -> u64 {
+#[inline]
+pub fn number() -> u64 {
     let state = STATE.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
     STATE.set(state);
     let mut bits = state;
@@ -19,13 +24,20 @@ pub(crate) fn number() -> u64 {
 }
 
 /// Returns a random number from 0 to `end - 1`, or 0 if `end` is 0.
-pub(crate) fn below(end: u64) -> u64 {
+#[inline]
+pub fn below(end: u64) -> u64 {
     scaled(number(), end)
+}
+
+/// Returns a random duration that is shorter than `end`, or zero if `end` is zero.
+pub fn duration_below(end: Duration) -> Duration {
+    Duration::from_nanos(below(u64::try_from(end.as_nanos()).unwrap_or(u64::MAX)))
 }
 
 /// Scales a number of 64 bits to the range from 0 to `end - 1` (D. Lemire, "Fast random integer
 /// generation in an interval", 2019).
-pub(crate) fn scaled(number: u64, end: u64) -> u64 {
+#[inline]
+pub fn scaled(number: u64, end: u64) -> u64 {
     ((u128::from(number) * u128::from(end)) >> 64) as u64
 }
 

@@ -1,0 +1,17 @@
+//! Small utilities that several crates need. Look here before you write one.
+//!
+//! This crate uses no async runtime and no other crate of the workspace, so every crate can depend
+//! on it.
+
+pub mod address;
+pub mod backoff;
+pub mod budget;
+pub mod clock;
+pub mod connection_limiter;
+pub mod cookie;
+pub mod file;
+pub mod hex;
+pub mod log_limit;
+pub mod media_type;
+pub mod percent;
+pub mod random;

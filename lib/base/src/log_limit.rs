@@ -1,0 +1,72 @@
+//! Rate limits for log lines, so that an attacker can't fill the disk.
+
+use std::{
+    sync::{
+        OnceLock,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+/// Limits the rate of one kind of log line. Threads can share it without a lock. The default is one
+/// line in 10 s.
+#[derive(Debug)]
+pub struct LogLimit {
+    lines_max: u32,
+    interval: Duration,
+    first_line: OnceLock<Instant>,
+    /// The end of the current interval, in microseconds after `first_line`.
+    end_us: AtomicU64,
+    lines_left: AtomicU32,
+}
+
+impl LogLimit {
+    /// Allows `lines_max` lines in each interval. An interval begins with its first line.
+    pub const fn new(lines_max: u32, interval: Duration) -> Self {
+        let (end_us, lines_left) = (AtomicU64::new(0), AtomicU32::new(0));
+        Self { lines_max, interval, first_line: OnceLock::new(), end_us, lines_left }
+    }
+
+    /// Counts a line, and returns `true` if the caller may write it.
+    pub fn admit(&self) -> bool {
+        self.admit_at(Instant::now())
+    }
+
+    /// Like [`LogLimit::admit`], for a line at the time `now`.
+    pub fn admit_at(&self, now: Instant) -> bool {
+        let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+        let elapsed = now.saturating_duration_since(*self.first_line.get_or_init(|| now));
+        let renew = |end_us| (micros(elapsed) >= end_us).then(|| micros(elapsed + self.interval));
+        if self.end_us.fetch_update(Relaxed, Relaxed, renew).is_ok() {
+            self.lines_left.store(self.lines_max, Relaxed);
+        }
+        self.lines_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+    }
+}
+
+impl Default for LogLimit {
+    fn default() -> Self {
+        Self::new(1, Duration::from_secs(10))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_line_is_written_in_each_interval() {
+        let (limit, start) = (LogLimit::default(), Instant::now());
+        let lines = [0, 0, 9, 10, 5, 25, 34].map(|s| limit.admit_at(start + Duration::from_secs(s)));
+        assert_eq!(lines, [true, false, false, true, false, true, false]);
+    }
+
+    #[test]
+    fn a_flood_logs_only_the_first_lines_of_each_interval() {
+        let (interval, start) = (Duration::from_secs(10), Instant::now());
+        let limit = LogLimit::new(5, interval);
+        for now in [start, start + interval] {
+            assert_eq!((0..1_000).filter(|_| limit.admit_at(now)).count(), 5);
+        }
+    }
+}
