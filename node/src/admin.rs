@@ -1,52 +1,14 @@
 //! The admin API: REST with JSON. It is served over TLS with bearer tokens, and on a local socket
 //! that only administrators of the machine can open.
+//!
+//! `server` accepts requests, `api` has the handlers, and this file dispatches each request.
 
-mod access;
-mod api;
-mod audit;
-mod backup;
-mod cache;
-mod certificates;
-mod cluster;
-mod connections;
-pub(crate) mod console;
-mod content;
-#[doc(hidden)]
-pub mod credentials;
-mod endpoint;
-mod files;
-mod health;
-mod history;
-mod keys;
-mod limits;
-mod listen;
-mod memory;
-mod metrics;
-mod objects;
-mod outage;
-mod problems;
-mod public_certificate;
-mod reply;
-mod reroutes;
-mod revocations;
-mod search;
-mod secrets;
-mod session;
-mod status;
-mod steps;
-mod tap;
+pub(crate) mod api;
+pub(crate) mod server;
 #[cfg(test)]
 mod tests;
-mod tokens;
-mod traffic;
-mod trial;
-mod usage;
-mod violations;
-mod waf;
-mod warnings;
-mod write;
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use base::hex;
 use bytes::Bytes;
@@ -59,24 +21,22 @@ use model::{
     event::{Action, Tool},
 };
 
+use self::{
+    api::ENDPOINTS,
+    server::{Body, Context, Origin, Refusal, STOP_GRACE, access::check_access, listen::Api, memory, reply},
+};
 pub(crate) use self::{
-    access::Caller,
-    api::openapi_document,
-    listen::{serve_socket, serve_tls},
-    metrics::{computed_metrics, register_build_info},
-    outage::Outage,
-    public_certificate::with_public_certificate,
-};
-use crate::{
-    admin::{
-        access::check_access,
-        api::ENDPOINTS,
-        connections::Permit,
-        endpoint::{Call, Context, Endpoint},
-        reply::{Answer, Body, Refusal},
+    api::{
+        metrics::{computed_metrics, register_build_info},
+        openapi_document,
     },
-    node::Node,
+    server::{
+        listen::{serve_socket, serve_tls},
+        outage::Outage,
+        public_certificate::with_public_certificate,
+    },
 };
+use crate::{node::Node, os::descriptors::Descriptors};
 
 /// The time limit for a request, including the time that it waits for other nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
@@ -86,28 +46,18 @@ const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest method and path in the history, in characters. Names of objects are shorter.
 const ACTION_CHARS_MAX: usize = 300;
-/// How long open requests may take when the node stops.
-const STOP_GRACE: Duration = Duration::from_secs(1);
 
-/// The origin of a request.
-#[derive(Clone)]
-pub(crate) enum Origin {
-    /// The local socket, which only the machine's own administrators can open.
-    Socket,
-    /// The admin port.
-    Network {
-        address: IpAddr,
-        /// The permit of the connection.
-        permit: Arc<Permit>,
-    },
-}
+impl Api for Arc<Node> {
+    fn descriptors(&self) -> &Descriptors {
+        &self.descriptors
+    }
 
-impl Origin {
-    /// Notes whether the last request of the connection had a valid token.
-    fn set_has_token(&self, has_token: bool) {
-        if let Self::Network { permit, .. } = self {
-            permit.set_has_token(has_token);
-        }
+    fn answer(
+        &self,
+        request: Request<Incoming>,
+        origin: &Origin,
+    ) -> impl Future<Output = Response<Body>> + Send {
+        answer(self, request, origin)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The modules that the fuzz targets in `fuzz/` call. Nothing else uses these exports.
 
 pub use crate::{
-    admin::{console::encoding, credentials},
+    admin::{api::console::encoding, server::credentials},
     cluster::{
         gossip::{address, content, forge, open, seal, window},
         health_gossip::wire as health_gossip,

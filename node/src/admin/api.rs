@@ -1,4 +1,36 @@
-//! All operations that a node handles.
+//! The handlers of the admin API, with a file for each resource.
+
+mod audit;
+mod backup;
+mod cache;
+mod certificates;
+mod cluster;
+pub(crate) mod console;
+mod content;
+mod files;
+mod health;
+mod history;
+mod keys;
+mod limits;
+pub(super) mod metrics;
+mod objects;
+mod problems;
+mod reroutes;
+mod revocations;
+mod search;
+mod secrets;
+mod session;
+mod status;
+mod steps;
+mod tap;
+mod tokens;
+mod traffic;
+mod trial;
+mod usage;
+mod violations;
+mod waf;
+mod warnings;
+mod write;
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -7,13 +39,10 @@ use http::StatusCode;
 use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, ProbeResult};
 use serde_json::Value;
 
-use super::{
-    Answer, Call, Endpoint, audit, backup, cache, cluster, console, files, health, history, keys, limits,
-    metrics, objects, problems,
-    reply::{self, Refusal, Reply},
-    revocations, secrets, session, status, tap, tokens, traffic, trial, usage, waf,
+use crate::{
+    admin::server::{Answer, Call, Endpoint, Refusal, Reply, reply},
+    node::Node,
 };
-use crate::node::Node;
 
 macro_rules! endpoints {
     ($($handler:path),* $(,)?) => { vec![$(Endpoint::new($handler)),*] };

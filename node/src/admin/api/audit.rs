@@ -1,0 +1,63 @@
+//! The audit log: the actions of admins, and refused attempts.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{
+    Code,
+    api::{AuditReport, ListAuditEvents, ListRefusals, RefusalReport, RefusedAttempt},
+    cluster::ClusterChange,
+    event::{Action, Event},
+};
+use raft::EVENTS_MAX;
+
+use super::history::{self, Filter};
+use crate::{
+    admin::server::{Answer, Call, Context, Refusal, reply},
+    cluster::{member::Member, questions::Answers},
+    node::{Node, questions::GetRefusals},
+};
+
+/// How long an action that changes nothing waits until the audit log has it.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
+    let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
+    let past = history::past(&node, &call).await?;
+    let events = past.history.events().filter(|event| filter.has(event.at_ms, &event.author));
+    let items = events.take(filter.limit).map(|event| Event::clone(event)).collect();
+    reply::json(&AuditReport { items })
+}
+
+/// Asks all nodes for the attempts that they have refused.
+pub(super) async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
+    let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let Answers { answers, silent } = member.ask(&GetRefusals).await;
+    let attempts = answers.into_iter().flat_map(|(id, attempts)| {
+        attempts.into_iter().map(move |attempt| RefusedAttempt { node_id: Some(id), ..attempt })
+    });
+    let mut items: Vec<RefusedAttempt> =
+        attempts.filter(|attempt| filter.has(attempt.at_ms, &attempt.author)).collect();
+    items.sort_by_key(|attempt| std::cmp::Reverse(attempt.at_ms));
+    items.truncate(filter.limit);
+    reply::json(&RefusalReport { items, silent })
+}
+
+/// Adds an action to the audit log that changes nothing in the cluster, such as a backup. Returns `false`
+/// if only the log of this node has it, as without a quorum. Fails if the leader refuses the caller's
+/// token.
+pub(super) async fn record(member: &Member, call: &Context, message: String) -> Result<bool, Refusal> {
+    let (author, action) = (&call.caller.label, Action { message: message.clone(), ..call.action.clone() });
+    let recorded =
+        member.consensus.act(ClusterChange::Record, author, Some(action), None, RECORD_TIMEOUT).await;
+    match recorded {
+        Ok(_) => Ok(true),
+        Err(error) if error.code() == Code::Unauthenticated => Err(error.into()),
+        Err(error) => {
+            let request = &call.action.request;
+            tracing::warn!(target: "audit", author, token_id = call.caller.token_id, request, what = message, %error, "only this log has the action");
+            Ok(false)
+        }
+    }
+}

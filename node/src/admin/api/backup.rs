@@ -1,0 +1,78 @@
+//! `GET /v1/cluster/backup`: streams the whole replicated state as one file.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderValue, header};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use model::api::GetBackup;
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{
+    audit,
+    write::{WriteOptions, catch_up},
+};
+use crate::{
+    admin::server::{Answer, Call, Refusal, Reply},
+    node::Node,
+};
+
+/// The size of the pieces in which the file is sent.
+const PART_BYTES: usize = 64 << 10;
+/// How long a client may take to receive a piece.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Limits concurrent backups, because each needs as much disk space as a snapshot.
+static CONCURRENT_BACKUPS: Semaphore = Semaphore::const_new(2);
+
+/// The backup contains everything that was committed before the request.
+/// With `stale=true`, it contains the state of this node, which also works without a quorum.
+pub(super) async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
+    let Ok(slot) = CONCURRENT_BACKUPS.try_acquire() else {
+        let reason = "this node is already sending two backups. Try again later, or at another node";
+        return Err(Refusal::of_code(model::Code::Exhausted, reason));
+    };
+    let backup = {
+        let member = node.member.read().await;
+        let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+        if call.parameters.stale != Some(true) {
+            catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
+        }
+        let backup = member.consensus.backup().await?;
+        call.caller.check_credential(member)?;
+        audit::record(member, &call, String::new()).await?;
+        backup
+    };
+    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, revision = %backup.revision, "backup");
+    let (length, revision) = (backup.bytes, backup.revision);
+    let secrets = serde_json::to_string(&backup.secrets).unwrap_or_default();
+    let (parts, body) = mpsc::channel(2);
+    tokio::spawn(panics::contain(panics::Operation::Admin, async move {
+        let _slot = slot;
+        let mut at = 0;
+        while at < length {
+            let mut part = vec![0; PART_BYTES];
+            let read = backup.read_at(&mut part, at).map(|read| {
+                part.truncate(read);
+                at += read as u64;
+                Frame::data(Bytes::from(part))
+            });
+            let failed = read.is_err();
+            // If the client doesn't receive the data, the connection is closed early. The client
+            // notices this by the length.
+            let Ok(Ok(permit)) = tokio::time::timeout(STALL_TIMEOUT, parts.reserve()).await else { return };
+            permit.send(read);
+            if failed {
+                return;
+            }
+        }
+    }));
+    let reply = Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync());
+    let reply =
+        reply.with_header(header::CONTENT_LENGTH, length).with_header("x-phalanx-revision", revision.0);
+    Ok(match HeaderValue::try_from(secrets) {
+        Ok(secrets) => reply.with_header("x-phalanx-secrets", secrets),
+        Err(_) => reply,
+    })
+}

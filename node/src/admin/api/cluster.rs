@@ -1,0 +1,128 @@
+//! Forming and joining a cluster, leaving it, removing members, and moving the leadership.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{
+    NodeId,
+    api::{
+        FreezeConfig, InitCluster, JoinCluster, JoinRequest, JoinResult, LeaveCluster, NewCluster, Reconnect,
+        ReconnectResult, RemoveMember, TransferLeadership, TransferResult, UnfreezeConfig,
+    },
+    cluster::{ClusterChange, ClusterOutcome},
+};
+
+use super::{
+    audit,
+    write::{WriteOptions, catch_up, check_still_allowed},
+};
+use crate::{
+    admin::server::{Answer, Call, Context, Refusal, reply},
+    cluster::member::Member,
+    node::Node,
+};
+
+/// How long to wait until this node has applied a change that the leader has committed.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest reason for a freeze, in bytes.
+const REASON_BYTES_MAX: usize = 300;
+
+/// Makes a change to the cluster. The next request to this node sees it.
+pub(super) async fn propose(member: &Member, call: &Context, change: ClusterChange) -> Result<(), Refusal> {
+    let options = WriteOptions::read(call)?;
+    check_still_allowed(member, call)?;
+    let author = &call.caller.label;
+    let what = format!("{change:?}").split(' ').next().unwrap_or_default().to_owned();
+    let (action, key) = (options.action(), options.idempotency_key());
+    let outcome = member.consensus.act(change, author, action, key, options.timeout()).await;
+    tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, outcome = ?outcome, "cluster");
+    outcome_to_result(outcome?)?;
+    // The change is committed, so it's done even if this node takes longer to apply it.
+    let _ = member.consensus.read_barrier(APPLY_TIMEOUT).await;
+    Ok(())
+}
+
+fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), Refusal> {
+    match outcome {
+        ClusterOutcome::Done | ClusterOutcome::Admitted(_) | ClusterOutcome::Purged(_) => Ok(()),
+        ClusterOutcome::Refused { code, reason } => Err(Refusal::of_code(code, reason)),
+    }
+}
+
+pub(super) async fn init(node: Arc<Node>, call: Call<InitCluster>) -> Answer<NewCluster> {
+    let formed = node.form(call.body.advertise.clone()).await?;
+    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, cluster = formed.cluster_id, "formed");
+    reply::json(&formed)
+}
+
+pub(super) async fn join(node: Arc<Node>, call: Call<JoinCluster>) -> Answer<JoinResult> {
+    let JoinRequest { address, token, advertise } = &call.body;
+    let joined = node.join(address, token, advertise.clone()).await?;
+    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, id = %joined.node_id, "joined");
+    reply::json(&joined)
+}
+
+pub(super) async fn leave(node: Arc<Node>, call: Call<LeaveCluster>) -> Answer<()> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    remove_member(&node, member, &call, member.identity.node_id).await
+}
+
+/// Removes a member. Repeating this has no effect.
+async fn remove_member(node: &Node, member: &Member, call: &Context, node_id: NodeId) -> Answer<()> {
+    let options = WriteOptions::read(call)?;
+    crate::traffic::hand_over_before_removal(&node.traffic, member, node_id).await;
+    // A removed node may repeat `leave`, so skip the check that would refuse it.
+    if node_id != member.identity.node_id || !member.consensus.was_removed_itself() {
+        check_still_allowed(member, call)?;
+    }
+    let (author, action, key) = (&call.caller.label, options.action(), options.idempotency_key());
+    let outcome = member.consensus.remove(node_id, author, action, key, options.timeout()).await;
+    tracing::info!(target: "audit", author, token_id = call.caller.token_id, what = "Remove", outcome = ?outcome, "cluster");
+    outcome_to_result(outcome?)?;
+    Ok(reply::empty())
+}
+
+pub(super) async fn remove(node: Arc<Node>, call: Call<RemoveMember>) -> Answer<()> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    remove_member(&node, member, &call, call.parameters.id).await
+}
+
+pub(super) async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
+    let reason = call.body.reason.clone();
+    if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX || reason.chars().any(char::is_control) {
+        return Err(Refusal::invalid("reason must be a line of 1 to 300 bytes"));
+    }
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let by = call.caller.label.clone();
+    propose(member, &call, ClusterChange::Freeze { reason, by }).await?;
+    Ok(reply::empty())
+}
+
+pub(super) async fn unfreeze(node: Arc<Node>, call: Call<UnfreezeConfig>) -> Answer<()> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    propose(member, &call, ClusterChange::Unfreeze).await?;
+    Ok(reply::empty())
+}
+
+pub(super) async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectResult> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let reached = member.consensus.reconnect(call.body.addresses.clone()).await?;
+    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, ?reached, "reconnected");
+    reply::json(&ReconnectResult { reached })
+}
+
+pub(super) async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<TransferResult> {
+    let options = WriteOptions::read(&call)?;
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    // A transfer is not a log entry, so the leader does not check the token.
+    catch_up(member, &call, options.timeout()).await?;
+    let leader = member.consensus.transfer(call.body.to, options.timeout()).await?;
+    tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, %leader, "the leadership was transferred");
+    audit::record(member, &call, String::new()).await?;
+    reply::json(&TransferResult { leader })
+}

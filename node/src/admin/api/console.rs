@@ -1,0 +1,171 @@
+//! Serves the files of the web console. They contain no data of the cluster: the page asks the
+//! admin API for that.
+
+#[doc(hidden)]
+pub mod encoding;
+
+use std::{
+    io::Write,
+    sync::{Arc, LazyLock},
+};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base::hex;
+use bytes::Bytes;
+use flate2::{Compression, write::GzEncoder};
+use http::{HeaderValue, header};
+use model::api::{GetConsole, GetConsoleFile, GetConsoleModule, RedirectToConsole};
+
+use self::encoding::accepts_gzip;
+use crate::{
+    admin::server::{Answer, Call, Context, Refusal, Reply, reply},
+    node::Node,
+};
+
+macro_rules! files {
+    ($($name:literal)*) => {
+        &[$(($name, include_bytes!(concat!("../../../console/", $name)))),*]
+    };
+}
+
+/// The files of the page, by their names.
+static FILES: &[(&str, &[u8])] = files! {
+    "index.html" "icon.svg" "data.css" "dialogs.css" "frame.css" "parts.css" "api.js" "app.js" "state.js"
+    "parts/blocks.js" "parts/change.js" "parts/chart.js" "parts/columns.js" "parts/diff.js" "parts/dom.js"
+    "parts/finder.js" "parts/format.js" "parts/forms.js" "parts/frame.js" "parts/limits.js"
+    "parts/objects.js" "parts/table.js" "parts/yaml.js"
+    "pages/cluster.js" "pages/config.js" "pages/consumer.js" "pages/consumers.js" "pages/explain.js"
+    "pages/history.js" "pages/login.js" "pages/object.js" "pages/overview.js" "pages/revision.js"
+    "pages/route.js" "pages/routes.js" "pages/upstreams.js"
+};
+
+const PAGE: &str = "index.html";
+
+/// Forbids everything from other hosts. Texts can't become markup, because `innerHTML` is an error.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'; \
+     require-trusted-types-for 'script'; trusted-types 'none'";
+
+/// The beginning of the paths of all files but the page. It changes with their content, so browsers
+/// can keep them.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let all: Vec<u8> = FILES.iter().flat_map(|(_, content)| content.iter().copied()).collect();
+    hex::encode(&digest(&SHA256, &all).as_ref()[..8])
+});
+
+/// A file, ready to be sent.
+struct File {
+    name: &'static str,
+    plain: Bytes,
+    gzip: Option<Bytes>,
+}
+
+static PREPARED: LazyLock<Vec<File>> = LazyLock::new(|| {
+    let prepare = |&(name, content): &(&'static str, &'static [u8])| {
+        let plain = match name {
+            PAGE => Bytes::from(String::from_utf8_lossy(content).replace("VERSION", &VERSION)),
+            _ => Bytes::from_static(content),
+        };
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+        let gzip = encoder.write_all(&plain).and_then(|()| encoder.finish()).ok().map(Bytes::from);
+        File { name, plain, gzip }
+    };
+    FILES.iter().map(prepare).collect()
+});
+
+/// Fails if the settings switch the console off.
+pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
+    match node.settings.console {
+        true => Ok(()),
+        false => Err(Refusal::not_found("this node has no web console: its setting `console` is off")),
+    }
+}
+
+/// The addresses in the page are relative to `/console/`.
+pub(super) async fn redirect(node: Arc<Node>, _: Call<RedirectToConsole>) -> Answer<()> {
+    check_enabled(&node)?;
+    Ok(reply::empty().with_header(header::LOCATION, HeaderValue::from_static("console/")))
+}
+
+pub(super) async fn page(node: Arc<Node>, call: Call<GetConsole>) -> Answer<String> {
+    check_enabled(&node)?;
+    send(PAGE, &call, "no-cache")
+}
+
+pub(super) async fn asset(node: Arc<Node>, call: Call<GetConsoleFile>) -> Answer<String> {
+    let GetConsoleFile { version, file } = &call.parameters;
+    send_versioned(&node, &call, version, file)
+}
+
+pub(super) async fn module(node: Arc<Node>, call: Call<GetConsoleModule>) -> Answer<String> {
+    let GetConsoleModule { version, folder, file } = &call.parameters;
+    send_versioned(&node, &call, version, &format!("{folder}/{file}"))
+}
+
+fn send_versioned(node: &Node, call: &Context, version: &str, name: &str) -> Answer<String> {
+    check_enabled(node)?;
+    match version == *VERSION {
+        true => send(name, call, "max-age=31536000, immutable"),
+        false => Err(Refusal::not_found("this node has another version of the console: load the page again")),
+    }
+}
+
+fn send(name: &str, call: &Context, cache_control: &'static str) -> Answer<String> {
+    let file = PREPARED.iter().find(|file| file.name == name);
+    let file = file.ok_or_else(|| Refusal::not_found(format!("the console has no file {name:?}")))?;
+    let kind = match name.rsplit_once('.') {
+        Some((_, "css")) => "text/css; charset=utf-8",
+        Some((_, "js")) => "text/javascript; charset=utf-8",
+        Some((_, "svg")) => "image/svg+xml",
+        _ => "text/html; charset=utf-8",
+    };
+    let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+    let gzip = file.gzip.as_ref().filter(|_| accepted.is_some_and(accepts_gzip));
+    let mut reply = Reply::raw(reply::whole(gzip.unwrap_or(&file.plain).clone()));
+    let headers = [
+        (header::CONTENT_TYPE, kind),
+        (header::CACHE_CONTROL, cache_control),
+        (header::VARY, "accept-encoding"),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    for (name, value) in headers.into_iter().chain(gzip.map(|_| (header::CONTENT_ENCODING, "gzip"))) {
+        reply = reply.with_header(name, HeaderValue::from_static(value));
+    }
+    Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, fs, path::Path};
+
+    use super::*;
+
+    #[test]
+    fn every_file_that_a_browser_needs_is_served() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("console");
+        let names = |folder: &'static str| {
+            let entries = fs::read_dir(root.join(folder)).unwrap();
+            entries.map(move |entry| format!("{folder}{}", entry.unwrap().file_name().display()))
+        };
+        let is_needed =
+            |name: &String| [".html", ".css", ".js", ".svg"].iter().any(|end| name.ends_with(end));
+        let there: BTreeSet<String> =
+            ["", "parts/", "pages/"].into_iter().flat_map(names).filter(is_needed).collect();
+        let served: BTreeSet<String> = FILES.iter().map(|(name, _)| (*name).to_owned()).collect();
+        assert_eq!(there, served);
+    }
+
+    #[test]
+    fn all_files_together_are_small() {
+        let bytes: usize = PREPARED.iter().map(|file| file.gzip.as_ref().unwrap().len()).sum();
+        assert!(bytes < 80_000, "{bytes} bytes");
+    }
+
+    #[test]
+    fn gzip_is_sent_only_to_clients_that_accept_it() {
+        assert!(accepts_gzip("br, gzip") && accepts_gzip("gzip; q=0.5"));
+        assert!(!accepts_gzip("br") && !accepts_gzip("gzip;q=0, br"));
+    }
+}

@@ -1,0 +1,343 @@
+//! The history of the config: who changed what, and how to undo it.
+
+use std::{sync::Arc, time::Duration};
+
+use base::clock;
+use model::{
+    Code, Config, Kind, Name, Op, Revision,
+    api::{
+        ChangeReport, ConfirmChange, Confirmed, DiffReport, EventFilter, GetChange, GetDiff, HistoryReport,
+        ListChanges, Revert, Rollback, UnconfirmedChange, UndoRequest, WriteResult,
+    },
+    cluster::ClusterChange,
+    event::Event,
+};
+use raft::{CHANGES_MAX, Difference, Edit, Past};
+
+use super::{cluster, keys, objects, steps, write};
+use crate::{
+    admin::server::{Answer, Call, Context, Refusal, memory, reply},
+    cluster::member::Member,
+    node::Node,
+};
+
+/// The default number of changes in an answer.
+const PAGE: usize = 100;
+/// How often a revert or rollback is planned again because the config has changed in the meantime.
+const RETRIES: usize = 4;
+/// The most revisions that the answer to a conflict names.
+const NAMED_MAX: usize = 5;
+/// How long a refused request waits until this node knows the changes that it conflicts with.
+const KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The config of this node with its history. With `consistency=linearizable`, it has every change that
+/// was committed before.
+pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
+    objects::config(node, call).await?;
+    let member = node.member.read().await;
+    Ok(member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.past())
+}
+
+/// Which events an answer lists.
+pub(super) struct Filter<'a> {
+    since_ms: u64,
+    by: Option<&'a str>,
+    pub(super) limit: usize,
+}
+
+impl<'a> Filter<'a> {
+    /// Fails if the parameters ask for more than `limit_max` events.
+    pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
+        let since_ms = parameters.since.map_or(0, |since| {
+            clock::unix_ms().saturating_sub(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        });
+        let limit = parameters.limit.unwrap_or(PAGE);
+        if limit > limit_max {
+            return Err(Refusal::invalid(format!("limit must be a whole number from 1 to {limit_max}")));
+        }
+        Ok(Self { since_ms, by: parameters.by.as_deref(), limit })
+    }
+
+    /// True if the answer lists an event of this time and author.
+    pub(super) fn has(&self, at_ms: u64, author: &str) -> bool {
+        at_ms >= self.since_ms && self.by.is_none_or(|by| by == author)
+    }
+}
+
+/// The object that the query names, as `route=orders`.
+fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
+    let ListChanges { filter: _, upstream, policy, group, consumer, route, tcp_route, sink } = query;
+    let names = [
+        (Kind::Upstream, upstream),
+        (Kind::Policy, policy),
+        (Kind::Group, group),
+        (Kind::Consumer, consumer),
+        (Kind::Route, route),
+        (Kind::TcpRoute, tcp_route),
+        (Kind::Sink, sink),
+    ];
+    names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
+}
+
+pub(super) async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
+    let (filter, object) = (Filter::new(&call.parameters.filter, CHANGES_MAX)?, object(&call.parameters));
+    let past = past(&node, &call).await?;
+    let unconfirmed = node.member.read().await.as_ref().and_then(|member| member.consensus.unconfirmed());
+    let history = &past.history;
+    let is_listed = |event: &Event| {
+        event.revision.is_some_and(|revision| {
+            history.can_undo(revision)
+                && object.is_none_or(|(kind, name)| history.has_changed(revision, kind, name))
+        }) && filter.has(event.at_ms, &event.author)
+    };
+    let items = history.events().filter(|event| is_listed(event)).take(filter.limit);
+    let report = HistoryReport {
+        revision: past.config.revision,
+        since: history.since(),
+        unconfirmed: unconfirmed.map(|(change, left)| UnconfirmedChange {
+            revision: change.revision,
+            author: change.author,
+            left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+        }),
+        items: items.map(|event| Event::clone(event)).collect(),
+    };
+    reply::json(&report)
+}
+
+pub(super) async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
+    let revision = call.parameters.revision;
+    let _memory = memory::for_list().await?;
+    let past = past(&node, &call).await?;
+    let changes = past.changes_of(revision)?;
+    let event = past.history.event_of(revision);
+    let event = event.ok_or_else(|| Refusal::not_found(format!("revision {revision} has no event")))?;
+    let (counts, steps) = steps::compare(&call.caller, &changes);
+    reply::json(&ChangeReport { event: Event::clone(event), counts, steps })
+}
+
+pub(super) async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
+    let _memory = memory::for_list().await?;
+    let past = past(&node, &call).await?;
+    let (from, to) = (call.parameters.from, call.parameters.to.unwrap_or(past.config.revision));
+    let (counts, steps) = steps::compare(&call.caller, &past.between(from, to)?);
+    reply::json(&DiffReport { from, to, counts, steps })
+}
+
+/// How to undo changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Undo {
+    /// Undo one change, and keep the later ones.
+    Revert,
+    /// Make the whole config as it was.
+    Rollback,
+}
+
+impl Undo {
+    /// The operations, and the objects that they change.
+    fn plan(self, past: &Past, revision: Revision) -> Result<(Vec<Op>, Vec<Difference>), raft::Error> {
+        if self == Self::Rollback {
+            return Ok((past.rollback(revision)?, past.between(past.config.revision, revision)?));
+        }
+        let ops = past.revert(revision)?;
+        // A later change may have undone a part already.
+        let is_open = |change: &Difference| {
+            let now = past.config.get(change.kind, &change.name);
+            now.as_ref().map(|stored| &stored.doc) != change.before.as_ref().map(|stored| &stored.doc)
+        };
+        let open = past.changes_of(revision)?.into_iter().filter(is_open);
+        let turned = open.map(|change| Difference { before: change.after, after: change.before, ..change });
+        Ok((ops, turned.collect()))
+    }
+
+    /// The message of the change if its author gives none.
+    fn message(self, revision: Revision) -> String {
+        match self {
+            Self::Revert => format!("revert revision {revision}"),
+            Self::Rollback => format!("roll back to revision {revision}"),
+        }
+    }
+
+    /// Refuses to delete consumers that have keys.
+    fn check_keys(self, config: &Config, ops: &[Op], revision: Revision) -> Result<(), Refusal> {
+        let deleted = ops.iter().filter_map(|op| match op {
+            Op::Delete { kind: Kind::Consumer, name } => Some(name),
+            _ => None,
+        });
+        let is_revoked =
+            |id: &Name| ops.iter().any(|op| matches!(op, Op::Delete { kind: Kind::Key, name } if name == id));
+        for consumer in deleted {
+            let keys = config.keys.iter();
+            let keys = keys.filter(|key| key.consumer == *consumer && !is_revoked(&key.name())).count();
+            if keys > 0 {
+                let keys = if keys == 1 { "a key".to_owned() } else { format!("{keys} keys") };
+                let detail = match self {
+                    Self::Revert => format!(
+                        "revision {revision} has added consumer {consumer}, which has {keys} now. Nothing was changed. \
+                         Revoke them first: gwctl key list"
+                    ),
+                    Self::Rollback => format!(
+                        "consumer {consumer} did not exist at revision {revision}, but has {keys}. Nothing was changed. \
+                         Revoke them first, or use `gwctl revert`"
+                    ),
+                };
+                return Err(Refusal::of_code(Code::Invalid, detail));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn revert(node: Arc<Node>, call: Call<Revert>) -> Answer<WriteResult> {
+    undo(&node, call.context, call.body, Undo::Revert).await
+}
+
+pub(super) async fn rollback(node: Arc<Node>, call: Call<Rollback>) -> Answer<WriteResult> {
+    undo(&node, call.context, call.body, Undo::Rollback).await
+}
+
+async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: Undo) -> Answer<WriteResult> {
+    let UndoRequest { revision, dry_run } = request;
+    call.action.message = undo.message(revision);
+    let requested_base = write::if_match(&call.headers)?;
+    let _memory = memory::for_list().await?;
+    let mut tries = 0;
+    loop {
+        objects::newest(node, &call).await?;
+        let past = past(node, &call).await?;
+        let current = past.config.revision;
+        // Many objects take long, and heartbeats must be sent in the meantime.
+        let (ops, differences) = tokio::task::block_in_place(|| {
+            let (mut ops, differences) = undo.plan(&past, revision)?;
+            keys::delete_expired(&past.config, &mut ops);
+            undo.check_keys(&past.config, &ops, revision)?;
+            Ok::<_, Refusal>((ops, differences))
+        })?;
+        let (counts, steps) = steps::compare(&call.caller, &differences);
+        if dry_run {
+            let (changed, lagging, warnings) = (false, Vec::new(), Vec::new());
+            let reroutes = super::reroutes::find(node, &past.config, ops).await;
+            let planned =
+                WriteResult { revision: current, changed, counts, steps, lagging, warnings, reroutes };
+            return reply::json(&planned);
+        }
+        let unconfirmed = past.history.unconfirmed().map(|change| change.revision);
+        let edit = Edit {
+            ops,
+            base: Some(requested_base.unwrap_or(current)),
+            reverts_unconfirmed: unconfirmed.filter(|at| *at == revision && undo == Undo::Revert),
+            ..Edit::default()
+        };
+        match write::make(node, &call, edit).await {
+            Ok(mut applied) => {
+                (applied.counts, applied.steps) = (counts, steps);
+                return reply::tagged(&applied, applied.revision, applied.revision);
+            }
+            Err(refusal) if refusal.is_conflict() && tries < RETRIES => tries += 1,
+            Err(refusal) => return Err(refusal),
+        }
+    }
+}
+
+pub(super) async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
+    objects::newest(&node, &call).await?;
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let waiting = member.consensus.unconfirmed().map(|(change, _)| change.revision);
+    let revision = call.body.revision.or(waiting).ok_or_else(|| {
+        Refusal::of_code(
+            Code::Conflict,
+            "no change waits for a confirmation. If one did, it is confirmed or reverted: gwctl history",
+        )
+    })?;
+    cluster::propose(member, &call, ClusterChange::Confirm { revision }).await?;
+    reply::json(&Confirmed { revision })
+}
+
+/// Names the changes since a revision, for a request that was made for that revision. The config is at
+/// `current`.
+pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
+    let mut config = member.consensus.config();
+    // Another node may be ahead of this one.
+    let _ = tokio::time::timeout(KNOWN_TIMEOUT, config.wait_for(|config| config.revision >= current)).await;
+    let changes = member.consensus.past().events_after(base, NAMED_MAX);
+    let named: Vec<String> = changes.iter().map(|event| describe(event)).collect();
+    match named.is_empty() {
+        true => String::new(),
+        false => format!(". Changed since then: {}. See `gwctl diff {base}`", named.join("; ")),
+    }
+}
+
+/// Describes a change, for example `revision 42 by ana (upstream orders)`.
+fn describe(event: &Event) -> String {
+    let objects = match &event.objects[..] {
+        [one] if event.objects_total == 1 => format!("{} {}", one.kind.replace('_', "-"), one.name),
+        _ => format!("{} objects", event.objects_total),
+    };
+    format!("revision {} by {} ({objects})", event.revision.unwrap_or_default(), event.author)
+}
+
+/// Returns the config of a revision, or the current one.
+pub(super) async fn config_at(
+    node: &Node,
+    call: &Context,
+    revision: Option<Revision>,
+) -> Result<Arc<Config>, Refusal> {
+    let Some(revision) = revision else { return objects::config(node, call).await };
+    let past = past(node, call).await?;
+    Ok(Arc::new(tokio::task::block_in_place(|| past.at(revision))?))
+}
+
+/// Checks that a change can be reverted as a whole if nobody confirms it.
+///
+/// # Errors
+/// Names the object that has no old versions.
+pub(super) fn check_reversible(ops: &[Op]) -> Result<(), Refusal> {
+    let is_lost = |op: &&Op| {
+        let kind = op.target().0;
+        !kind.is_in_documents() && !matches!(op, Op::Delete { kind: Kind::Key, .. })
+    };
+    match ops.iter().find(is_lost) {
+        None => Ok(()),
+        Some(op) => {
+            let kinds: Vec<&str> =
+                Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()).map(Kind::plural).collect();
+            Err(Refusal::invalid(format!(
+                "confirm_within works only for {}: the cluster keeps no old versions of a {}",
+                kinds.join(", "),
+                op.target().0
+            )))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::event::{Action, Subject};
+
+    use super::*;
+
+    #[test]
+    fn a_conflict_names_the_author_and_the_object() {
+        let object = |name: &str| Subject { kind: "tcp_route".into(), name: name.into() };
+        let mut event = Event {
+            number: 1,
+            at_ms: 0,
+            author: "ana".into(),
+            action: Action::of_cluster("", String::new()),
+            objects: vec![object("db")],
+            objects_total: 1,
+            revision: Some(Revision(42)),
+        };
+        assert_eq!(describe(&event), "revision 42 by ana (tcp-route db)");
+        event.objects_total = 3;
+        assert_eq!(describe(&event), "revision 42 by ana (3 objects)");
+    }
+
+    #[test]
+    fn only_changes_with_old_versions_can_wait_for_a_confirmation() {
+        let delete = |kind| Op::Delete { kind, name: Name::new("a").unwrap() };
+        assert!(check_reversible(&[delete(Kind::Route), delete(Kind::Key)]).is_ok());
+        let refused = check_reversible(&[delete(Kind::Route), delete(Kind::Secret)]).unwrap_err();
+        assert!(format!("{refused:?}").contains("old versions of a secret"), "{refused:?}");
+    }
+}

@@ -1,0 +1,212 @@
+//! API keys: issuing, importing and replacing them, and deleting expired ones together with their
+//! consumer.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use base::clock;
+use gateway::Catalog;
+use http::StatusCode;
+use model::{
+    Config, Kind, Name, NodeId, Op, PolicyCatalog,
+    api::{IssueKey, NewKey, Object, RotateKey, WriteResult},
+    config::Secrets,
+    document, key,
+};
+use raft::Expect;
+
+use super::{objects, write};
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::questions::Answers,
+    node::{Node, questions::GetKeyUses},
+    tokens,
+};
+
+/// The longest validity of a key, in seconds: ten years.
+const TTL_S_MAX: u64 = 10 * 365 * 86_400;
+/// The shortest key whose last characters are stored, so that operators can tell keys apart.
+const HINTED_BYTES_MIN: usize = 16;
+/// How long a replaced key stays valid by default.
+const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
+
+pub(super) async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
+    let Call { context: call, body: request, .. } = call;
+    // Another node may have just imported the same key.
+    let config = match request.import {
+        Some(_) => objects::newest(&node, &call).await?,
+        None => objects::config(&node, &call).await?,
+    };
+    let secrets = config.cluster_secrets.clone().ok_or_else(Refusal::not_in_cluster)?;
+    if request.label.len() > 256 {
+        return Err(Refusal::invalid("label may have at most 256 bytes"));
+    }
+    let ttl = request.ttl.as_deref().map(model::duration::parse).transpose().map_err(Refusal::invalid)?;
+    if ttl.is_some_and(|ttl| ttl.is_zero() || ttl.as_secs() > TTL_S_MAX) {
+        return Err(Refusal::invalid("ttl must be from 1s to 3650d"));
+    }
+    let is_imported = request.import.is_some();
+    let credential = match request.import {
+        Some(credential) => {
+            if let Some(id) = imported(&config, &secrets, &credential, &request.consumer)? {
+                // An import that failed in the middle can be repeated.
+                let (key, warnings, revision) =
+                    (String::new(), warnings(&node.catalog, &config), config.revision);
+                let issued = NewKey { id, key, warnings, revision, lagging: Vec::new() };
+                return Ok(reply::json(&issued)?.with_status(StatusCode::OK));
+            }
+            credential
+        }
+        None => tokens::issue_key(),
+    };
+    let key = new_key(&secrets, &credential, (request.consumer, request.label), ttl.map(|ttl| ttl.as_secs()));
+    let id = tokens::object_id('k');
+    let ops = vec![put(&id, &key)?];
+    let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, Vec::new(), None).await?;
+    let key = if is_imported { String::new() } else { credential };
+    respond(&NewKey { id, key, warnings: warnings(&node.catalog, &config), revision, lagging })
+}
+
+pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
+    let Call { context: call, parameters: RotateKey { id: old_id }, body: request } = call;
+    let overlap = request.overlap.as_deref().map(model::duration::parse).transpose();
+    let overlap_s = overlap.map_err(Refusal::invalid)?.unwrap_or(OVERLAP_DEFAULT).as_secs();
+    if overlap_s > TTL_S_MAX {
+        return Err(Refusal::invalid("overlap must be at most 3650d"));
+    }
+    let config = objects::newest(&node, &call).await?;
+    let secrets = config.cluster_secrets.clone().ok_or_else(Refusal::not_in_cluster)?;
+    let entry = config.get(Kind::Key, &old_id);
+    let entry = entry.ok_or_else(|| Refusal::not_found(format!("there is no key {old_id}")))?;
+    let mut old: model::Key = serde_json::from_slice(&entry.doc)
+        .map_err(|error| Refusal::invalid(format!("this version can't read the key {old_id}: {error}")))?;
+    let credential = tokens::issue_key();
+    // The new key is valid for as long as the old one was.
+    let ttl_s = old.expires_at_s.map(|expires_s| expires_s.saturating_sub(old.issued_at_s));
+    let key = new_key(&secrets, &credential, (old.consumer.clone(), old.label.to_string()), ttl_s);
+    let ends_s = key.issued_at_s + overlap_s;
+    old.expires_at_s = Some(old.expires_at_s.map_or(ends_s, |expires_s| expires_s.min(ends_s)));
+    let id = tokens::object_id('k');
+    let ops = vec![put(&id, &key)?, put(&old_id, &old)?];
+    let expect = vec![Expect { kind: Kind::Key, name: old_id, changed: Some(entry.changed) }];
+    let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, expect, None).await?;
+    respond(&NewKey { id, key: credential, warnings: warnings(&node.catalog, &config), revision, lagging })
+}
+
+/// Returns the stored form of a credential.
+fn new_key(
+    secrets: &Secrets,
+    credential: &str,
+    (consumer, label): (Name, String),
+    ttl_s: Option<u64>,
+) -> model::Key {
+    let hint = match credential.len() {
+        HINTED_BYTES_MIN.. => &credential[credential.len() - 4..],
+        _ => "",
+    };
+    let issued_at_s = clock::unix_s();
+    model::Key {
+        consumer,
+        digest: tokens::key_digest(&secrets.pepper, credential),
+        pepper: secrets.pepper_number,
+        hint: hint.into(),
+        label: label.into(),
+        issued_at_s,
+        expires_at_s: ttl_s.map(|ttl_s| issued_at_s + ttl_s),
+    }
+}
+
+fn put(id: &Name, key: &model::Key) -> Result<Op, Refusal> {
+    let value = serde_json::to_value(key).map_err(|error| Refusal::invalid(error.to_string()))?;
+    Ok(Op::Put { kind: Kind::Key, name: id.clone(), doc: document::canonical(&value) })
+}
+
+/// The response with a new key, which nobody may store.
+fn respond(issued: &NewKey) -> Answer<NewKey> {
+    let reply = reply::tagged(issued, issued.revision, issued.revision)?;
+    Ok(reply.with_header(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-store")))
+}
+
+/// Returns the id of the key if this consumer has it already.
+///
+/// # Errors
+/// The gateway would not recognise the key in requests, or another consumer has it.
+fn imported(
+    config: &Config,
+    secrets: &Secrets,
+    credential: &str,
+    consumer: &Name,
+) -> Result<Option<Name>, Refusal> {
+    if !key::is_foreign(credential) && !key::is_well_formed(credential) {
+        return Err(Refusal::invalid(format!(
+            "a key to import has {} to {} visible ASCII characters without spaces, and does not begin with {}",
+            key::FOREIGN_BYTES.start(),
+            key::FOREIGN_BYTES.end(),
+            key::PREFIX,
+        )));
+    }
+    let peppers = std::iter::once(&secrets.pepper).chain(&secrets.old_peppers);
+    let digests: BTreeSet<[u8; 32]> = peppers.map(|pepper| tokens::key_digest(pepper, credential)).collect();
+    match config.keys.iter().find(|key| digests.contains(&key.digest)) {
+        Some(key) if key.consumer == *consumer => Ok(Some(key.name())),
+        Some(key) => Err(Refusal::of_code(
+            model::Code::Conflict,
+            format!("this key already exists: {}, of the consumer {}", key.id(), key.consumer),
+        )),
+        None => Ok(None),
+    }
+}
+
+fn warnings(catalog: &Catalog, config: &Config) -> Vec<String> {
+    let mut accepting = BTreeSet::new();
+    for (name, entry) in &config.policies {
+        match catalog.credentials(name, &entry.spec).filter(|declared| declared.accepts_api_keys) {
+            // An issuer of tokens has routes of its own.
+            Some(declared) if declared.issues_tokens => return Vec::new(),
+            declared => accepting.extend(declared.map(|_| name)),
+        }
+    }
+    if config.routes.values().flat_map(|route| &route.spec.policies).any(|name| accepting.contains(name)) {
+        return Vec::new();
+    }
+    let text =
+        "no route asks for keys, so everybody can call them all: add a policy of the type api-key to a route";
+    vec![text.to_owned()]
+}
+
+/// Asks all nodes when these API keys were last used, and adds `last_used_s` to each key, or
+/// `unused_since_s` if no node has seen it since then. Returns the nodes that have not answered.
+pub(super) async fn add_last_use(node: &Node, keys: &mut [Object]) -> Result<Vec<NodeId>, Refusal> {
+    let names = || keys.iter().map(|key| &key.name);
+    let (Some(first), Some(last)) = (names().min(), names().max()) else { return Ok(Vec::new()) };
+    let question = GetKeyUses { first: first.clone(), last: last.clone() };
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let Answers { answers, silent } = member.ask(&question).await;
+    let since_s = answers.values().map(|answer| answer.since_s).max();
+    for key in keys {
+        let last_used_s = answers.values().filter_map(|answer| answer.last_used_s.get(&key.name)).max();
+        let (field, time) = match last_used_s {
+            Some(at_s) => ("last_used_s", Some(*at_s)),
+            None => ("unused_since_s", since_s.max(key.spec["issued_at_s"].as_u64())),
+        };
+        if let (Some(spec), Some(time)) = (key.spec.as_object_mut(), time) {
+            spec.insert(field.to_owned(), time.into());
+        }
+    }
+    Ok(silent)
+}
+
+/// If `ops` delete a consumer, adds the deletion of its expired keys. Otherwise they would prevent
+/// the deletion of the consumer.
+pub(super) fn delete_expired(config: &Config, ops: &mut Vec<Op>) {
+    let is_consumer = |op: &Op| matches!(op, Op::Delete { kind: Kind::Consumer, .. });
+    let consumers: BTreeSet<&Name> =
+        ops.iter().filter(|op| is_consumer(op)).map(|op| op.target().1).collect();
+    if consumers.is_empty() {
+        return;
+    }
+    let now_s = clock::unix_s();
+    let expired = config.keys.iter().filter(|key| key.is_expired(now_s) && consumers.contains(&key.consumer));
+    let expired: Vec<Op> = expired.map(|key| Op::Delete { kind: Kind::Key, name: key.name() }).collect();
+    ops.extend(expired);
+}

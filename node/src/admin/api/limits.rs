@@ -1,0 +1,70 @@
+//! Reports the usage of rate limits.
+
+use std::{sync::Arc, time::Duration};
+
+use gateway::KeyName;
+use limits::{GaugeUsage, Scope};
+use model::{
+    Name,
+    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem, NodeCount},
+};
+
+use super::content;
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::counters::Used,
+    node::Node,
+};
+
+/// The default number of keys or rows in a report.
+pub(super) const TOP: usize = 20;
+
+pub(super) async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
+    let (top, policy) =
+        (call.parameters.limit.unwrap_or(TOP), call.parameters.policy.as_ref().map(Name::as_str));
+    let member = node.member.read().await;
+    let view = &member.as_ref().ok_or_else(Refusal::not_in_cluster)?.limits;
+    let (used, keys) = view.most_used(top, policy);
+    let (nodes, cut_off) = view.reached();
+    let mut items: Vec<_> = used.into_iter().map(shown).collect();
+    let in_flight = view.in_flight(top, policy);
+    let mut in_flight: Vec<_> = in_flight.into_iter().map(shown_in_flight).collect();
+    if !call.caller.role.may_see_values() {
+        items.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
+        in_flight.iter_mut().for_each(|item| content::hide_in_counter(&mut item.by));
+    }
+    reply::json(&LimitReport { node_id: view.me(), nodes, cut_off, keys, items, in_flight })
+}
+
+fn shown_in_flight((usage, name): (GaugeUsage, Option<KeyName>)) -> ConcurrencyReportItem {
+    let (policy, by) = name.map_or((None, String::new()), |name| (Some(name.policy), name.by));
+    ConcurrencyReportItem {
+        key: format!("{:016x}", usage.key),
+        policy,
+        by,
+        limit: usage.limit.limit(),
+        each_node: usage.limit.scope() == Scope::Node,
+        here: usage.in_flight,
+        elsewhere: usage.others,
+        refused: usage.refused,
+    }
+}
+
+fn shown(used: Used) -> LimitReportItem {
+    let Used { usage, name, by_node } = used;
+    let (policy, limit, by) =
+        name.map_or((None, None, String::new()), |name| (Some(name.policy), name.limit, name.by));
+    LimitReportItem {
+        key: format!("{:016x}", usage.key),
+        policy,
+        limit,
+        by,
+        requests: usage.rule.limit(),
+        per: Duration::from_millis(usage.rule.window_ms().into()),
+        each_node: usage.rule.scope() == Scope::Node,
+        admitted: usage.admitted_by_cluster(),
+        remaining: usage.remaining,
+        refused: usage.refused,
+        nodes: by_node.into_iter().map(|(node_id, admitted)| NodeCount { node_id, admitted }).collect(),
+    }
+}

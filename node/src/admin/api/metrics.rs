@@ -1,0 +1,119 @@
+//! The metrics for Prometheus: those in the registry, and some that are computed for each request.
+
+mod process;
+
+use std::{sync::Arc, time::Duration};
+
+use gateway::Registry;
+use model::api::GetMetrics;
+use prometheus::{IntGaugeVec, Opts};
+
+use crate::{
+    admin::server::{Answer, Call, Reply, reply},
+    node::{Node, Phase},
+};
+
+/// A metric that is computed for each request: its name, its help text, and its value if it has
+/// one. It is a counter if its name ends with `_total`, and otherwise a gauge.
+type Computed = (&'static str, &'static str, Option<f64>);
+
+/// The state of a node. The first three fields are `None` while it is in no cluster.
+#[derive(Default)]
+struct State {
+    raft: Option<raft::Status>,
+    revision: Option<u64>,
+    installed_revision: Option<u64>,
+    confirmed_age: Option<Duration>,
+    is_ready: bool,
+}
+
+impl State {
+    async fn read(node: &Node) -> Self {
+        let mut state = Self {
+            confirmed_age: node.lease.age(),
+            is_ready: node.phase() == Phase::Ready,
+            ..Self::default()
+        };
+        if let Some(member) = &*node.member.read().await {
+            state.raft = Some(member.consensus.status());
+            state.revision = Some(member.consensus.config().borrow().revision.0);
+            state.installed_revision = Some(node.installed.borrow().0);
+        }
+        state
+    }
+
+    fn metrics(&self) -> [Computed; 9] {
+        let raft = |read: fn(&raft::Status) -> u64| self.raft.as_ref().map(|status| read(status) as f64);
+        [
+            ("phalanx_raft_term", "The current term of Raft.", raft(|status| status.term)),
+            (
+                "phalanx_raft_last_log_index",
+                "Index of the last entry in this node's Raft log.",
+                raft(|status| status.last_log_index.unwrap_or(0)),
+            ),
+            (
+                "phalanx_raft_applied_index",
+                "Index of the last entry that this node has applied.",
+                raft(|status| status.applied_index.unwrap_or(0)),
+            ),
+            (
+                "phalanx_raft_leader",
+                "1 if this node is the leader.",
+                raft(|status| u64::from(status.role == raft::Role::Leader)),
+            ),
+            (
+                "phalanx_raft_quorum",
+                "1 if this node is in contact with a majority.",
+                raft(|status| u64::from(status.quorum)),
+            ),
+            (
+                "phalanx_config_revision",
+                "Revision of the newest config that the node has.",
+                self.revision.map(|revision| revision as f64),
+            ),
+            (
+                "phalanx_config_installed_revision",
+                "Revision of the config that the node serves.",
+                self.installed_revision.map(|revision| revision as f64),
+            ),
+            (
+                "phalanx_config_confirmed_age_seconds",
+                "Time since a majority confirmed that the config is the newest.",
+                self.confirmed_age.map(|age| age.as_secs_f64()),
+            ),
+            (
+                "phalanx_ready",
+                "1 while the node takes part in the cluster.",
+                Some(f64::from(u8::from(self.is_ready))),
+            ),
+        ]
+    }
+}
+
+/// Returns the names and help texts of the metrics that are not in the registry.
+pub(crate) fn computed_metrics() -> impl Iterator<Item = (&'static str, &'static str)> {
+    State::default().metrics().into_iter().chain(process::metrics()).map(|(name, help, _)| (name, help))
+}
+
+/// Registers the metric with the version of this build.
+///
+/// # Errors
+/// Fails if the registry already has a metric with this name.
+pub(crate) fn register_build_info(registry: &Registry) -> Result<(), prometheus::Error> {
+    let opts = Opts::new("phalanx_build_info", "Always 1. The version is in the label.");
+    let gauge = IntGaugeVec::new(opts, &["version"])?;
+    gauge.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
+    registry.register(Box::new(gauge))
+}
+
+pub(super) async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
+    let mut text =
+        prometheus::TextEncoder::new().encode_to_string(&node.registry.gather()).unwrap_or_default();
+    let state = State::read(&node).await;
+    for (name, help, value) in state.metrics().into_iter().chain(process::metrics()) {
+        let Some(value) = value else { continue };
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"));
+    }
+    Ok(Reply::raw(reply::whole(text)))
+}

@@ -1,0 +1,289 @@
+//! The objects of the config, one by one or as a document, and which route would take a request.
+
+use std::{sync::Arc, time::Duration};
+
+use http::StatusCode;
+use model::{
+    Config, Kind, Name, Op, Revision,
+    api::{
+        Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject, ListObjects,
+        Object, ObjectSpec, Objects, PutObject, TcpExplanation, WriteResult,
+    },
+    credential,
+    document::{self, Document},
+};
+use raft::Expect;
+use serde_json::Value;
+
+use super::{
+    certificates, files, history, keys, reroutes, search::Search, steps, traffic, violations, warnings, write,
+};
+use crate::{
+    admin::server::{Answer, Call, Caller, Context, Refusal, Reply, memory, reply},
+    cluster::admission,
+    node::Node,
+};
+
+/// Default number of objects in a page.
+const PAGE: usize = 1_000;
+/// How often a document is planned again because the config has changed in the meantime.
+const APPLY_RETRIES: usize = 4;
+/// Time limit for a linearizable read.
+const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Removes the fields that are never shown.
+fn hide_secrets(kind: Kind, spec: &mut Value) {
+    if kind.has_files() {
+        return files::add_facts(spec);
+    }
+    if let Some(fields) = spec.as_object_mut() {
+        kind.hidden_fields().iter().for_each(|hidden| drop(fields.remove(*hidden)));
+    }
+    if kind == Kind::Certificate {
+        certificates::add_facts(spec);
+    }
+}
+
+/// An object as this caller may see it.
+pub(super) fn show(caller: &Caller, kind: Kind, name: &Name, stored: &model::config::StoredObject) -> Object {
+    let mut spec: Value = serde_json::from_slice(&stored.doc).unwrap_or_default();
+    if !caller.role.may_see_values() {
+        credential::hide(kind, &mut spec);
+    }
+    hide_secrets(kind, &mut spec);
+    Object { kind, name: name.clone(), created: stored.created, changed: stored.changed, spec, traffic: None }
+}
+
+/// The config to read: this node's own, or with `consistency=linearizable` the newest one.
+pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
+    if call.common.consistency == Some(Consistency::Linearizable) {
+        return newest(node, call).await;
+    }
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let config = member.consensus.config().borrow().clone();
+    Ok(config)
+}
+
+/// The config with every change that was committed before this call.
+pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
+    let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    write::catch_up(member, call, timeout).await?;
+    let config = member.consensus.config().borrow().clone();
+    Ok(config)
+}
+
+/// The config with which a document is compared. Objects that don't differ are left out of the
+/// change, so this must be the newest config, or a config at least as new as the `base` of the
+/// request. For a dry run, this node's own config is enough.
+async fn config_to_plan(
+    node: &Node,
+    call: &Context,
+    base: Option<Revision>,
+    dry_run: bool,
+) -> Result<Arc<Config>, Refusal> {
+    let here = config(node, call).await?;
+    match base {
+        Some(base) if base <= here.revision => Ok(here),
+        None if dry_run => Ok(here),
+        _ => newest(node, call).await,
+    }
+}
+
+pub(super) async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
+    let ListObjects { kind, limit, traffic: last, last_use, ref after, ref q, ref sort } = call.parameters;
+    let (limit, after) = (limit.unwrap_or(PAGE), after.as_deref().unwrap_or_default());
+    let config = config(&node, &call).await?;
+    let search = Search::read(kind, q.as_deref().unwrap_or_default(), sort.as_deref(), last.is_some())?;
+    if search.is_sorted() && !after.is_empty() {
+        return Err(Refusal::invalid("a sorted list has only one page: leave out after, and raise limit"));
+    }
+    let (mut used, mut silent) = match last {
+        Some(last) => traffic::of_objects(&node, kind, last.as_secs()).await?,
+        None => Default::default(),
+    };
+    let _memory = memory::for_list().await?;
+    // Many objects take long, and heartbeats must be sent in the meantime.
+    let (names, total) = tokio::task::block_in_place(|| search.page(&config, &used, after, limit + 1));
+    let object = |name: &Name| {
+        let object = show(&call.caller, kind, name, &config.get(kind, name)?);
+        Some(Object { traffic: used.remove(name.as_str()), ..object })
+    };
+    let mut items: Vec<Object> = names.iter().take(limit).filter_map(object).collect();
+    let has_next = names.len() > limit && !search.is_sorted();
+    let next = names.get(limit - 1).filter(|_| has_next).cloned();
+    let has_last_use = kind == Kind::Key && last_use == Some(true);
+    if has_last_use {
+        silent = keys::add_last_use(&node, &mut items).await?;
+    }
+    let page = Objects { revision: config.revision, items, total, next, silent };
+    // Traffic and last use change without a new revision, so the response has no ETag.
+    match has_last_use || last.is_some() {
+        true => reply::json(&page),
+        false => reply::tagged(&page, page.revision, page.revision),
+    }
+}
+
+pub(super) async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
+    let Call { context: call, parameters: GetObject { kind, name }, .. } = call;
+    let config = config(&node, &call).await?;
+    let stored =
+        config.get(kind, &name).ok_or_else(|| Refusal::not_found(format!("there is no {kind} {name}")))?;
+    reply::tagged(&show(&call.caller, kind, &name, &stored), stored.changed, config.revision)
+}
+
+pub(super) async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
+    let Call { context: call, parameters: PutObject { kind, name }, body: ObjectSpec(mut value) } = call;
+    if kind.is_generated() {
+        return Err(Refusal::invalid(format!(
+            "a {kind} can't be written: /openapi.json lists what creates one"
+        )));
+    }
+    if kind == Kind::Secret && !value.get("value").is_some_and(Value::is_string) {
+        // Other messages would repeat the secret.
+        return Err(Refusal::invalid("write the secret as {\"value\": \"…\"}"));
+    }
+    let mut expect = write::expect(&call.headers, kind, &name)?;
+    if kind == Kind::Certificate && certificates::lacks_key(&mut value) {
+        // The key must belong to the revision that is replaced, which another node may have just
+        // written.
+        let stored = newest(&node, &call).await?.get(kind, &name);
+        if let Some(stored) = stored {
+            certificates::keep_key(&mut value, &stored);
+            if expect.is_empty() {
+                expect.push(Expect { kind, name: name.clone(), changed: Some(stored.changed) });
+            }
+        }
+    }
+    if kind == Kind::Certificate {
+        certificates::begin_order(&mut value).map_err(Refusal::invalid)?;
+    }
+    let path = format!("{}.{name}", kind.plural());
+    let doc = match document::read_object(kind, &path, &value) {
+        Ok(doc) => doc,
+        Err(document::InvalidObject { violations: found, rest }) => {
+            let objects = [((kind, name), rest)].into();
+            let config = config(&node, &call).await?;
+            return Err(Refusal::violations(violations::all(
+                &node.catalog,
+                &config,
+                &Document { objects },
+                found,
+            )));
+        }
+    };
+    let before = config(&node, &call).await?.get(kind, &name);
+    let mut applied =
+        write::change(&node, &call, vec![Op::Put { kind, name: name.clone(), doc }], expect, None).await?;
+    hide_secrets(kind, &mut value);
+    steps::add_one(&mut applied, &call.caller, (kind, name), before.as_ref(), Some(value));
+    reply::tagged(&applied, applied.revision, applied.revision)
+}
+
+pub(super) async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult> {
+    let Call { context: call, parameters: DeleteObject { kind, name }, .. } = call;
+    if kind == Kind::RotatingKey {
+        return Err(Refusal::invalid(
+            "the cluster deletes this key itself; to replace it: gwctl issuer rotate",
+        ));
+    }
+    let expect = write::expect(&call.headers, kind, &name)?;
+    let mut before = config(&node, &call).await?.get(kind, &name);
+    // A mistyped name is an error, but this node may not have received the object yet.
+    if expect.is_empty() && before.is_none() {
+        before = newest(&node, &call).await?.get(kind, &name);
+        if before.is_none() {
+            return Err(Refusal::not_found(format!("there is no {kind} {name}")));
+        }
+    }
+    let mut ops = vec![Op::Delete { kind, name: name.clone() }];
+    let here = config(&node, &call).await?;
+    keys::delete_expired(&here, &mut ops);
+    let mut applied = write::change(&node, &call, ops, expect, None).await?;
+    steps::add_one(&mut applied, &call.caller, (kind, name), before.as_ref(), None);
+    reply::tagged(&applied, applied.revision, applied.revision)
+}
+
+pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
+    let Call { context: call, body: request, .. } = call;
+    let text = request.document;
+    let read = panics::spawn_blocking(move || Document::read_leniently(&text)).await;
+    let (document, found) =
+        read.map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string()))?;
+    if !found.is_empty() {
+        let config = config(&node, &call).await?;
+        let all = tokio::task::block_in_place(|| violations::all(&node.catalog, &config, &document, found));
+        return Err(Refusal::violations(all));
+    }
+    let requested_base = write::if_match(&call.headers)?;
+    let mut tries = 0;
+    loop {
+        let config = config_to_plan(&node, &call, requested_base, request.dry_run).await?;
+        // Large documents take long, and heartbeats must be sent in the meantime.
+        let (change, counts, steps) = tokio::task::block_in_place(|| {
+            let mut change = document.change(&config, request.prune);
+            keys::delete_expired(&config, &mut change.ops);
+            let (counts, steps) = steps::describe(&call.caller, &config, &change.ops);
+            (change, counts, steps)
+        });
+        if request.dry_run {
+            if let Some(base) = requested_base.filter(|base| *base != config.revision) {
+                let member = node.member.read().await;
+                let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+                let since = history::describe_since(member, base, config.revision).await;
+                let detail = format!("the config is at revision {}{since}", config.revision);
+                return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));
+            }
+            let violations =
+                tokio::task::block_in_place(|| admission::violations(&node.catalog, &config, &change));
+            if !violations.is_empty() {
+                return Err(Refusal::violations(violations));
+            }
+            let warnings = warnings::bypasses(&node, &config, warnings::routing_ops(&change.ops));
+            let reroutes = reroutes::find(&node, &config, change.ops).await;
+            let (revision, lagging) = (config.revision, Vec::new());
+            let applied =
+                WriteResult { revision, changed: false, counts, steps, lagging, warnings, reroutes };
+            return reply::json(&applied);
+        }
+        // With prune, objects that were created in the meantime would stay. So the config must
+        // still be the one of the plan.
+        let base = requested_base.or_else(|| request.prune.then_some(config.revision));
+        match write::change(&node, &call, change.ops, Vec::new(), base).await {
+            Ok(mut applied) => {
+                (applied.counts, applied.steps) = (counts, steps);
+                return reply::tagged(&applied, applied.revision, applied.revision);
+            }
+            Err(refusal) if refusal.is_conflict() && tries < APPLY_RETRIES => tries += 1,
+            Err(refusal) => return Err(refusal),
+        }
+    }
+}
+
+pub(super) async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
+    let config = history::config_at(&node, &call, call.parameters.revision).await?;
+    let _memory = memory::for_list().await?;
+    let mut document = Document::export(&config);
+    if !call.caller.role.may_see_values() {
+        for kind in Kind::ALL {
+            let objects = document.get_mut(kind.plural()).and_then(Value::as_object_mut);
+            objects.into_iter().flatten().for_each(|(_, spec)| credential::hide(kind, spec));
+        }
+    }
+    if call.parameters.format != Some(ExportFormat::Yaml) {
+        return reply::tagged(&document, config.revision, config.revision);
+    }
+    let text = yaml::to_string(&document).map_err(|error| Refusal::invalid(error.to_string()))?;
+    let reply = Reply::raw(reply::whole(text)).with_revisions(config.revision, config.revision);
+    Ok(reply.with_header(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/yaml")))
+}
+
+pub(super) async fn explain_tcp(node: Arc<Node>, call: Call<ExplainTcp>) -> Answer<TcpExplanation> {
+    let gateway = node.gateway.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let gateway = gateway.as_ref().ok_or_else(Refusal::draining)?;
+    let explanation = gateway.explain_tcp(&call.body);
+    let revision: Revision = explanation.revision;
+    reply::tagged(&explanation, revision, revision)
+}

@@ -1,0 +1,77 @@
+//! `GET /v1/problems`: what is wrong with the cluster, as all nodes see it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use base::clock;
+use model::{
+    NodeId,
+    api::{FoundProblem, ListProblems, ProblemKind, ProblemReport},
+};
+
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::questions::Answers,
+    doctor::{self, Examine, Examined},
+    node::Node,
+};
+
+/// How long the nodes may take. A node that does not answer is a result, too.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The most problems of a node that are reported. Each of them is compared with all others.
+const PROBLEMS_MAX: usize = 500;
+
+pub(super) async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let Answers { answers, silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
+    let mut problems = merge(&answers);
+    problems.extend(doctor::compare(&answers, clock::unix_ms()));
+    problems.sort_by(|a, b| (a.problem, &a.subject).cmp(&(b.problem, &b.subject)));
+    let (checks, nodes) = (ProblemKind::ALL.len(), answers.into_keys().collect());
+    reply::json(&ProblemReport { problems, checks, nodes, silent })
+}
+
+/// Joins the problems that several nodes have found. Problems without a subject are the node's own.
+fn merge(answers: &BTreeMap<NodeId, Examined>) -> Vec<FoundProblem> {
+    let mut merged: Vec<FoundProblem> = Vec::new();
+    for problem in answers.values().flat_map(|examined| examined.problems.iter().take(PROBLEMS_MAX)) {
+        let is_same = |known: &&mut FoundProblem| {
+            known.problem == problem.problem && known.subject == problem.subject && known.what == problem.what
+        };
+        match merged.iter_mut().find(is_same) {
+            Some(known) => {
+                known.nodes.extend(&problem.nodes);
+                known.since_ms = known.since_ms.min(problem.since_ms);
+            }
+            None => merged.push(problem.clone()),
+        }
+    }
+    merged
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_that_several_nodes_find_is_reported_once() {
+        let problem = |node, since_ms, what: &str| FoundProblem {
+            problem: ProblemKind::TargetsOut,
+            subject: "orders".into(),
+            what: what.into(),
+            clients: String::new(),
+            next: String::new(),
+            since_ms,
+            nodes: vec![NodeId(node)],
+        };
+        let examined = |problem| Examined { problems: vec![problem], settings: BTreeMap::new() };
+        let answers = BTreeMap::from([
+            (NodeId(1), examined(problem(1, 9, "1 of 3"))),
+            (NodeId(2), examined(problem(2, 7, "1 of 3"))),
+            (NodeId(3), examined(problem(3, 8, "2 of 3"))),
+        ]);
+        let merged = merge(&answers);
+        assert_eq!(merged.len(), 2);
+        assert_eq!((merged[0].since_ms, &merged[0].nodes[..]), (7, &[NodeId(1), NodeId(2)][..]));
+    }
+}

@@ -1,0 +1,283 @@
+//! Filters and sorts the objects of a kind, so that clients need not load 100,000 routes to show 50.
+
+use std::{cmp::Ordering, collections::HashMap};
+
+use model::{Config, Kind, Name, api::TrafficRow, route::PathMatch};
+
+use crate::admin::server::Refusal;
+
+/// The most words of a filter.
+const WORDS_MAX: usize = 16;
+/// The fields with numbers. All but the first need the parameter `traffic`.
+const NUMBERS: [&str; 7] = ["changed", "requests", "4xx", "errors", "p99", "average", "last_use"];
+
+/// The traffic of routes or consumers, by their names.
+pub(super) type Traffic = HashMap<String, TrafficRow>;
+
+/// The fields of a kind that have texts. Other fields can't be searched: they may contain credentials,
+/// which a viewer could guess letter by letter.
+fn text_fields(kind: Kind) -> &'static [&'static str] {
+    match kind {
+        Kind::Route => &["name", "host", "path", "upstream", "policy", "label"],
+        Kind::Consumer => &["name", "group", "alias"],
+        Kind::Upstream => &["name", "target"],
+        Kind::Key => &["name", "consumer", "label"],
+        Kind::Policy => &["name", "type"],
+        _ => &["name"],
+    }
+}
+
+/// The texts of an object, with the names of their fields.
+fn texts<'c>(config: &'c Config, kind: Kind, name: &'c Name) -> Option<Vec<(&'static str, &'c str)>> {
+    let mut texts = vec![("name", name.as_str())];
+    match kind {
+        Kind::Route => {
+            let route = &config.routes.get(name)?.spec;
+            texts.extend(route.hosts.iter().map(|host| ("host", host.as_str())));
+            texts.extend(route.matches.iter().filter_map(|one| one.path.as_ref()).map(|path| {
+                let (PathMatch::Exact(text)
+                | PathMatch::Prefix(text)
+                | PathMatch::Regex(text)
+                | PathMatch::Template(text)) = path;
+                ("path", text.as_str())
+            }));
+            let upstreams = route.upstream.iter().chain(route.upstreams.iter().map(|split| &split.upstream));
+            texts.extend(upstreams.map(|upstream| ("upstream", upstream.as_str())));
+            texts.extend(route.policies.iter().map(|policy| ("policy", policy.as_str())));
+            texts.extend(route.labels.values().map(|value| ("label", &**value)));
+        }
+        Kind::Consumer => {
+            let consumer = &config.consumers.get(name)?.spec;
+            texts.extend(consumer.groups.iter().map(|group| ("group", group.as_str())));
+            texts.extend(consumer.aliases.iter().map(|alias| ("alias", alias.as_str())));
+        }
+        Kind::Upstream => {
+            let targets = &config.upstreams.get(name)?.spec.targets;
+            texts.extend(targets.iter().map(|target| ("target", target.address.as_str())));
+        }
+        Kind::Key => {
+            let key = config.keys.get(name.as_str())?;
+            texts.extend([("consumer", key.consumer.as_str()), ("label", key.label())]);
+        }
+        Kind::Policy => texts.push(("type", config.policies.get(name)?.spec.kind.as_str())),
+        _ => {}
+    }
+    Some(texts)
+}
+
+/// A word of a filter.
+#[derive(Debug, PartialEq)]
+enum Condition<'q> {
+    /// `text`, or `field:text`
+    Contains(Option<&'q str>, &'q str),
+    /// `field=one,other`
+    Equals(&'q str, &'q str),
+    /// `field>1` or `field<1`
+    Compares(&'q str, Ordering, f64),
+}
+
+/// A filter and an order for the objects of a kind.
+#[derive(Debug)]
+pub(super) struct Search<'q> {
+    kind: Kind,
+    conditions: Vec<Condition<'q>>,
+    /// The field, and true if the largest value comes first.
+    order: Option<(&'q str, bool)>,
+}
+
+impl<'q> Search<'q> {
+    /// Reads the parameters `q` and `sort`.
+    pub(super) fn read(
+        kind: Kind,
+        filter: &'q str,
+        sort: Option<&'q str>,
+        has_traffic: bool,
+    ) -> Result<Self, Refusal> {
+        let check_traffic = |field: &str| match has_traffic || !NUMBERS[1..].contains(&field) {
+            true => Ok(()),
+            false => Err(Refusal::invalid(format!("{field} needs the parameter traffic, as traffic=1h"))),
+        };
+        let conditions: Vec<_> = filter.split_whitespace().map(|word| condition(kind, word)).collect();
+        if conditions.len() > WORDS_MAX {
+            return Err(Refusal::invalid(format!("q may have at most {WORDS_MAX} words")));
+        }
+        for condition in &conditions {
+            if let Condition::Compares(field, ..) = condition {
+                check_traffic(field)?;
+            }
+        }
+        let order = sort.map(|sort| sort.strip_prefix('-').map_or((sort, false), |field| (field, true)));
+        if let Some((field, _)) = order {
+            let fields = [text_fields(kind), &NUMBERS[..]].concat();
+            if !fields.contains(&field) {
+                return Err(Refusal::invalid(format!("sort is {field:?}: say one of {}", fields.join(", "))));
+            }
+            check_traffic(field)?;
+        }
+        Ok(Self { kind, conditions, order })
+    }
+
+    /// True if the objects are not in the order of their names.
+    pub(super) fn is_sorted(&self) -> bool {
+        self.order.is_some()
+    }
+
+    /// Returns up to `limit` names that follow `after`, and how many objects fit the filter.
+    pub(super) fn page(
+        &self,
+        config: &Config,
+        traffic: &Traffic,
+        after: &str,
+        limit: usize,
+    ) -> (Vec<Name>, usize) {
+        if self.conditions.is_empty() && self.order.is_none() {
+            return (config.names_after(self.kind, after).take(limit).collect(), config.count(self.kind));
+        }
+        let names = self.run(config, traffic);
+        let total = names.len();
+        (names.into_iter().skip_while(|name| name.as_str() <= after).take(limit).collect(), total)
+    }
+
+    /// The names of the objects that fit the filter, in the requested order.
+    fn run(&self, config: &Config, traffic: &Traffic) -> Vec<Name> {
+        let names = config.names(self.kind);
+        let number = |name: &Name, field: &str| match field {
+            "changed" => config.get(self.kind, name).map_or(0.0, |stored| stored.changed.0 as f64),
+            _ => traffic.get(name.as_str()).and_then(|row| traffic_number(row, field)).unwrap_or_default(),
+        };
+        let mut found = Vec::new();
+        for name in &names {
+            let texts = texts(config, self.kind, name).unwrap_or_default();
+            let fits = |condition: &Condition<'_>| match *condition {
+                Condition::Contains(field, part) => texts
+                    .iter()
+                    .any(|(has, text)| field.is_none_or(|field| field == *has) && contains(text, part)),
+                Condition::Equals(field, values) => texts
+                    .iter()
+                    .any(|(has, text)| field == *has && values.split(',').any(|value| value == *text)),
+                Condition::Compares(field, ordering, limit) => {
+                    number(name, field).total_cmp(&limit) == ordering
+                }
+            };
+            if self.conditions.iter().all(fits) {
+                let field = self.order.map_or("", |(field, _)| field);
+                let text = texts.iter().find(|(has, _)| *has == field).map(|(_, text)| *text);
+                found.push((number(name, field), text, name));
+            }
+        }
+        if let Some((_, is_descending)) = self.order {
+            found.sort_by(|one, other| {
+                let ordering = one.0.total_cmp(&other.0).then(one.1.cmp(&other.1));
+                if is_descending { ordering.reverse() } else { ordering }
+            });
+        }
+        found.into_iter().map(|(_, _, name)| name.clone()).collect()
+    }
+}
+
+/// Reads a word. A word such as `10.0.0.1:80` names no field, so it is a text.
+fn condition(kind: Kind, word: &str) -> Condition<'_> {
+    let text = Condition::Contains(None, word);
+    let Some(at) = word.find([':', '=', '<', '>']) else { return text };
+    let (field, value) = (&word[..at], &word[at + 1..]);
+    let (has_text, has_number) = (text_fields(kind).contains(&field), NUMBERS.contains(&field));
+    match (word.as_bytes()[at], value.parse::<f64>()) {
+        (b':', _) if has_text => Condition::Contains(Some(field), value),
+        (b'=', _) if has_text => Condition::Equals(field, value),
+        (b'>', Ok(limit)) if has_number => Condition::Compares(field, Ordering::Greater, limit),
+        (b'<', Ok(limit)) if has_number => Condition::Compares(field, Ordering::Less, limit),
+        _ => text,
+    }
+}
+
+/// True if the text contains the part. The case of ASCII letters makes no difference.
+fn contains(text: &str, part: &str) -> bool {
+    part.is_empty()
+        || text.as_bytes().windows(part.len()).any(|bytes| bytes.eq_ignore_ascii_case(part.as_bytes()))
+}
+
+/// A number about the traffic of an object. Shares are in percent, and durations in milliseconds.
+fn traffic_number(row: &TrafficRow, field: &str) -> Option<f64> {
+    let percent = |part: u64| 100.0 * part as f64 / row.requests.max(1) as f64;
+    match field {
+        "requests" => Some(row.requests as f64),
+        "4xx" => row.client_errors.map(percent),
+        "errors" => row.errors.map(percent),
+        "p99" => row.ms.map(|ms| ms.p99),
+        "average" => row.average_ms,
+        "last_use" => row.last_s.map(|at_s| at_s as f64),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use model::{Change, Op};
+
+    use super::*;
+
+    fn find(filter: &str, sort: Option<&str>) -> String {
+        let put = |(name, text): (&str, &str)| Op::Put {
+            kind: Kind::Route,
+            name: Name::new(name).unwrap(),
+            doc: Arc::from(text.as_bytes()),
+        };
+        let routes = [
+            (
+                "a",
+                r#"{"hosts":["shop.example"],"match":[{"path":{"prefix":"/Orders:8"}}],"upstream":"orders"}"#,
+            ),
+            ("b", r#"{"hosts":["api.example"],"upstream":"orders-v2","policies":["keys"]}"#),
+            ("c", r#"{"upstream":"shop","request":{"headers":{"set":{"authorization":"hush"}}}}"#),
+        ];
+        let mut config = Config::default();
+        config.apply(&Change { base: config.revision, ops: routes.map(put).into() });
+        assert_eq!(config.routes.len(), 3);
+        let row = |requests, errors| TrafficRow { requests, errors: Some(errors), ..TrafficRow::default() };
+        let traffic = Traffic::from([("a".to_owned(), row(1_000, 20)), ("c".to_owned(), row(10, 5))]);
+        let names = Search::read(Kind::Route, filter, sort, true).unwrap().run(&config, &traffic);
+        names.iter().map(Name::as_str).collect()
+    }
+
+    #[test]
+    fn all_words_must_fit() {
+        for (filter, expected) in [
+            ("", "abc"),
+            ("SHOP", "ac"),
+            ("shop /orders:8", "a"),
+            ("host:shop", "a"),
+            ("policy:", "b"),
+            ("upstream=orders,shop", "ac"),
+            ("errors>2", "c"),
+            ("requests<1", "b"),
+            ("errors>many", ""),
+        ] {
+            assert_eq!(find(filter, None), expected, "{filter}");
+        }
+    }
+
+    #[test]
+    fn credentials_cannot_be_searched() {
+        assert_eq!(find("hush", None), "");
+    }
+
+    #[test]
+    fn objects_are_sorted_by_texts_and_numbers() {
+        for (sort, expected) in [("-name", "cba"), ("host", "cba"), ("-requests", "acb"), ("-errors", "cab")]
+        {
+            assert_eq!(find("", Some(sort)), expected, "{sort}");
+        }
+    }
+
+    #[test]
+    fn mistakes_say_what_is_possible() {
+        let error =
+            |filter, sort| format!("{:?}", Search::read(Kind::Consumer, filter, sort, false).unwrap_err());
+        assert!(error("", Some("host")).contains("name, group, alias, changed"));
+        assert!(
+            error("errors>1", None).contains("traffic=1h") && error("", Some("-p99")).contains("traffic=1h")
+        );
+    }
+}

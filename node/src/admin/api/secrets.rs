@@ -1,0 +1,142 @@
+//! Replacing all secrets of the cluster while it runs.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{
+    NodeId,
+    api::{CaCertificate, GetCa, RotateSecrets, RotateSecretsResult},
+    cluster::{Cluster, ClusterChange, MemberSecrets},
+    secrets::{ACME_ACCOUNTS, StoredSecrets},
+};
+use panics::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+use super::{
+    cluster,
+    write::{self, WriteOptions},
+};
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::member::Member,
+    identity,
+    node::Node,
+    tasks::{acme, rotation},
+    tokens,
+};
+
+/// The longest wait until every reachable member has a certificate of the new CA.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest wait until this node has applied a committed change.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval at which the node checks whether all members have a new certificate.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
+/// Names of each kind of secret that the answer lists.
+const NAMES_MAX: usize = 1_000;
+
+pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
+    // A node that lags would miss the newest keys.
+    write::catch_up(member, &call, APPLY_TIMEOUT).await?;
+    // The CA comes last. If something fails before that, the caller still trusts the nodes and can
+    // repeat the request.
+    rotation::replace_all(&member.consensus, &node.catalog, &call.caller.label, &call.action).await?;
+    let (old_ca, authority) = (read_ca(member)?, identity::new_authority(&member.identity.cluster_id)?);
+    let change = ClusterChange::ReplaceSecrets {
+        ca_certificate: authority.certificate_pem.clone(),
+        ca_key: authority.key(),
+        pepper: tokens::secret(),
+        secrets: MemberSecrets { gossip: tokens::secret(), tickets: tokens::secret() },
+    };
+    let before = member.consensus.cluster().borrow().clone();
+    cluster::propose(member, &call, change).await?;
+    // The leader's word is not enough, because the leader may be a stolen node.
+    let mut applied = member.consensus.cluster();
+    let is_replaced = |cluster: &Arc<Cluster>| {
+        cluster.founding.as_ref().is_some_and(|founding| founding.ca_certificate != old_ca)
+    };
+    if !timeout(APPLY_TIMEOUT, applied.wait_for(is_replaced)).await.is_ok_and(|waited| waited.is_ok()) {
+        return Err(raft::Error::TimedOut(APPLY_TIMEOUT).into());
+    }
+    // Another request may replace the CA again.
+    let newest_ca = || read_ca(member).unwrap_or_else(|_| authority.certificate_pem.clone());
+    let renewed = async {
+        while waiting(member, &newest_ca()).iter().any(|(_, is_reachable)| *is_reachable) {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+        }
+    };
+    let config = member.consensus.config().borrow().clone();
+    // The response names the members and the accounts that miss the deadline.
+    let (_, still_active) = tokio::join!(
+        tokio::time::timeout_at(deadline, renewed),
+        acme::deactivate_accounts(&config, deadline)
+    );
+    let cluster = member.consensus.cluster().borrow().clone();
+    let members =
+        before.nodes.iter().chain(&cluster.nodes).map(|(id, node)| (*id, node.address.clone())).collect();
+    let was_node_removed = was_node_removed(&before, &cluster);
+    let listing = spawn_blocking(move || model::secrets::list_manual(&config, &cluster, NAMES_MAX));
+    // The task only fails if the node stops.
+    let mut remaining = listing.await.unwrap_or_default();
+    if !still_active.is_empty() {
+        let names = still_active.iter().take(NAMES_MAX).map(ToString::to_string).collect();
+        remaining.push(StoredSecrets { kind: ACME_ACCOUNTS.to_owned(), count: still_active.len(), names });
+    }
+    let ca_certificate = newest_ca();
+    let waiting = waiting(member, &ca_certificate).into_iter().map(|(id, _)| id).collect();
+    reply::json(&RotateSecretsResult { ca_certificate, waiting, members, was_node_removed, remaining })
+}
+
+/// True if a node was removed between `before` and `after`, which must span exactly one replacement
+/// of the secrets. Such a node may know the new secrets.
+fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
+    // The replacement and each complete removal increase the id of the gossip key.
+    let key_id = |cluster: &Cluster| cluster.gossip_keys.first().map_or(0, |key| key.id);
+    !after.leaving.is_empty() || key_id(after) != key_id(before).wrapping_add(1)
+}
+
+pub(super) async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    reply::json(&CaCertificate { pem: read_ca(member)? })
+}
+
+/// Returns the certificate of the CA in the applied state.
+fn read_ca(member: &Member) -> Result<String, Refusal> {
+    let cluster = member.consensus.cluster().borrow().clone();
+    Ok(cluster.founding.as_ref().ok_or_else(Refusal::not_in_cluster)?.ca_certificate.clone())
+}
+
+/// The members that have no certificate of this CA yet, and whether each can be reached.
+fn waiting(member: &Member, ca_certificate: &str) -> Vec<(NodeId, bool)> {
+    let cluster = member.consensus.cluster().borrow().clone();
+    let fingerprint = identity::ca_fingerprint(ca_certificate);
+    let peers = member.gossip.peers();
+    let others = cluster.nodes.keys().filter(|id| **id != member.identity.node_id).filter_map(|id| {
+        let peer = peers.iter().find(|peer| peer.node_id == *id);
+        let facts = peer.and_then(|peer| peer.facts.as_ref());
+        let has_it = facts.is_some_and(|facts| facts.ca == fingerprint);
+        // A node that has just joined is not among the peers yet.
+        (!has_it).then(|| (*id, peer.is_none_or(|peer| peer.health.is_reachable())))
+    });
+    let own = (member.identity.ca_pem() != ca_certificate).then_some((member.identity.node_id, true));
+    own.into_iter().chain(others).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_leaves_during_the_replacement_is_noticed() {
+        let before = Cluster { gossip_keys: vec![tokens::gossip_key(u8::MAX)], ..Cluster::default() };
+        let mut after = Cluster { gossip_keys: vec![tokens::gossip_key(0)], ..Cluster::default() };
+        assert!(!was_node_removed(&before, &after));
+        after.leaving.insert(NodeId(7), String::new());
+        assert!(was_node_removed(&before, &after));
+        let secrets = MemberSecrets { gossip: tokens::secret(), tickets: tokens::secret() };
+        after.apply(&ClusterChange::Release { node_ids: vec![NodeId(7)], secrets }, 8, 0);
+        assert!(was_node_removed(&before, &after));
+    }
+}

@@ -1,0 +1,65 @@
+//! Sessions of web browsers: a cookie and a key that together stand for an admin token (docs/adr/0064).
+
+use std::sync::Arc;
+
+use base::clock;
+use http::{HeaderValue, StatusCode, header};
+use model::api::{BeginSession, EndSession, GetSession, ROLE_HEADER, Session};
+
+use super::console;
+use crate::{
+    admin::server::{
+        Answer, Call, Context, Refusal, Reply,
+        credentials::{COOKIE, KEY_HEADER, bearer, cookie, issue},
+        reply,
+    },
+    node::Node,
+};
+
+/// How long a session lasts, in seconds.
+const LIFETIME_S: u64 = 8 * 3_600;
+
+/// Without a session, the status is 204: a visitor who has not logged in yet has made
+/// no mistake.
+pub(super) async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
+    if call.caller.label.is_empty() {
+        return Ok(reply::empty().with_status(StatusCode::NO_CONTENT));
+    }
+    let has_cookie = bearer(&call.headers).is_none() && cookie(&call.headers).is_some();
+    describe(call.context, has_cookie)
+}
+
+pub(super) async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
+    console::check_enabled(&node)?;
+    if call.headers.contains_key(ROLE_HEADER) {
+        return Err(Refusal::denied("a session has all rights of its token: log in without X-Phalanx-Role"));
+    }
+    // A cookie must not renew itself.
+    let missing =
+        || Refusal::unauthenticated("a session begins with an admin token: Authorization: Bearer gwa1.…");
+    let token = bearer(&call.headers).ok_or_else(missing)?;
+    let member = node.member.read().await;
+    let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
+    let issued = issue(&cluster, token, clock::unix_s() + LIFETIME_S).ok_or_else(missing)?;
+    let reply = set_cookie(describe(call.context, true)?, &issued.cookie, LIFETIME_S)?;
+    Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
+}
+
+pub(super) async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
+    set_cookie(reply::empty(), "", 0)
+}
+
+fn describe(call: Context, has_cookie: bool) -> Answer<Session> {
+    let session = Session { name: call.caller.label, role: call.caller.role, has_cookie, context: None };
+    reply::json(&session)
+}
+
+fn set_cookie<T>(reply: Reply<T>, value: &str, lifetime_s: u64) -> Answer<T> {
+    let line = format!("{COOKIE}={value}; Max-Age={lifetime_s}; Path=/; Secure; HttpOnly; SameSite=Strict");
+    let reply = reply.with_header(header::SET_COOKIE, header_value(&line)?);
+    Ok(reply.with_header(header::CACHE_CONTROL, HeaderValue::from_static("no-store")))
+}
+
+fn header_value(text: &str) -> Result<HeaderValue, Refusal> {
+    HeaderValue::from_str(text).map_err(|error| Refusal::invalid(error.to_string()))
+}

@@ -1,0 +1,184 @@
+//! The data for `gwctl cluster status`: whether writes work, and which members take part.
+//!
+//! Members reach each other in two ways: over TCP for the Raft group, and over UDP for gossip. Only
+//! the leader knows which members it can replicate to, so this node asks the leader.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use model::{
+    NodeId, Revision,
+    api::{ClusterStatus, GetCluster, MemberStatus},
+    cluster,
+    feature::supported_level,
+};
+use raft::{Followers, Status};
+
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::{gossip::Facts, member::Member},
+    node::Node,
+};
+
+/// Time limit for asking the leader how it reaches the others.
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// A member that was silent for longer is not reached. Heartbeats and gossip come several times a
+/// second.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// An election takes less. Without a leader for longer, too few members reach each other.
+const ELECTION_MAX: Duration = Duration::from_secs(15);
+
+pub(super) async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
+    let member = node.member.read().await;
+    let Some(member) = &*member else {
+        return Err(Refusal::not_in_cluster());
+    };
+    let followers = member.consensus.followers(FOLLOWERS_TIMEOUT).await;
+    reply::json(&describe(&node, member, followers.as_ref()))
+}
+
+fn ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
+    let status = member.consensus.status();
+    let revision = member.consensus.config().borrow().revision;
+    let cluster = member.consensus.cluster().borrow().clone();
+    let peers = member.gossip.peers();
+    // The leader knows the newest revision. Another member could claim any.
+    let leader = peers.iter().find(|peer| Some(peer.node_id) == status.leader);
+    let newest = leader.and_then(|leader| leader.facts.as_ref()).map(|facts| facts.applied);
+    let newest = newest.unwrap_or_default().max(revision);
+    let me = member.identity.node_id;
+    let mut reached = BTreeSet::new();
+    let members = cluster.nodes.iter().map(|(id, listed)| {
+        let peer = peers.iter().find(|peer| peer.node_id == *id);
+        let own = (*id == me).then(|| node.facts(Some(member)));
+        let facts = own.as_ref().or_else(|| peer?.facts.as_ref());
+        let silence = match own {
+            Some(_) => Some(Duration::ZERO),
+            None => peer.and_then(|peer| peer.last_contact).map(|at| at.elapsed()),
+        };
+        let reach = Reach::new(*id, silence, &status, followers);
+        // Without an answer of the leader, only gossip shows which members are there.
+        if reach.replicates.unwrap_or(reach.gossips) {
+            reached.insert(*id);
+        }
+        let feature_level = member.consensus.feature_level(*id);
+        MemberStatus { feature_level, ..describe_member(*id, listed, facts, silence, reach, &status, newest) }
+    });
+    let members: Vec<MemberStatus> = members.collect();
+    // Once a level was used, every member supports it.
+    let uses_all = cluster.feature_level.level >= supported_level();
+    let holds_back = |member: &&MemberStatus| !uses_all && member.feature_level < Some(supported_level());
+    let held_back_by = members.iter().filter(holds_back).map(|member| member.id).collect();
+    let since_leader = status.leader_contact.unwrap_or_else(|| member.since.elapsed());
+    ClusterStatus {
+        cluster_id: Some(member.identity.cluster_id.clone()),
+        epoch: member.identity.epoch,
+        node_id: Some(me),
+        leader: status.leader,
+        term: status.term,
+        quorum: status.quorum,
+        is_electing: !status.quorum && status.leader != Some(me) && since_leader < ELECTION_MAX,
+        removed: member.consensus.was_removed_itself(),
+        tolerates: if status.quorum { status.tolerates(|id| reached.contains(&id)) } else { 0 },
+        revision,
+        leader_contact_ms: status.leader_contact.map(ms),
+        confirmed_ms: node.lease.age().map(ms),
+        feature_level: cluster.feature_level.level,
+        held_back_by,
+        freeze: cluster.freeze.clone(),
+        unconfirmed: member.consensus.unconfirmed().map(|(change, _)| change.revision),
+        leaving: cluster.leaving.keys().copied().collect(),
+        members,
+    }
+}
+
+/// The ways in which a member can be reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Reach {
+    /// The leader replicates to it. `None` if nobody knows.
+    replicates: Option<bool>,
+    /// True if its gossip arrives at this node.
+    gossips: bool,
+}
+
+impl Reach {
+    fn new(id: NodeId, silence: Option<Duration>, status: &Status, followers: Option<&Followers>) -> Self {
+        let is_recent = |silence: Duration| silence <= SILENCE_MAX;
+        let answers = |followers: &Followers| followers.get(&id).copied().flatten().is_some_and(is_recent);
+        let replicates =
+            if status.leader == Some(id) { followers.map(|_| true) } else { followers.map(answers) };
+        Self { replicates, gossips: silence.is_some_and(is_recent) }
+    }
+
+    /// The member's health, and what is wrong.
+    fn verdict(self, address: &str) -> (&'static str, String) {
+        match (self.replicates, self.gossips) {
+            (Some(true) | None, true) => ("healthy", String::new()),
+            (Some(false), true) => {
+                ("unreachable", format!("the leader gets no answer from it at {address} over TCP"))
+            }
+            (Some(true), false) => {
+                ("unreachable", format!("this node hears no gossip from it; is UDP to {address} blocked?"))
+            }
+            (Some(false) | None, false) => ("down", format!("it does not answer at {address}")),
+        }
+    }
+}
+
+fn describe_member(
+    id: NodeId,
+    listed: &cluster::Node,
+    facts: Option<&Facts>,
+    silence: Option<Duration>,
+    reach: Reach,
+    status: &Status,
+    newest: Revision,
+) -> MemberStatus {
+    // While the voters change, decisions need majorities of the old and of the new ones. A new one counts as a
+    // voter only after that: users may stop another node as soon as they see it.
+    let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
+    let role = match (status.leader == Some(id), votes) {
+        (true, _) => "leader",
+        (false, true) => "voter",
+        (false, false) => "learner",
+    };
+    let (health, problem) = reach.verdict(&listed.address);
+    let installed = facts.map(|facts| facts.installed);
+    MemberStatus {
+        id,
+        name: listed.name.clone(),
+        address: listed.address.clone(),
+        admin: listed.admin.clone(),
+        role: role.to_owned(),
+        health: health.to_owned(),
+        problem,
+        phase: facts.map(|facts| facts.phase.clone()).unwrap_or_default(),
+        last_contact_ms: silence.map(ms),
+        applied: facts.map(|facts| facts.applied),
+        installed,
+        lag: installed.map(|installed| newest.0.saturating_sub(installed.0)),
+        version: facts.map_or_else(|| listed.version.clone(), |facts| facts.version.clone()),
+        feature_level: None,
+        certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_healthy_only_if_both_ways_work() {
+        let health = |replicates, gossips| Reach { replicates, gossips }.verdict("a:1").0;
+        assert_eq!(health(Some(true), true), "healthy");
+        assert_eq!(health(Some(false), true), "unreachable");
+        assert_eq!(health(Some(true), false), "unreachable");
+        assert_eq!(health(Some(false), false), "down");
+        // Without a leader, only gossip shows whether a member runs.
+        assert_eq!(health(None, true), "healthy");
+        assert_eq!(health(None, false), "down");
+    }
+}

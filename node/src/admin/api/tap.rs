@@ -1,0 +1,242 @@
+//! `GET /v1/tap`: streams the requests of all nodes as they end, as one JSON object a line
+//! ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
+
+use base::hex;
+use bytes::Bytes;
+use gateway::{TapBatch, TapError};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use model::{
+    Code, NodeId,
+    api::{StartTap, TapFilter, TapLine, TapNotice, TappedRequest},
+    event::MESSAGE_BYTES_MAX,
+};
+use tokio::{sync::mpsc, time::Instant};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::audit;
+use crate::{
+    admin::server::{Answer, Call, Caller, Refusal, Reply},
+    cluster::questions::Answers,
+    node::{
+        Node,
+        questions::{CloseTap, PollTap},
+        refusals::RefusalReason,
+    },
+    tokens,
+};
+
+/// How long a tap runs by default.
+const DURATION: Duration = Duration::from_secs(60);
+/// How often the nodes are asked.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// How long the client may take for the last lines.
+const LAST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest condition, in bytes.
+const WHEN_BYTES_MAX: usize = 2 << 10;
+
+type Part = io::Result<Frame<Bytes>>;
+type NodeAnswers = Answers<Result<TapBatch, TapError>>;
+
+/// The tap runs on all nodes when the response begins.
+pub(super) async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
+    let (filter, duration) = check(&call.parameters)?;
+    if filter.shows_content() && !call.caller.role.may_see_values() {
+        node.refusals.add(RefusalReason::RoleTooLow, Some(&call.caller.label), call.action.clone());
+        return Err(Refusal::denied(
+            "headers and bodies need the role operator, but the token has the role viewer",
+        ));
+    }
+    let id = hex::encode(&tokens::random::<16>());
+    {
+        let member = node.member.read().await;
+        let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+        open_here(&node, &id, &filter).await?;
+        if filter.shows_content() {
+            let what = describe(&filter, duration);
+            tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, what, "tap");
+            audit::record(member, &call, what).await?;
+        }
+    }
+    let tap = Tap { node, caller: call.context.caller, id, filter, missing: BTreeMap::new() };
+    let first = tap.ask(false).await.ok_or_else(Refusal::not_in_cluster)?;
+    let (parts, body) = mpsc::channel(2);
+    tokio::spawn(panics::contain(panics::Operation::Admin, tap.stream(first, duration, parts)));
+    Ok(Reply::raw(StreamBody::new(ReceiverStream::new(body)).boxed_unsync()))
+}
+
+/// Checks the limits of the parameters, and returns the filter and the duration of the tap.
+fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
+    let invalid = |name: &str, reason: &str| Refusal::invalid(format!("{name}: {reason}"));
+    let StartTap { when, duration, headers, body } = parameters.clone();
+    let duration = duration.unwrap_or(DURATION);
+    if duration > TapFilter::DURATION_MAX {
+        return Err(invalid("for", "a tap can run for at most 10m"));
+    }
+    let body = usize::try_from(body).ok().filter(|bytes| *bytes <= TapFilter::BODY_BYTES_MAX);
+    let body_bytes = body.ok_or_else(|| invalid("body", "a tap can show at most 64KiB of a body"))?;
+    if when.as_ref().is_some_and(|when| when.len() > WHEN_BYTES_MAX) {
+        return Err(invalid("when", "the condition may have at most 2KiB"));
+    }
+    Ok((TapFilter { when, headers, body_bytes }, duration))
+}
+
+/// Begins the tap on this node, which checks the condition.
+async fn open_here(node: &Node, id: &str, filter: &TapFilter) -> Result<(), Refusal> {
+    let opening = {
+        let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
+        gateway.as_ref().ok_or_else(Refusal::draining)?.open_tap(id, filter)
+    };
+    opening.await.map_err(|error| match error {
+        TapError::Stopping => Refusal::draining(),
+        TapError::Invalid(_) => Refusal::invalid(error.to_string()),
+        TapError::TooMany => Refusal::of_code(Code::Exhausted, error.to_string()),
+    })
+}
+
+/// Describes a tap for the audit log, in one line.
+fn describe(filter: &TapFilter, duration: Duration) -> String {
+    let headers = filter.headers.then(|| "headers".to_owned());
+    let body = model::size::format(filter.body_bytes as u64);
+    let shown: Vec<String> =
+        headers.into_iter().chain((filter.body_bytes > 0).then(|| format!("{body} of bodies"))).collect();
+    let mut text = format!("{} for {}", shown.join(" and "), model::duration::format(duration));
+    if let Some(when) = &filter.when {
+        text = format!("{text} when {}", when.replace(char::is_control, " "));
+    }
+    text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+    text
+}
+
+/// A tap on all nodes.
+struct Tap {
+    node: Arc<Node>,
+    caller: Caller,
+    id: String,
+    filter: TapFilter,
+    /// The nodes whose requests are missing, with the reason that the client has got.
+    missing: BTreeMap<NodeId, String>,
+}
+
+impl Tap {
+    /// Sends lines until the time is over or the client has left. While the client does not read, the requests
+    /// wait on their nodes.
+    async fn stream(mut self, first: NodeAnswers, duration: Duration, parts: mpsc::Sender<Part>) {
+        let (end, stop) = (Instant::now() + duration, self.node.stopping().clone());
+        let streaming = async {
+            parts.send(self.part(first)).await.ok()?;
+            while Instant::now() < end {
+                tokio::time::sleep(INTERVAL).await;
+                let room = parts.try_reserve().ok();
+                let answers = self.ask(room.is_some()).await?;
+                match room {
+                    Some(room) => room.send(self.part(answers)),
+                    None if parts.is_closed() => return None,
+                    None => {}
+                }
+            }
+            let room = tokio::time::timeout(LAST_TIMEOUT, parts.reserve()).await.ok()?.ok()?;
+            let mut last = self.ask(true).await?;
+            last.answers
+                .values_mut()
+                .flatten()
+                .for_each(|batch| batch.skipped = batch.skipped.saturating_add(batch.waiting));
+            room.send(self.part(last));
+            Some(())
+        };
+        if stop.run_until_cancelled(streaming).await.flatten().is_none() {
+            // The client must not take the response for complete.
+            let _ = parts.try_send(Err(io::Error::other("the tap has ended early")));
+        }
+        if let Some(member) = &*self.node.member.read().await {
+            let question = CloseTap { id: self.id.clone() };
+            stop.run_until_cancelled(member.ask(&question)).await;
+        }
+    }
+
+    /// Keeps the tap alive on all nodes, and takes its requests if `takes`. Returns `None` if this node has
+    /// left its cluster, or if the caller's token has ended.
+    async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
+        let member = self.node.member.read().await;
+        self.caller.check_credential(member.as_ref()?).ok()?;
+        let (id, filter, token_id) = (self.id.clone(), self.filter.clone(), self.caller.token_id.clone());
+        let question = PollTap { id, filter, takes, token_id };
+        Some(member.as_ref()?.ask(&question).await)
+    }
+
+    /// Returns the lines for these answers, or an empty line that shows the client that the tap is alive.
+    fn part(&mut self, answers: NodeAnswers) -> Part {
+        let lines = lines(answers, &mut self.missing);
+        let lines: Vec<String> = lines.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
+        Ok(Frame::data(Bytes::from(lines.join("\n") + "\n")))
+    }
+}
+
+/// Returns the requests of all nodes by their time, and then the notices. A node that stays in `missing` for
+/// the same reason gets no further notice.
+fn lines(Answers { answers, silent }: NodeAnswers, missing: &mut BTreeMap<NodeId, String>) -> Vec<TapLine> {
+    let mut now_missing: BTreeMap<NodeId, String> =
+        silent.into_iter().map(|node| (node, "it does not answer".to_owned())).collect();
+    let (mut requests, mut notices) = (Vec::new(), Vec::new());
+    for (node, answer) in answers {
+        match answer {
+            Ok(TapBatch { requests: seen, skipped, .. }) => {
+                requests.extend(seen.into_iter().map(|request| TappedRequest { node_id: node, ..request }));
+                if skipped > 0 {
+                    let most = TapFilter::REQUESTS_PER_S_MAX;
+                    let notice = format!(
+                        "node {node} has skipped {skipped} requests; a tap shows at most {most} a second"
+                    );
+                    notices.push(TapNotice { notice, node_id: node, skipped: Some(skipped) });
+                }
+            }
+            Err(error) => drop(now_missing.insert(node, error.to_string())),
+        }
+    }
+    for (&node, reason) in now_missing.iter().filter(|(node, reason)| missing.get(*node) != Some(*reason)) {
+        notices.push(TapNotice {
+            notice: format!("requests of node {node} are missing: {reason}"),
+            node_id: node,
+            skipped: None,
+        });
+    }
+    *missing = now_missing;
+    requests.sort_by_cached_key(|request| request.line.get("timestamp").map(ToString::to_string));
+    let requests = requests.into_iter().map(|request| TapLine::Request(Box::new(request)));
+    requests.chain(notices.into_iter().map(TapLine::Notice)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn requests_are_sorted_and_a_missing_node_is_named_once() {
+        let batch = |time: &str, skipped| {
+            let request = serde_json::from_value(json!({"node_id": 0, "timestamp": time})).unwrap();
+            Ok(TapBatch { requests: vec![request], skipped, waiting: 0 })
+        };
+        let answers = || Answers {
+            answers: [(NodeId(1), batch("b", 0)), (NodeId(2), batch("a", 7))].into(),
+            silent: vec![NodeId(3)],
+        };
+        let mut missing = BTreeMap::new();
+        let expected = json!([
+            {"node_id": 2, "timestamp": "a"},
+            {"node_id": 1, "timestamp": "b"},
+            {"node_id": 2, "notice": "node 2 has skipped 7 requests; a tap shows at most 100 a second", "skipped": 7},
+            {"node_id": 3, "notice": "requests of node 3 are missing: it does not answer"},
+        ]);
+        assert_eq!(json!(lines(answers(), &mut missing)), expected);
+        assert_eq!(lines(answers(), &mut missing).len(), 3);
+    }
+}

@@ -1,0 +1,115 @@
+//! Manages join tokens and admin tokens.
+
+use std::sync::Arc;
+
+use base::clock;
+use model::{
+    api::{
+        CreateAdminToken, CreateJoinToken, DeleteAdminToken, DeleteJoinToken, Items, ListAdminTokens,
+        ListJoinTokens, NewAdminToken, NewJoinToken, TokenInfo,
+    },
+    cluster::ClusterChange,
+};
+
+use super::cluster;
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    identity,
+    node::Node,
+    tokens,
+};
+
+/// The default validity of a join token, in milliseconds.
+const JOIN_TTL_MS: u64 = 3_600_000;
+/// The longest validity of a token, in milliseconds: ten years.
+const TTL_MS_MAX: u64 = 10 * 365 * 86_400_000;
+
+fn ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
+    let Some(text) = text else { return Ok(None) };
+    let ttl = model::duration::parse(text).map_err(Refusal::invalid)?;
+    match u64::try_from(ttl.as_millis()) {
+        Ok(ms @ 1..=TTL_MS_MAX) => Ok(Some(ms)),
+        _ => Err(Refusal::invalid("ttl must be from 1ms to 3650d")),
+    }
+}
+
+pub(super) async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<TokenInfo>> {
+    let member = node.member.read().await;
+    let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
+    let tokens = cluster.join_tokens.iter().map(|(id, token)| TokenInfo {
+        id: id.clone(),
+        role: None,
+        label: String::new(),
+        expires_at_ms: Some(token.expires_at_ms),
+        uses_left: Some(token.uses_left),
+    });
+    reply::json(&Items { items: tokens.collect() })
+}
+
+pub(super) async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJoinToken> {
+    let request = &call.body;
+    let uses = request.uses.unwrap_or(1);
+    if !(1..=1_000).contains(&uses) {
+        return Err(Refusal::invalid("uses must be from 1 to 1,000"));
+    }
+    let expires_at_ms = clock::unix_ms() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let cluster = member.consensus.cluster().borrow().clone();
+    // This node's own certificate may still be signed by a replaced CA.
+    let founding = cluster.founding.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let token = tokens::Join::generate(identity::certificate_sha256(&founding.ca_certificate)?);
+    let change =
+        ClusterChange::PutJoinToken { id: token.id.clone(), token: token.stored(expires_at_ms, uses) };
+    cluster::propose(member, &call, change).await?;
+    let address = node.advertised();
+    let data = std::path::absolute(&node.settings.data).unwrap_or_default().display().to_string();
+    let made = NewJoinToken { id: token.id.clone(), token: token.text(), address, data, expires_at_ms };
+    reply::json(&made)
+}
+
+pub(super) async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let id = call.parameters.id.clone();
+    cluster::propose(member, &call, ClusterChange::DeleteJoinToken { id }).await?;
+    Ok(reply::empty())
+}
+
+pub(super) async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
+    let member = node.member.read().await;
+    let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
+    let tokens = cluster.admin_tokens.iter().map(|(id, token)| TokenInfo {
+        id: id.clone(),
+        role: Some(token.role),
+        label: token.label.clone(),
+        expires_at_ms: token.expires_at_ms,
+        uses_left: None,
+    });
+    reply::json(&Items { items: tokens.collect() })
+}
+
+pub(super) async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
+    let Call { context: call, body: request, .. } = call;
+    if request.label.is_empty() || request.label.len() > 128 {
+        return Err(Refusal::invalid("label must name the owner of the token, in 1 to 128 bytes"));
+    }
+    let expires_at_ms = ttl_ms(request.ttl.as_deref())?.map(|ttl| clock::unix_ms() + ttl);
+    let token = tokens::Admin::generate();
+    let change = ClusterChange::PutAdminToken {
+        id: token.id.clone(),
+        token: token.stored(request.role, request.label, expires_at_ms),
+    };
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    cluster::propose(member, &call, change).await?;
+    reply::json(&NewAdminToken { id: token.id.clone(), token: token.text() })
+}
+
+pub(super) async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let id = call.parameters.id.clone();
+    cluster::propose(member, &call, ClusterChange::DeleteAdminToken { id }).await?;
+    Ok(reply::empty())
+}

@@ -1,0 +1,419 @@
+//! The traffic of the cluster: who calls what, what fails, and since when.
+//!
+//! Adding up many routes takes long, and heartbeats must be sent in the meantime. So it runs in
+//! `block_in_place`.
+
+mod cause;
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+
+use base::clock;
+use gateway::Catalog;
+use model::{
+    Config, Kind, Name, NodeId, Revision,
+    api::{
+        BusiestConsumer, CompareTraffic, ComparedRoute, ComparedSide, GetTraffic, GetTrafficSeries,
+        ListUnusedRoutes, Quantiles, TrafficComparison, TrafficPeriod, TrafficPoint, TrafficReport,
+        TrafficRow, TrafficSeries, TrafficTotal, UnusedRoutes, Worse, WorseRoute,
+    },
+};
+use raft::Past;
+use tokio::task::block_in_place;
+use traffic::{
+    Columns, Comparison, Counts, Parts, Query, Row, Side, Sum, Tally, Trace, find_changes, find_suspects,
+};
+
+use super::{limits, search};
+use crate::{
+    admin::server::{Answer, Call, Refusal, reply},
+    cluster::{member::Member, questions::Answers},
+    node::Node,
+    traffic::{Received, SPAN_S, STEP_S, Span, Spans, Steps, TrafficQuestion, ask, ask_except, installed_at},
+};
+
+const MINUTE_S: u64 = 60;
+/// The time of the report, if the caller names none.
+const LAST_S: u64 = 5 * MINUTE_S;
+const HOUR_S: u64 = 60 * MINUTE_S;
+/// A comparison needs this much time before and after the revision.
+const COMPARED_S: u64 = 10 * MINUTE_S;
+/// The most routes that a report names as worse.
+const WORSE_MAX: usize = 50;
+/// A node that installs a revision this much later than it was made has been off, or is new.
+const INSTALL_DELAY_MAX_S: u64 = 2 * MINUTE_S;
+
+/// Returns the length of a period in seconds, at least 1.
+fn seconds(last: Option<Duration>, default_s: u64) -> u64 {
+    last.map_or(default_s, |last| last.as_secs().max(1))
+}
+
+/// Returns the start and the end of a period, in seconds since the Unix epoch.
+fn times(period: &TrafficPeriod, now_s: u64) -> Result<Range<u64>, Refusal> {
+    let to_s = period.to_s.unwrap_or(now_s + 1);
+    let from_s = period.from_s.unwrap_or_else(|| to_s.saturating_sub(seconds(period.since, LAST_S)));
+    if from_s >= to_s {
+        return Err(Refusal::invalid("the time ends before it begins"));
+    }
+    Ok(from_s..to_s)
+}
+
+fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
+    let by = parameters.by.as_deref().unwrap_or("route").parse();
+    let query = Query {
+        route: parameters.route.clone(),
+        consumer: parameters.consumer.clone(),
+        top: parameters.limit.unwrap_or(limits::TOP),
+        ..Query::new(by.map_err(|error: traffic::QueryError| Refusal::invalid(format!("by: {error}")))?)
+    };
+    query.check().map_err(|error| Refusal::invalid(error.to_string()))?;
+    Ok(query)
+}
+
+pub(super) async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
+    let now_s = clock::unix_s();
+    let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    // The minutes of the sums must not overlap.
+    let spans = Spans::until(now_s);
+    let mut sums = vec![Span::new(times_s.clone(), query.parts())];
+    if times_s.end > now_s {
+        sums.extend(spans.all().map(|span| Span::new(span, Parts::ROUTES)));
+    }
+    let Answers { mut answers, mut silent } =
+        ask(&node.traffic, member, TrafficQuestion { sums, steps: None }).await;
+    let all_silent = silent.clone();
+    let cluster = member.consensus.cluster().borrow().clone();
+    if let Some(only) = call.parameters.node {
+        if !cluster.nodes.contains_key(&only) && !answers.contains_key(&only) {
+            return Err(Refusal::not_found(format!("there is no node {only}")));
+        }
+        answers.retain(|id, _| *id == only);
+        silent.retain(|id| *id == only);
+    }
+    let (mut sum, mut from_s) = (Sum::default(), None);
+    for (id, received) in &answers {
+        if let Some(Some(summary)) = received.sums.first() {
+            block_in_place(|| sum.add(&id.to_string(), summary));
+            from_s = Some(from_s.map_or(summary.from_s, |first: u64| first.min(summary.from_s)));
+        }
+    }
+    let mut worse = if times_s.end > now_s {
+        worse_routes(&node, member, &answers, &all_silent, &spans).await
+    } else {
+        Vec::new()
+    };
+    worse.retain(|worse| query.route.as_ref().is_none_or(|only| *only == worse.route));
+    let config = member.consensus.config().borrow().clone();
+    let label = |route: &str| {
+        let route = config.routes.get(route)?;
+        route.spec.labels.get(query.by.label()?).map(|value| &**value)
+    };
+    let found =
+        block_in_place(|| query.answer(&sum, label)).map_err(|error| Refusal::invalid(error.to_string()))?;
+    let (members, former): (Vec<NodeId>, Vec<NodeId>) =
+        answers.keys().copied().partition(|id| cluster.nodes.contains_key(id));
+    let report = TrafficReport {
+        from_s: from_s.unwrap_or(times_s.start),
+        to_s: times_s.end.min(now_s),
+        total: total(&query, sum.counts(), &config)?,
+        worse,
+        by: query.by.to_string(),
+        rows: found.rows.into_iter().map(row).collect(),
+        more: found.more,
+        nodes: members.into_iter().filter(|id| !silent.contains(id)).collect(),
+        left: former.into_iter().filter(|id| answers[id].is_partial).collect(),
+        silent,
+    };
+    reply::json(&report)
+}
+
+/// Finds the routes that have become worse, and since when.
+async fn worse_routes(
+    node: &Node,
+    member: &Member,
+    answers: &BTreeMap<NodeId, Received>,
+    silent: &[NodeId],
+    spans: &Spans,
+) -> Vec<WorseRoute> {
+    let mut counts = [Counts::default(), Counts::default(), Counts::default()];
+    for received in answers.values() {
+        for (counts, summary) in counts.iter_mut().zip(received.sums.iter().skip(1)) {
+            summary.iter().for_each(|summary| block_in_place(|| counts.add(summary)));
+        }
+    }
+    let [hour, earlier, last] = &counts;
+    let mut traces = find_changes(hour, earlier, last);
+    let certain = traces.len();
+    let mut suspects = find_suspects(hour, earlier, last);
+    suspects.truncate(WORSE_MAX);
+    suspects.retain(|suspect| traces.iter().all(|trace| trace.route != suspect.route));
+    traces.extend(suspects);
+    traces.truncate(WORSE_MAX);
+    if traces.is_empty() {
+        return Vec::new();
+    }
+    let routes = traces.iter().map(|trace| trace.route.clone()).collect();
+    let steps = Steps { times_s: spans.together(), length_s: MINUTE_S, routes };
+    let question = TrafficQuestion { sums: Vec::new(), steps: Some(steps) };
+    let minutes = ask_except(&node.traffic, member, question, silent).await.answers;
+    let mut installs = BTreeMap::new();
+    for (revision, at_s) in counts.iter().flat_map(|counts| &counts.totals().installs) {
+        let first_s = installs.entry(*revision).or_insert(*at_s);
+        *first_s = (*first_s).min(*at_s);
+    }
+    for trace in &mut traces {
+        minutes.values().flat_map(|received| &received.steps).for_each(|minute| trace.add(minute));
+    }
+    let suspects = traces.split_off(certain.min(WORSE_MAX));
+    traces.extend(suspects.into_iter().filter_map(Trace::confirm));
+    let past = member.consensus.past();
+    installs.retain(|revision, at_s| is_change(&past, *revision, *at_s));
+    traces.iter().map(|trace| worse_route(&node.catalog, trace, &installs, &past)).collect()
+}
+
+/// When a revision was made, if the history knows it.
+fn made_at_s(past: &Past, revision: u64) -> Option<u64> {
+    past.history.event_of(Revision(revision)).map(|event| event.at_ms / 1_000)
+}
+
+/// False if a node has installed an old revision at this time, which the others had long before.
+fn is_change(past: &Past, revision: u64, installed_s: u64) -> bool {
+    made_at_s(past, revision).is_none_or(|made_s| installed_s <= made_s + INSTALL_DELAY_MAX_S)
+}
+
+fn worse_route(catalog: &Catalog, trace: &Trace, installs: &BTreeMap<u64, u64>, past: &Past) -> WorseRoute {
+    let start = cause::find(catalog, trace, installs, past);
+    let cause = start.and_then(|start| start.cause);
+    let event = cause.and_then(|cause| past.history.event_of(Revision(cause.revision)));
+    WorseRoute {
+        route: trace.route.clone(),
+        change: worse(trace.worse),
+        since_s: start.map(|start| start.at_s),
+        revision: cause.map(|cause| Revision(cause.revision)),
+        author: event.map(|event| event.author.clone()).unwrap_or_default(),
+        message: event.map(|event| event.action.message.clone()).unwrap_or_default(),
+        after_s: cause.map(|cause| cause.seconds),
+    }
+}
+
+fn worse(worse: traffic::Worse) -> Worse {
+    match worse {
+        traffic::Worse::Errors { from, to } => Worse::Errors { from, to },
+        traffic::Worse::Slower { from_us, to_us } => {
+            Worse::Slower { from_ms: from_us / 1e3, to_ms: to_us / 1e3 }
+        }
+    }
+}
+
+fn quantiles(quantiles: traffic::Quantiles) -> Quantiles {
+    // Three digits are more than the histograms know.
+    let ms = |us: f64| (us / 10.0).round() / 100.0;
+    Quantiles { p50: ms(quantiles.p50), p95: ms(quantiles.p95), p99: ms(quantiles.p99) }
+}
+
+/// Returns the sum of the requests that pass the filters. Refuses a filter whose name is not known.
+fn total(query: &Query, counts: &Counts, config: &Config) -> Result<TrafficTotal, Refusal> {
+    let (Tally { requests, client_errors, errors, bytes, .. }, durations) = query.total(counts);
+    for (kind, name) in [(Kind::Route, &query.route), (Kind::Consumer, &query.consumer)] {
+        // A deleted object can still have requests. `(none)` is no name.
+        if requests == 0
+            && let Some(name) = name.as_deref().and_then(|name| Name::new(name).ok())
+            && config.get(kind, &name).is_none()
+        {
+            return Err(Refusal::not_found(format!("there is no {kind} {name}: see `gwctl {kind} list`")));
+        }
+    }
+    Ok(TrafficTotal { requests, client_errors, errors, bytes, ms: durations.map(quantiles) })
+}
+
+fn row(Row { keys, requests, columns }: Row) -> TrafficRow {
+    let row = TrafficRow { keys, requests, ..TrafficRow::default() };
+    match columns {
+        Columns::Route { client_errors, errors, bytes, durations, busiest } => TrafficRow {
+            client_errors: Some(client_errors),
+            errors: Some(errors),
+            bytes: Some(bytes),
+            ms: durations.map(quantiles),
+            busiest: busiest
+                .map(|busiest| BusiestConsumer { consumer: busiest.consumer, requests: busiest.requests }),
+            ..row
+        },
+        Columns::Consumer { client_errors, errors, bytes, average_us, last_s } => TrafficRow {
+            client_errors: Some(client_errors),
+            errors: Some(errors),
+            bytes: Some(bytes),
+            average_ms: Some(average_us as f64 / 1e3),
+            last_s: Some(last_s),
+            ..row
+        },
+        Columns::Target { errors, response_times } => {
+            TrafficRow { errors: Some(errors), ms: response_times.map(quantiles), ..row }
+        }
+        Columns::Count => row,
+    }
+}
+
+/// The traffic of each route or consumer in the last `last_s` seconds, and the nodes that did not answer.
+pub(super) async fn of_objects(
+    node: &Node,
+    kind: Kind,
+    last_s: u64,
+) -> Result<(search::Traffic, Vec<NodeId>), Refusal> {
+    let by = match kind {
+        Kind::Route => traffic::By::Route,
+        Kind::Consumer => traffic::By::Consumer,
+        _ => return Err(Refusal::invalid("traffic: only routes and consumers have traffic")),
+    };
+    let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, clock::unix_s());
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let sums = vec![Span::new(now_s.saturating_sub(last_s)..now_s + 1, query.parts())];
+    let Answers { answers, silent } =
+        ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }).await;
+    let mut sum = Sum::default();
+    for (id, received) in &answers {
+        received
+            .sums
+            .iter()
+            .flatten()
+            .for_each(|summary| block_in_place(|| sum.add(&id.to_string(), summary)));
+    }
+    let rows = |query: &Query| {
+        block_in_place(|| query.answer(&sum, |_| None)).into_iter().flat_map(|found| found.rows).map(row)
+    };
+    let mut found: search::Traffic =
+        rows(&query).filter_map(|row| Some((row.keys.first()?.clone(), row))).collect();
+    if kind == Kind::Route {
+        // Only the pairs of route and consumer know the time of their last request.
+        for pair in rows(&Query { by: traffic::By::RouteConsumer, ..query }) {
+            if let Some(route) = pair.keys.first().and_then(|route| found.get_mut(route)) {
+                route.last_s = route.last_s.max(pair.last_s);
+            }
+        }
+    }
+    Ok((found, silent))
+}
+
+pub(super) async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
+    let Revision(revision) = call.parameters.revision;
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let past = member.consensus.past();
+    let newest = past.config.revision;
+    if Revision(revision) > newest {
+        return Err(Refusal::not_found(format!(
+            "there is no revision {revision}: the config is at {newest}"
+        )));
+    }
+    let made_s = made_at_s(&past, revision);
+    let (installs, silent) = match made_s {
+        Some(made_s) => (BTreeMap::from([(revision, made_s)]), Vec::new()),
+        None => installed_at(&node.traffic, member, clock::unix_s()).await,
+    };
+    let Some(installed_s) = installs.get(&revision).copied() else {
+        let known = installs.first_key_value().map_or_else(String::new, |(first, _)| {
+            format!(": the traffic is known for the revisions from {first} on")
+        });
+        return Err(Refusal::not_found(format!(
+            "no node knows when revision {revision} was installed{known}"
+        )));
+    };
+    // A minute belongs to one side, so the minute of the change is left out.
+    let minute_s = installed_s / MINUTE_S * MINUTE_S;
+    let sides = [
+        minute_s.saturating_sub(COMPARED_S)..minute_s,
+        minute_s + MINUTE_S..minute_s + MINUTE_S + COMPARED_S,
+    ];
+    let sums = sides.into_iter().map(|side| Span::new(side, Parts::ROUTES)).collect();
+    let question = TrafficQuestion { sums, steps: None };
+    let Answers { answers, silent } = ask_except(&node.traffic, member, question, &silent).await;
+    let mut counts = [Counts::default(), Counts::default()];
+    for received in answers.values() {
+        for (counts, summary) in counts.iter_mut().zip(&received.sums) {
+            summary.iter().for_each(|summary| block_in_place(|| counts.add(summary)));
+        }
+    }
+    let [before, after] = &counts;
+    let routes = traffic::compare(before, after).into_iter().map(compared).collect();
+    let comparison = TrafficComparison { revision: Revision(revision), installed_s, routes, silent };
+    reply::json(&comparison)
+}
+
+fn compared(Comparison { route, before, after, worse: change }: Comparison) -> ComparedRoute {
+    let side = |side: Side| ComparedSide {
+        requests: side.requests,
+        errors: side.errors,
+        p99_ms: side.p99_us.map(|us| us / 1e3),
+    };
+    ComparedRoute { route, before: side(before), after: side(after), worse: change.map(worse) }
+}
+
+pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
+    let now_s = clock::unix_s();
+    let times_s = times(&call.parameters.period, now_s)?;
+    // At most some 400 points.
+    let length_s = match times_s.end - times_s.start {
+        ..=300 => STEP_S,
+        301..=21_660 => MINUTE_S,
+        21_661..=1_209_660 => HOUR_S,
+        _ => 24 * HOUR_S,
+    };
+    let routes: Vec<String> = call.parameters.route.iter().cloned().collect();
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let sums = vec![Span::new(times_s.clone(), Parts::default())];
+    let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone() });
+    let Answers { answers, silent } = ask(&node.traffic, member, TrafficQuestion { sums, steps }).await;
+    let (mut steps, mut sum) = (BTreeMap::<u64, Counts>::new(), Counts::default());
+    for received in answers.values() {
+        received.sums.iter().flatten().for_each(|summary| sum.add(summary));
+        for step in &received.steps {
+            steps.entry(step.from_s).or_default().add(step);
+        }
+    }
+    let point = |(from_s, counts): (&u64, &Counts)| {
+        let all = Some(&counts.totals().stats);
+        let figures = routes.first().map_or(all, |route| counts.route(route))?;
+        Some(TrafficPoint {
+            from_s: *from_s,
+            requests: figures.tally.requests,
+            client_errors: figures.tally.client_errors,
+            errors: figures.tally.errors,
+            ms: traffic::Quantiles::from_durations(&figures.durations).map(quantiles),
+        })
+    };
+    let (past, mut installs) = (member.consensus.past(), sum.totals().installs.clone());
+    installs.retain(|revision, at_s| is_change(&past, *revision, *at_s));
+    // The first minutes of a cluster would be a thin line at the edge of a chart.
+    let first_s = steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(SPAN_S)));
+    let series = TrafficSeries {
+        from_s: times_s.start.max(first_s),
+        to_s: times_s.end.min(now_s),
+        step_s: length_s,
+        points: steps.iter().filter_map(point).collect(),
+        installs: installs.into_iter().map(|(revision, at_s)| (Revision(revision), at_s)).collect(),
+        silent,
+    };
+    reply::json(&series)
+}
+
+pub(super) async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
+    const LAST_S: u64 = 90 * 86_400;
+    let now_s = clock::unix_s();
+    let from_s = now_s.saturating_sub(seconds(call.parameters.since, LAST_S));
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
+    let question = TrafficQuestion { sums: vec![span], steps: None };
+    let Answers { answers, silent } = ask(&node.traffic, member, question).await;
+    let (mut counts, mut first_s) = (Counts::default(), now_s);
+    for summary in answers.values().flat_map(|received| received.sums.iter().flatten()) {
+        block_in_place(|| counts.add(summary));
+        first_s = first_s.min(summary.from_s);
+    }
+    let config = member.consensus.config().borrow().clone();
+    let is_unused = |name: &&Name| counts.route(name.as_str()).is_none();
+    let routes = config.routes.keys().filter(is_unused).cloned().collect();
+    reply::json(&UnusedRoutes { from_s: first_s.max(from_s), routes, silent })
+}

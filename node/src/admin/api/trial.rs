@@ -1,0 +1,113 @@
+//! Runs a request through a route without clients noticing it, and explains requests.
+
+mod record;
+
+use std::sync::Arc;
+
+use gateway::{
+    Catalog,
+    trial::{self, TrialError},
+};
+use http::StatusCode;
+use model::{
+    Config,
+    api::{Explain, Explanation, Trial, TryRequest},
+    cluster::Role,
+    document::Document,
+    secrets::{self, SecretUse},
+};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::objects;
+use crate::{
+    admin::server::{Answer, Call, Context, Refusal, memory, reply},
+    node::Node,
+};
+
+/// Each trial has threads of its own, or compiles a whole config. Further trials are refused.
+static PLACES: Semaphore = Semaphore::const_new(2);
+
+fn place() -> Result<SemaphorePermit<'static>, Refusal> {
+    PLACES.try_acquire().map_err(|_| {
+        let detail = "this node runs two trials already: try again in a few seconds";
+        Refusal::new(StatusCode::TOO_MANY_REQUESTS, "exhausted", detail)
+    })
+}
+
+pub(super) async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
+    let Call { context: call, body: request, .. } = call;
+    let _place = place()?;
+    let (what, write) = (record::describe(&request.method, &request.url), request.write);
+    let (author, has_document) = (&call.caller.label, request.document.is_some());
+    tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, write, has_document, "tried");
+    let what = if write { format!("{what}, with write") } else { what };
+    let config = match &request.document {
+        Some(document) => config_with(&node, &call, &what, document).await?,
+        None => {
+            if write {
+                record::record(&node, &call, &what, &[]).await?;
+            }
+            Config::clone(&*objects::config(&node, &call).await?)
+        }
+    };
+    let revision = config.revision;
+    let settings = node.settings.data_plane(&node.descriptors);
+    let outcome =
+        trial::run(settings, node.catalog.clone(), config, &request).await.map_err(|error| match error {
+            TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
+            TrialError::Failed(_) => {
+                Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
+            }
+        })?;
+    reply::tagged(&outcome, revision, revision)
+}
+
+pub(super) async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
+    /// Each explanation takes a thread for up to 2 s. Further ones wait.
+    static EXPLANATIONS: Semaphore = Semaphore::const_new(8);
+    let Call { context: call, body: request, .. } = call;
+    let _explanation = EXPLANATIONS.acquire().await;
+    let (mut config, mut _held) = (None, None);
+    if let Some(document) = &request.document {
+        if call.caller.role < Role::Operator {
+            return Err(Refusal::denied(
+                "only operators can try a document. Leave it out to explain the present config",
+            ));
+        }
+        _held = Some((memory::for_document(document.len()).await?, place()?));
+        let what = record::describe(&request.method, &request.url);
+        config = Some(config_with(&node, &call, &what, document).await?);
+    }
+    let explaining = {
+        let gateway = node.gateway.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        gateway.as_ref().ok_or_else(Refusal::draining)?.explain(request, config, call.caller.role)
+    };
+    let explanation = explaining
+        .await
+        .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string()))?
+        .map_err(|error| Refusal::invalid(error.to_string()))?;
+    reply::tagged(&explanation, explanation.revision, explanation.revision)
+}
+
+/// Returns the config for a trial with a document, after the audit log has the trial. A data plane
+/// sends requests to identity providers as soon as it installs a config.
+async fn config_with(node: &Node, call: &Context, what: &str, document: &str) -> Result<Config, Refusal> {
+    let current = objects::config(node, call).await?;
+    let (config, uses) = tokio::task::block_in_place(|| applied(&node.catalog, &current, document))?;
+    record::record(node, call, &format!("{what}, with a document"), &uses).await?;
+    Ok(config)
+}
+
+/// Returns the config after this document was applied, and the secrets and addresses that it uses.
+fn applied(catalog: &Catalog, config: &Config, document: &str) -> Result<(Config, Vec<SecretUse>), Refusal> {
+    let document = Document::read(document).map_err(Refusal::violations)?;
+    let change = document.change(config, false);
+    let violations = crate::cluster::admission::violations(catalog, config, &change);
+    if !violations.is_empty() {
+        return Err(Refusal::violations(violations));
+    }
+    let mut config = config.clone();
+    config.apply(&change);
+    let uses = secrets::uses(&config, &change, catalog);
+    Ok((config, uses))
+}

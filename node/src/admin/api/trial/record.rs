@@ -1,0 +1,117 @@
+//! Writes a trial to the audit log before it sends anything.
+
+use model::{Code, credential, event::MESSAGE_BYTES_MAX, secrets::SecretUse};
+
+use crate::{
+    admin::{
+        api::audit,
+        server::{Context, Refusal},
+    },
+    node::Node,
+};
+
+/// The most audit records for one trial.
+const RECORDS_MAX: usize = 8;
+/// The most characters of the method and the URL in a record.
+const REQUEST_CHARS_MAX: usize = 200;
+/// Ends a list that does not fit into the records.
+const MORE: &str = "; and more";
+
+/// Describes the request of a trial in one line, without its credentials and query.
+pub(super) fn describe(method: &str, url: &str) -> String {
+    let url = credential::hide_in_urls(url.split(['?', '#']).next().unwrap_or_default());
+    format!("{method} {url}").replace(char::is_control, " ").chars().take(REQUEST_CHARS_MAX).collect()
+}
+
+/// Records a trial, with the secrets and addresses that its document uses.
+///
+/// # Errors
+/// If the document uses a stored secret in a new way, and the config is frozen or the audit log can't
+/// take the record.
+pub(super) async fn record(
+    node: &Node,
+    call: &Context,
+    what: &str,
+    uses: &[SecretUse],
+) -> Result<(), Refusal> {
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let check = |obstacle: &str| match uses.iter().find(|one| one.is_new) {
+        Some(SecretUse { object, secrets, .. }) => {
+            let secrets = secrets.join(" and ");
+            let detail = format!(
+                "the document changes how {object} uses {secrets}, which is not possible while {obstacle}. \
+                 Nothing was sent. Try it later, or without this change"
+            );
+            Err(Refusal::of_code(Code::Unavailable, detail))
+        }
+        None => Ok(()),
+    };
+    if member.consensus.cluster().borrow().freeze.is_some() {
+        check("the config is frozen")?;
+    }
+    let messages = messages(what, uses).ok_or_else(|| {
+        Refusal::invalid(
+            "the audit log can't list all secrets and addresses of the document. Try a part of it",
+        )
+    })?;
+    for message in messages {
+        if !audit::record(member, call, message).await? {
+            return check("the audit log has no quorum");
+        }
+    }
+    Ok(())
+}
+
+/// Returns the messages of the records, or `None` if they can't have all new uses. So other objects can't
+/// push a new use out of the records.
+fn messages(what: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
+    let mut messages = vec![what.to_owned()];
+    for one in uses {
+        let text = format!("; {one}");
+        for word in text.split_inclusive(' ') {
+            let is_last = messages.len() == RECORDS_MAX;
+            let message = messages.last_mut()?;
+            if message.len() + word.len() + MORE.len() <= MESSAGE_BYTES_MAX {
+                message.push_str(word);
+            } else if !is_last && word.len() + MORE.len() <= MESSAGE_BYTES_MAX {
+                messages.push(word.to_owned());
+            } else {
+                message.push_str(MORE);
+                return (!one.is_new).then_some(messages);
+            }
+        }
+    }
+    Some(messages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_have_all_new_uses_or_the_trial_is_refused() {
+        let records = |count: usize, is_new| {
+            let addresses = (0..count).map(|number| format!("target-{number}:80")).collect();
+            let one = SecretUse {
+                object: "upstream u".into(),
+                secrets: vec!["secret s".into()],
+                addresses,
+                is_new,
+            };
+            messages("GET /", &[one])
+        };
+        assert_eq!(records(1, true).unwrap(), ["GET /; upstream u uses secret s at target-0:80"]);
+        let several = records(200, true).unwrap();
+        assert!(several.iter().all(|message| model::event::check_message(message).is_ok()));
+        assert_eq!(several.concat().matches("target-").count(), 200);
+        assert_eq!(records(1_000, true), None);
+        assert!(records(1_000, false).unwrap()[RECORDS_MAX - 1].ends_with(MORE));
+    }
+
+    #[test]
+    fn a_request_is_described_without_its_credentials() {
+        assert!(!describe("GET\n", "https://a:hush@b/c?hush").contains(['\n', '?']));
+        assert!(!describe("GET", "https://a:hush@b/c#hush").contains("hush"));
+    }
+}

@@ -1,0 +1,339 @@
+//! Proposes changes to the Raft group, and waits until nodes have installed them if the client
+//! requests that.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use http::{HeaderMap, StatusCode, header};
+use model::{
+    Consumer, Kind, Name, NodeId, Op, Outcome, Revision,
+    api::{CommonParameters, Counts, WaitFor, WriteResult},
+    event::{self, Action},
+};
+use raft::{Edit, Error, Expect};
+
+use super::{history, warnings};
+use crate::{
+    admin::server::{Context, Refusal},
+    cluster::{
+        member::{Member, others},
+        peer_service,
+    },
+    node::Node,
+    tasks::{logouts::REVOCATION_WAIT, purges::AwaitPurge},
+};
+
+/// Default time limit for a write.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest that a client may wait.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// The pause before an unreachable member is asked again.
+const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest time that a change may wait for its confirmation.
+const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
+/// The longest idempotency key, in bytes.
+const KEY_BYTES_MAX: usize = 128;
+
+/// What a node must have done before it uses a write.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Goal {
+    /// Its data plane has installed this revision.
+    Installed(Revision),
+    /// Its cache has applied the purges up to this number.
+    Purged(u64),
+}
+
+/// The options of a write, from its query and headers.
+#[derive(Clone)]
+pub(crate) struct WriteOptions {
+    wait: WaitFor,
+    timeout: Duration,
+    idempotency_key: Option<String>,
+    action: Action,
+    confirm_within: Option<Duration>,
+}
+
+impl WriteOptions {
+    pub(crate) fn read(call: &Context) -> Result<Self, Refusal> {
+        let CommonParameters { wait, timeout, confirm_within, .. } = call.common;
+        let key =
+            call.headers.get("idempotency-key").map(|value| value.to_str().unwrap_or_default().to_owned());
+        if key.as_ref().is_some_and(|key| key.is_empty() || key.len() > KEY_BYTES_MAX) {
+            return Err(Refusal::invalid("Idempotency-Key must be 1 to 128 visible characters"));
+        }
+        // The caller is part of the key, so that nobody gets the outcome of another caller's write.
+        let idempotency_key = key.map(|key| format!("{}/{key}", call.caller.label));
+        let mut action = call.action.clone();
+        if let Some(message) = &call.common.message {
+            event::check_message(message).map_err(Refusal::invalid)?;
+            action.message = message.clone();
+        }
+        if confirm_within
+            .is_some_and(|within| !(Duration::from_secs(1)..=CONFIRM_WITHIN_MAX).contains(&within))
+        {
+            return Err(Refusal::invalid("confirm_within must be from 1s to 1h"));
+        }
+        let timeout = timeout.unwrap_or(TIMEOUT).min(TIMEOUT_MAX);
+        Ok(Self { wait: wait.unwrap_or(WaitFor::Nobody), timeout, idempotency_key, action, confirm_within })
+    }
+
+    /// The request, for the history.
+    pub(crate) fn action(&self) -> Option<Action> {
+        Some(self.action.clone())
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Fails if the client wants to wait for a node that is no member.
+    pub(crate) fn check(&self, member: &Member) -> Result<(), Refusal> {
+        match self.wait {
+            WaitFor::Node(id) if !member.consensus.cluster().borrow().nodes.contains_key(&id) => {
+                Err(Refusal::invalid(format!("wait is {id}, and no member has that id; nothing was changed")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn idempotency_key(&self) -> Option<String> {
+        self.idempotency_key.clone()
+    }
+}
+
+/// Reads the conditions of `If-Match` and `If-None-Match` (RFC 9110, section 13.1) for this object.
+pub(crate) fn expect(headers: &HeaderMap, kind: Kind, name: &Name) -> Result<Vec<Expect>, Refusal> {
+    let of = |changed| Ok(vec![Expect { kind, name: name.clone(), changed }]);
+    if let Some(value) = headers.get(header::IF_NONE_MATCH) {
+        return match value.to_str() {
+            Ok("*") => of(None),
+            _ => Err(Refusal::invalid("If-None-Match must be *")),
+        };
+    }
+    if_match(headers)?.map_or(Ok(Vec::new()), |revision| of(Some(revision)))
+}
+
+/// The revision that `If-Match` names.
+pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal> {
+    let Some(value) = headers.get(header::IF_MATCH) else { return Ok(None) };
+    let revision = value.to_str().ok().and_then(|text| text.trim_matches('"').parse().ok());
+    match revision {
+        Some(revision) => Ok(Some(Revision(revision))),
+        None => Err(Refusal::invalid("If-Match must be one revision in quotes, as \"17\"")),
+    }
+}
+
+/// Fails if the caller's token has ended, or if this node was removed.
+pub(crate) fn check_still_allowed(member: &Member, call: &Context) -> Result<(), Refusal> {
+    // This also applies to the local socket. The others refuse all calls of a removed node, so a
+    // write would seem to lack a quorum.
+    if member.consensus.was_removed_itself() {
+        return Err(Refusal::removed());
+    }
+    call.caller.check_credential(member)
+}
+
+/// Waits until this node has applied everything that was committed before this call. Fails if that
+/// includes the deletion of the caller's token.
+pub(crate) async fn catch_up(member: &Member, call: &Context, timeout: Duration) -> Result<(), Refusal> {
+    check_still_allowed(member, call)?;
+    member.consensus.read_barrier(timeout).await?;
+    check_still_allowed(member, call)
+}
+
+/// Makes a change, and waits for the nodes that the client named. The result lists the nodes that have
+/// not installed it in time.
+pub(crate) async fn change(
+    node: &Arc<Node>,
+    call: &Context,
+    ops: Vec<Op>,
+    expect: Vec<Expect>,
+    base: Option<Revision>,
+) -> Result<WriteResult, Refusal> {
+    make(node, call, Edit { ops, expect, base, ..Edit::default() }).await
+}
+
+/// Like [`change`], with an edit whose other fields follow from the request.
+pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
+    let options = WriteOptions::read(call)?;
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    check_still_allowed(member, call)?;
+    options.check(member)?;
+    if options.confirm_within.is_some() {
+        history::check_reversible(&edit.ops)?;
+    }
+    let mut warnings = warnings::missing_listeners(&node.settings, &edit.ops);
+    let routing_ops = warnings::routing_ops(&edit.ops);
+    let conditional = call.headers.contains_key(header::IF_MATCH) || !edit.expect.is_empty();
+    let what: Vec<String> =
+        edit.ops.iter().take(8).map(|op| format!("{} {}", op.target().0, op.target().1)).collect();
+    let base = edit.base;
+    let waits_briefly = call.common.wait.is_none() && edit.ops.iter().any(takes_access_away);
+    let edit = Edit {
+        author: call.caller.label.clone(),
+        idempotency_key: options.idempotency_key.clone(),
+        action: options.action(),
+        confirm_within: options.confirm_within,
+        ..edit
+    };
+    let outcome = member.consensus.change(edit, options.timeout).await;
+    let author = &call.caller.label;
+    let outcome = match outcome {
+        Ok(outcome) => outcome,
+        Err(error) => {
+            tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %error, "refused");
+            return Err(match (&error, base) {
+                (Error::Conflict { current, .. }, Some(base)) if conditional => {
+                    let since = history::describe_since(member, base, *current).await;
+                    Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", format!("{error}{since}"))
+                }
+                (Error::Conflict { .. }, _) if conditional => {
+                    Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", error.to_string())
+                }
+                _ => error.into(),
+            });
+        }
+    };
+    let (revision, changed) = match outcome {
+        Outcome::Applied(revision) => (revision, true),
+        Outcome::Unchanged(revision) => (revision, false),
+        Outcome::Conflict(current) => {
+            let detail = format!(
+                "the config has changed in the meantime and is at revision {current}: read it and try again"
+            );
+            return Err(Refusal::new(StatusCode::CONFLICT, "conflict", detail));
+        }
+    };
+    tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %revision, changed, "changed");
+    if waits_briefly {
+        // Followers learn of a commit only after the leader. If the leader failed right after its answer,
+        // they would accept the caller until the next election has ended (docs/adr/0069).
+        let briefly = WriteOptions { wait: WaitFor::All, timeout: REVOCATION_WAIT, ..options.clone() };
+        wait_for(node, member, &briefly, Goal::Installed(revision)).await;
+    }
+    let lagging = wait_for(node, member, &options, Goal::Installed(revision)).await;
+    let config = member.consensus.config().borrow().clone();
+    warnings.extend(warnings::bypasses(node, &config, routing_ops));
+    let (counts, steps, reroutes) = (Counts::default(), Vec::new(), Vec::new());
+    Ok(WriteResult { revision, changed, counts, steps, lagging, warnings, reroutes })
+}
+
+/// True if an operation revokes a credential, or disables a consumer.
+fn takes_access_away(op: &Op) -> bool {
+    match op {
+        Op::Delete { kind: Kind::Key | Kind::Consumer | Kind::RotatingKey, .. }
+        | Op::Put { kind: Kind::Revocation, .. } => true,
+        Op::Put { kind: Kind::Consumer, doc, .. } => {
+            serde_json::from_slice::<Consumer>(doc).is_ok_and(|consumer| consumer.disabled)
+        }
+        _ => false,
+    }
+}
+
+/// Waits up to `limit` until another member has reached the goal. A member that can't be reached may be
+/// restarting, so it is asked again.
+async fn is_reached_on(member: &Member, id: NodeId, goal: Goal, limit: Duration) -> bool {
+    let until = Instant::now() + limit;
+    let (consensus, identity) = (&member.consensus, &member.identity);
+    loop {
+        let left = until.saturating_duration_since(Instant::now());
+        let is_reached = match goal {
+            Goal::Installed(revision) => {
+                let asked = peer_service::await_installed(consensus, identity, id, revision, left).await;
+                asked.is_ok_and(|installed| installed >= revision)
+            }
+            Goal::Purged(number) => {
+                let question = AwaitPurge(number);
+                peer_service::ask(consensus, identity, id, &question, left).await.is_ok()
+            }
+        };
+        if is_reached {
+            return true;
+        }
+        if until.saturating_duration_since(Instant::now()) < ASK_AGAIN_INTERVAL {
+            return false;
+        }
+        tokio::time::sleep(ASK_AGAIN_INTERVAL).await;
+    }
+}
+
+/// Waits up to `limit` until this node has reached the goal.
+async fn is_reached_here(node: &Node, goal: Goal, limit: Duration) -> bool {
+    let (mut installed, mut purged) = (node.installed.clone(), node.purged.clone());
+    let reached = async {
+        match goal {
+            Goal::Installed(revision) => installed.wait_for(|installed| *installed >= revision).await.is_ok(),
+            Goal::Purged(number) => purged.wait_for(|purged| *purged >= number).await.is_ok(),
+        }
+    };
+    tokio::time::timeout(limit, reached).await.unwrap_or(false)
+}
+
+/// Waits until the nodes that the client named have reached the goal. Returns the late nodes.
+pub(crate) async fn wait_for(
+    node: &Node,
+    member: &Member,
+    options: &WriteOptions,
+    goal: Goal,
+) -> Vec<NodeId> {
+    let me = member.identity.node_id;
+    let others = others(&member.consensus.cluster().borrow(), me);
+    let (nodes, enough) = match options.wait {
+        WaitFor::Nobody => return Vec::new(),
+        WaitFor::Node(id) => (vec![id], 1),
+        WaitFor::All => ([vec![me], others].concat(), usize::MAX),
+        WaitFor::Quorum => {
+            let nodes = [vec![me], others].concat();
+            let majority = nodes.len() / 2 + 1;
+            (nodes, majority)
+        }
+    };
+    let mut waiting: futures::stream::FuturesUnordered<_> = nodes
+        .iter()
+        .map(|id| async {
+            let done = if *id == me {
+                is_reached_here(node, goal, options.timeout).await
+            } else {
+                is_reached_on(member, *id, goal, options.timeout).await
+            };
+            (*id, done)
+        })
+        .collect();
+    let mut done = Vec::new();
+    while let Some((id, is_reached)) = futures::StreamExt::next(&mut waiting).await {
+        if is_reached {
+            done.push(id);
+        }
+        if done.len() >= enough {
+            return Vec::new();
+        }
+    }
+    drop(waiting);
+    nodes.into_iter().filter(|id| !done.contains(id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changes_that_take_access_away_wait_for_all_nodes() {
+        let name = || Name::new("a").unwrap();
+        let put = |kind, doc: &str| Op::Put { kind, name: name(), doc: doc.as_bytes().into() };
+        let delete = |kind| Op::Delete { kind, name: name() };
+        for (op, waits) in [
+            (delete(Kind::Key), true),
+            (delete(Kind::RotatingKey), true),
+            (put(Kind::Revocation, "{}"), true),
+            (put(Kind::Consumer, r#"{"disabled":true}"#), true),
+            (put(Kind::Consumer, "{}"), false),
+            (put(Kind::Key, "{}"), false),
+            (delete(Kind::Revocation), false),
+        ] {
+            assert_eq!(takes_access_away(&op), waits, "{op:?}");
+        }
+    }
+}

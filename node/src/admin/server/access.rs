@@ -1,0 +1,205 @@
+//! Identifies the caller of the admin API, and checks its role.
+
+use std::net::IpAddr;
+
+use base::clock;
+use http::Request;
+use model::{
+    api::{Declaration, GetSession, Operation, ROLE_HEADER},
+    cluster::{Cluster, Role, Secret},
+    event::Action,
+};
+
+use super::{Origin, credentials, reply::Refusal};
+use crate::{
+    auth_failures::ADMIN_PORT,
+    cluster::member::Member,
+    node::{Node, refusals::RefusalReason},
+    tokens::{admin_label, verify_admin},
+};
+
+/// The proof of a caller's identity.
+#[derive(Debug, Clone)]
+enum Credential {
+    Token(Secret<String>),
+    Session { cookie: Secret<String>, key: Secret<String> },
+}
+
+impl Credential {
+    /// Returns the caller if the credential is valid now.
+    fn verify(&self, cluster: &Cluster) -> Option<Caller> {
+        let (id, token) = match self {
+            Self::Token(token) => verify_admin(cluster, &token.0, clock::unix_ms()),
+            Self::Session { cookie, key } => {
+                credentials::verify(cluster, &cookie.0, &key.0, clock::unix_ms())
+            }
+        }?;
+        let (label, token_id) = (token.label.clone(), id.to_owned());
+        Some(Caller { label, role: token.role, token_id, credential: Some(self.clone()) })
+    }
+}
+
+/// The sender of a request.
+#[derive(Debug, Clone)]
+pub(crate) struct Caller {
+    /// The label of the token, for the audit log.
+    pub(crate) label: String,
+    /// The role of the caller, which decides what the caller may do.
+    pub(crate) role: Role,
+    /// Empty if the caller has no credential.
+    pub(crate) token_id: String,
+    /// `None` on the local socket, and for operations that need no token.
+    credential: Option<Credential>,
+}
+
+impl Caller {
+    /// Returns a caller that needs no credential.
+    pub(crate) fn new(label: &str, role: Role) -> Self {
+        Self { label: label.to_owned(), role, token_id: String::new(), credential: None }
+    }
+
+    /// Fails if the caller's token or session has ended since the request began, or if this node
+    /// was removed. Requests that wait or stream must repeat this check.
+    pub(crate) fn check_credential(&self, member: &Member) -> Result<(), Refusal> {
+        let Some(credential) = &self.credential else { return Ok(()) };
+        if member.consensus.was_removed_itself() {
+            return Err(Refusal::removed());
+        }
+        let caller = credential.verify(&member.consensus.cluster().borrow());
+        caller.map(drop).ok_or_else(|| Refusal::unauthenticated("the admin token or the session has ended"))
+    }
+}
+
+/// True if the sender wants only the rights of a viewer.
+fn is_read_only<B>(request: &Request<B>) -> bool {
+    request.headers().get(ROLE_HEADER).is_some_and(|role| role == "viewer")
+}
+
+/// Returns the caller if the operation is allowed. Records refused tokens and roles for the audit
+/// log.
+pub(crate) async fn check_access(
+    node: &Node,
+    request: &Request<()>,
+    operation: &Declaration,
+    origin: &Origin,
+    action: &Action,
+) -> Result<Caller, Refusal> {
+    let caller = authorize(node, request, operation, origin).await.map_err(
+        |AccessError { refusal, audit_reason }| {
+            if let Some((reason, owner)) = audit_reason {
+                node.refusals.add(reason, owner.as_deref(), action.clone());
+            }
+            refusal
+        },
+    )?;
+    check_membership(node, operation, origin).await?;
+    Ok(caller)
+}
+
+/// Fails if this node was removed, because its data and its list of tokens are out of date. It
+/// still reports its own state, and answers all requests on the local socket.
+async fn check_membership(node: &Node, operation: &Declaration, origin: &Origin) -> Result<(), Refusal> {
+    if matches!(origin, Origin::Socket) || operation.role.is_none() || operation.works_when_removed {
+        return Ok(());
+    }
+    match &*node.member.read().await {
+        Some(member) if member.consensus.was_removed_itself() => Err(Refusal::removed()),
+        _ => Ok(()),
+    }
+}
+
+/// A refused request, with the reason for the audit log.
+struct AccessError {
+    refusal: Refusal,
+    /// The reason for the audit log, with the owner of the token if it is known.
+    audit_reason: Option<(RefusalReason, Option<String>)>,
+}
+
+impl From<Refusal> for AccessError {
+    fn from(refusal: Refusal) -> Self {
+        Self { refusal, audit_reason: None }
+    }
+}
+
+async fn authorize(
+    node: &Node,
+    request: &Request<()>,
+    operation: &Declaration,
+    origin: &Origin,
+) -> Result<Caller, AccessError> {
+    let mut caller = match origin {
+        Origin::Socket => Caller::new("socket", Role::Admin),
+        Origin::Network { address, .. } => {
+            let identified = match operation {
+                Declaration { is_socket_only: true, .. } => {
+                    let detail =
+                        "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
+                    Err(Refusal::denied(detail).into())
+                }
+                Declaration { role: None, path, .. } if *path != GetSession::declaration().path => Ok(None),
+                _ => identify(node, request, *address, operation.role.is_some()).await,
+            };
+            origin.set_has_token(matches!(identified, Ok(Some(_))));
+            identified?.unwrap_or_else(|| Caller::new("", Role::Viewer))
+        }
+    };
+    let is_read_only = is_read_only(request);
+    if is_read_only {
+        caller.role = Role::Viewer;
+    }
+    if let Some(needed) = operation.role.filter(|needed| caller.role < *needed) {
+        let role = format!("{:?}", caller.role).to_lowercase();
+        let needed = format!("{needed:?}").to_lowercase();
+        let who = if is_read_only { "the request is limited to" } else { "the token has" };
+        let refusal = Refusal::denied(format!("this needs the role {needed}, but {who} the role {role}"));
+        return Err(AccessError {
+            refusal,
+            audit_reason: Some((RefusalReason::RoleTooLow, Some(caller.label))),
+        });
+    }
+    Ok(caller)
+}
+
+/// Identifies the caller by its token or session cookie. Returns `None` for an anonymous request,
+/// unless `requires_token` is set.
+async fn identify(
+    node: &Node,
+    request: &Request<()>,
+    address: IpAddr,
+    requires_token: bool,
+) -> Result<Option<Caller>, AccessError> {
+    let refuse = |reason: RefusalReason, owner: Option<&str>, detail: &str| {
+        node.auth_failures.refuse(ADMIN_PORT, address, owner, detail);
+        AccessError {
+            refusal: Refusal::unauthenticated(detail),
+            audit_reason: Some((reason, owner.map(str::to_owned))),
+        }
+    };
+    let token = credentials::bearer(request.headers());
+    let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
+    if token.is_none() && cookie.is_none() && requires_token {
+        node.auth_failures.refuse(ADMIN_PORT, address, None, "the request has no admin token");
+        let refusal = Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…");
+        return Err(AccessError { refusal, audit_reason: Some((RefusalReason::TokenMissing, None)) });
+    }
+    let member = node.member.read().await;
+    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let (cluster, secret) =
+        (member.consensus.cluster().borrow().clone(), |text: &str| Secret(text.to_owned()));
+    if let Some(token) = token {
+        return Credential::Token(secret(token)).verify(&cluster).map(Some).ok_or_else(|| {
+            let detail = "the admin token is unknown, expired or mistyped";
+            refuse(RefusalReason::TokenInvalid, admin_label(&cluster, token), detail)
+        });
+    }
+    let key = secret(credentials::key(request.headers()));
+    match cookie.and_then(|cookie| Credential::Session { cookie: secret(cookie), key }.verify(&cluster)) {
+        Some(caller) if credentials::is_same_origin(request) => Ok(Some(caller)),
+        _ if !requires_token => Ok(None),
+        Some(caller) => {
+            let detail = "the cookie of a session is only valid in requests of the console itself";
+            Err(refuse(RefusalReason::TokenInvalid, Some(&caller.label), detail))
+        }
+        None => Err(refuse(RefusalReason::TokenInvalid, None, "the session has ended: log in again")),
+    }
+}

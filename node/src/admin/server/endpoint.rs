@@ -1,0 +1,92 @@
+//! Connects a declared operation with its handler.
+
+use std::{ops::Deref, sync::Arc};
+
+use bytes::Bytes;
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
+use http::{HeaderMap, Response};
+use model::{
+    api::{self, CommonParameters, Operation, PathValues, RequestBody, Signature},
+    event::Action,
+};
+use serde_json::Value;
+
+use super::{
+    access::Caller,
+    memory,
+    reply::{Answer, Body, Refusal, Reply},
+};
+use crate::node::Node;
+
+/// The parts of a request that all operations have.
+pub(crate) struct Context {
+    pub(crate) caller: Caller,
+    pub(crate) common: CommonParameters,
+    pub(crate) headers: HeaderMap,
+    /// The request for the history, with its default message.
+    pub(crate) action: Action,
+}
+
+/// A request for the operation `O`. The caller may send it, and it is parsed.
+pub(crate) struct Call<O: Operation> {
+    pub(crate) context: Context,
+    pub(crate) parameters: O,
+    pub(crate) body: O::Body,
+}
+
+impl<O: Operation> Deref for Call<O> {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
+}
+
+/// Parses the parameters and the body of a request, and starts the handler.
+type Start =
+    dyn Fn(Arc<Node>, Context, &Value, &[u8]) -> Result<BoxFuture<'static, Answer<()>>, String> + Send + Sync;
+
+/// An operation with its handler.
+pub(crate) struct Endpoint {
+    pub(crate) signature: Signature,
+    start: Box<Start>,
+}
+
+impl Endpoint {
+    /// Returns the endpoint of the operation that the type of `handler` names.
+    pub(crate) fn new<O, F>(handler: impl Fn(Arc<Node>, Call<O>) -> F + Send + Sync + 'static) -> Self
+    where
+        O: Operation,
+        F: Future<Output = Answer<O::Response>> + Send + 'static,
+    {
+        let start: Box<Start> = Box::new(move |node, context, parameters, body| {
+            let (parameters, body) = (api::read_parameters(parameters)?, O::Body::read(body)?);
+            Ok(handler(node, Call { context, parameters, body }).map_ok(Reply::untyped).boxed())
+        });
+        Self { signature: Signature::new::<O>(), start }
+    }
+
+    /// Handles a request whose caller has the role for this operation.
+    pub(crate) async fn handle(
+        &self,
+        node: Arc<Node>,
+        mut context: Context,
+        (path, query): (PathValues, &str),
+        body: Bytes,
+    ) -> Result<Response<Body>, Refusal> {
+        let declaration = &self.signature.declaration;
+        let (common, parameters) = self.signature.decode(path, query).map_err(Refusal::invalid)?;
+        context.common = common;
+        if declaration.creates_secret {
+            context.headers.remove("idempotency-key");
+        }
+        let _memory = match declaration.has_document {
+            true => Some(memory::for_document(body.len()).await?),
+            false => None,
+        };
+        let handling = (self.start)(node, context, &parameters, &body).map_err(Refusal::invalid)?;
+        // The handler has a parsed copy.
+        drop(body);
+        Ok(handling.await?.into_response(declaration))
+    }
+}

@@ -1,0 +1,220 @@
+//! The listeners of the admin API, and the connections on them.
+//!
+//! They only speak HTTP/1.1. With HTTP/2, a few bytes from a stranger can take megabytes of memory
+//! (ADR 0074).
+
+use std::{convert::Infallible, io, os::fd::AsRawFd, sync::Arc, time::Duration};
+
+use http::{Request, Response};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use panics::{Operation, contain};
+use socket2::SockRef;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpStream, UnixListener, UnixStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::JoinSet,
+    time::timeout,
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use super::{Origin, STOP_GRACE, connections::Connections, reply::Body};
+use crate::os::descriptors::Descriptors;
+
+/// The most concurrent connections to the local socket. Further ones wait.
+const SOCKET_CONNECTIONS_MAX: usize = 64;
+/// The time limit for a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection may wait for the complete head of a request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of a connection's buffers for requests and for encrypted responses. The head of a
+/// request must fit into its buffer.
+const BUFFER_BYTES_MAX: usize = 16 << 10;
+/// The most unsent bytes that the kernel queues for a connection.
+const UNSENT_BYTES_MAX: u32 = 16 << 10;
+/// The pause after a connection could not be accepted, for example because there are no file
+/// descriptors left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Answers the requests that arrive at a listener.
+pub(crate) trait Api: Clone + Send + Sync + 'static {
+    /// The file descriptors that the listener may use.
+    fn descriptors(&self) -> &Descriptors;
+
+    /// Returns the response to a request.
+    fn answer(
+        &self,
+        request: Request<Incoming>,
+        origin: &Origin,
+    ) -> impl Future<Output = Response<Body>> + Send;
+}
+
+/// Serves the local socket until `stop` is cancelled.
+pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: CancellationToken) {
+    let slots = Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX));
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => break,
+            Some(_) = connections.join_next() => {}
+            accepted = accept(&listener, &slots) => match accepted {
+                Ok((stream, slot)) => {
+                    let (api, stop) = (api.clone(), stop.clone());
+                    connections.spawn(contain(Operation::Connection, async move {
+                        serve(api, stream, Origin::Socket, stop).await;
+                        drop(slot);
+                    }));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
+    }
+    finish(connections).await;
+}
+
+/// Waits until a connection is allowed, and then for the connection.
+async fn accept(
+    listener: &UnixListener,
+    slots: &Arc<Semaphore>,
+) -> io::Result<(UnixStream, OwnedSemaphorePermit)> {
+    let slot = slots.clone().acquire_owned().await.map_err(io::Error::other)?;
+    listener.accept().await.map(|(stream, _)| (stream, slot))
+}
+
+/// Serves the TLS listener until `stop` is cancelled.
+pub(crate) async fn serve_tls(
+    api: impl Api,
+    listener: TcpListener,
+    tls: Arc<rustls::ServerConfig>,
+    stop: CancellationToken,
+) {
+    let (acceptor, limiter) = (TlsAcceptor::from(tls), Arc::new(Connections::new()));
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            // Ended tasks come first. Otherwise they would pile up in a flood.
+            biased;
+            () = stop.cancelled() => break,
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept() => match accepted {
+                // The last descriptors are for storage and for other nodes.
+                Ok((stream, _)) if stream.as_raw_fd() >= api.descriptors().peer_end => {}
+                Ok((stream, from)) => {
+                    if let Err(error) = limit_unsent(&stream) {
+                        tracing::debug!(%from, %error, "the options of an admin connection can't be set");
+                    }
+                    let (api, acceptor, stop) = (api.clone(), acceptor.clone(), stop.clone());
+                    let is_full = stream.as_raw_fd() >= api.descriptors().admin_end;
+                    let permit = Arc::new(limiter.admit(from.ip(), is_full));
+                    connections.spawn(contain(Operation::Connection, async move {
+                        let serving = async {
+                            let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
+                            match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+                                Ok(Ok(stream)) => {
+                                    let origin = Origin::Network { address: from.ip(), permit: permit.clone() };
+                                    serve(api, stream, origin, stop).await;
+                                }
+                                Ok(Err(error)) => tracing::debug!(%from, %error, "a TLS handshake on the admin port failed"),
+                                Err(_) => tracing::debug!(%from, "a TLS handshake on the admin port took too long"),
+                            }
+                        };
+                        tokio::select! {
+                            () = serving => {}
+                            () = permit.evicted() => tracing::debug!(%from, "closed an admin connection for a newer one"),
+                        }
+                    }));
+                }
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
+    }
+    finish(connections).await;
+}
+
+/// Limits the data that the kernel keeps for a client that does not read, and for how long.
+/// Otherwise each connection could hold megabytes, also after it was closed.
+fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    socket.set_tcp_user_timeout(Some(IDLE_TIMEOUT))
+}
+
+/// Waits for the connections to end. They have seen the stop signal too, and have a time limit.
+async fn finish(mut connections: JoinSet<()>) {
+    while connections.join_next().await.is_some() {}
+}
+
+async fn serve<S>(api: impl Api, stream: S, origin: Origin, stop: CancellationToken)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let service = service_fn(|request| async { Ok::<_, Infallible>(api.answer(request, &origin).await) });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        .max_header_size(BUFFER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    tokio::pin!(connection);
+    tokio::select! {
+        ended = &mut connection => {
+            if let Err(error) = ended {
+                tracing::debug!(%error, "an admin connection ended early");
+            }
+            return;
+        }
+        () = stop.cancelled() => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    let _ = timeout(STOP_GRACE * 2, connection).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+    use crate::admin::server::reply;
+
+    /// Answers each request with an empty body, after twice the idle timeout.
+    #[derive(Clone)]
+    struct Slow;
+
+    impl Api for Slow {
+        fn descriptors(&self) -> &Descriptors {
+            &Descriptors { proxy_end: 0, admin_end: 0, peer_end: 0, clients_max: 0 }
+        }
+
+        async fn answer(&self, _: Request<Incoming>, _: &Origin) -> Response<Body> {
+            tokio::time::sleep(IDLE_TIMEOUT * 2).await;
+            Response::new(reply::whole(Bytes::new()))
+        }
+    }
+
+    #[tokio::test]
+    async fn the_kernel_keeps_little_for_a_client_that_does_not_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (server, _) = listener.accept().await.unwrap();
+        limit_unsent(&server).unwrap();
+        server.writable().await.unwrap();
+        let sent: usize = std::iter::from_fn(|| server.try_write(&[0; BUFFER_BYTES_MAX]).ok()).sum();
+        // This includes the client's own buffer.
+        assert!(sent < 512 << 10, "{sent} bytes");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_is_closed_but_a_slow_request_is_answered() {
+        for (sent, responses) in [("", 0), ("GET / HTTP/1.1\r\n", 0), ("GET / HTTP/1.1\r\n\r\n", 1)] {
+            let ((mut client, server), mut received) = (duplex(1_024), String::new());
+            tokio::spawn(serve(Slow, server, Origin::Socket, CancellationToken::new()));
+            client.write_all(sent.as_bytes()).await.unwrap();
+            let closed = timeout(IDLE_TIMEOUT * 4, client.read_to_string(&mut received)).await;
+            assert!(closed.is_ok(), "the connection is still open after {sent:?}");
+            assert_eq!(received.matches("200 OK").count(), responses, "{sent:?}");
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Limits for the memory that requests need at the same time. Reading a document takes some 30
+//! times its size.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
+};
+
+use super::reply::Refusal;
+
+/// A document that is larger is read alone.
+const SMALL_BYTES_MAX: usize = 1 << 20;
+/// Bodies of requests that are being received or handled, in KiB.
+static BODIES_KIB: Semaphore = Semaphore::const_new(128 << 10);
+/// Small documents that are being handled, in KiB.
+static SMALL_KIB: Semaphore = Semaphore::const_new(8 << 10);
+/// The large document that is being handled.
+static LARGE: Semaphore = Semaphore::const_new(1);
+/// Answers with many objects that are being made.
+static LISTS: Semaphore = Semaphore::const_new(4);
+/// How long a request waits for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A request's share of the memory, until this is dropped.
+pub(crate) type Share = SemaphorePermit<'static>;
+
+/// Memory to receive a body of this size.
+pub(crate) async fn for_body(bytes: usize) -> Result<Share, Refusal> {
+    wait(BODIES_KIB.acquire_many(kib(bytes))).await
+}
+
+/// Memory to read and apply a document of this size. Small ones don't wait for a large one.
+pub(crate) async fn for_document(bytes: usize) -> Result<Share, Refusal> {
+    match bytes > SMALL_BYTES_MAX {
+        true => wait(LARGE.acquire()).await,
+        false => wait(SMALL_KIB.acquire_many(kib(bytes))).await,
+    }
+}
+
+/// Memory to answer with many objects.
+pub(crate) async fn for_list() -> Result<Share, Refusal> {
+    wait(LISTS.acquire()).await
+}
+
+fn kib(bytes: usize) -> u32 {
+    u32::try_from(bytes / 1_024 + 1).unwrap_or(u32::MAX)
+}
+
+async fn wait(
+    turn: impl Future<Output = Result<Share, tokio::sync::AcquireError>>,
+) -> Result<Share, Refusal> {
+    match timeout(TURN_TIMEOUT, turn).await {
+        Ok(Ok(share)) => Ok(share),
+        _ => Err(Refusal::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "exhausted",
+            "this node handles other large requests; nothing was changed. Try again later, or ask another node",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn large_documents_are_handled_one_at_a_time_and_small_ones_beside_them() {
+        let large = for_document(10 << 20).await.unwrap();
+        assert!(for_document(SMALL_BYTES_MAX).await.is_ok());
+        let mut next = Box::pin(for_document(SMALL_BYTES_MAX + 1));
+        assert!((&mut next).now_or_never().is_none());
+        drop(large);
+        assert!(next.await.is_ok());
+    }
+}

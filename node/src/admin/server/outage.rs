@@ -1,0 +1,48 @@
+//! The admin API of a node that serves its last config because its disk accepts no writes.
+
+use base::hex;
+use http::{Request, Response, StatusCode};
+use hyper::body::Incoming;
+use model::{
+    Revision,
+    api::{CheckLiveness, Operation, ProbeResult},
+};
+
+use super::{
+    Origin,
+    listen::Api,
+    reply::{self, Body, Refusal},
+};
+use crate::{os::descriptors::Descriptors, tokens};
+
+/// Tells load balancers that the node serves clients, and refuses all other requests.
+#[derive(Clone)]
+pub(crate) struct Outage {
+    pub(crate) descriptors: Descriptors,
+    /// The revision of the config that the node serves.
+    pub(crate) revision: Revision,
+}
+
+impl Api for Outage {
+    fn descriptors(&self) -> &Descriptors {
+        &self.descriptors
+    }
+
+    async fn answer(&self, request: Request<Incoming>, _origin: &Origin) -> Response<Body> {
+        let status = match request.uri().path() {
+            "/healthz" => "ok",
+            "/readyz" => "ready",
+            _ => {
+                let detail = format!(
+                    "the disk of this node accepts no writes. Until it has space again, the node only serves clients, \
+                     from revision {}. Ask another node, and free some space",
+                    self.revision
+                );
+                let refusal = Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "disk", detail);
+                return refusal.response(&hex::encode(&tokens::random::<8>()));
+            }
+        };
+        let reply = reply::json(&ProbeResult { status: status.to_owned() });
+        reply.map(|reply| reply.into_response(&CheckLiveness::declaration())).unwrap_or_default()
+    }
+}

@@ -1,0 +1,204 @@
+//! Responses of the admin API, with problem documents (RFC 9457) for errors.
+
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header, header::IntoHeaderName};
+use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
+use model::{
+    Code, Revision, Violation,
+    api::{Declaration, Problem},
+};
+use serde::Serialize;
+
+use crate::identity;
+
+/// The body of a response, complete or streamed.
+pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+/// The result of a handler whose operation responds with a `T`.
+pub(crate) type Answer<T> = Result<Reply<T>, Refusal>;
+
+/// A request that the admin API refuses or that has failed, with the reason.
+#[derive(Debug)]
+pub(crate) struct Refusal {
+    status: StatusCode,
+    code: String,
+    detail: String,
+    violations: Vec<Violation>,
+}
+
+impl Refusal {
+    pub(crate) fn new(status: StatusCode, code: &str, detail: impl Into<String>) -> Self {
+        Self { status, code: code.to_owned(), detail: detail.into(), violations: Vec::new() }
+    }
+
+    pub(crate) fn invalid(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
+    }
+
+    pub(crate) fn violations(violations: Vec<Violation>) -> Self {
+        let detail = match violations.len() {
+            1 => "the request has one mistake; nothing was changed".to_owned(),
+            many => format!("the request has {many} mistakes; nothing was changed"),
+        };
+        Self { violations, ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail) }
+    }
+
+    /// True if the config has changed in the meantime.
+    pub(crate) fn is_conflict(&self) -> bool {
+        self.status == StatusCode::CONFLICT && self.code == "conflict"
+    }
+
+    pub(crate) fn not_found(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "not_found", detail)
+    }
+
+    pub(crate) fn denied(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "denied", detail)
+    }
+
+    pub(crate) fn draining() -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "draining", "the node is draining")
+    }
+
+    pub(crate) fn unauthenticated(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, "unauthenticated", detail)
+    }
+
+    pub(crate) fn timeout(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::GATEWAY_TIMEOUT, "timeout", detail)
+    }
+
+    pub(crate) fn not_in_cluster() -> Self {
+        let detail = "this node is in no cluster yet: gwctl cluster init, or gwctl cluster join";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "not_formed", detail)
+    }
+
+    pub(crate) fn removed() -> Self {
+        let detail = "this node was removed from its cluster; nothing was changed. Ask another node \
+                      (gwctl --address HOST:PORT). To use this one again, stop it and empty its data directory";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, "removed", detail)
+    }
+
+    pub(crate) fn of_code(code: Code, detail: impl Into<String>) -> Self {
+        let status = StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self::new(status, code.as_str(), detail)
+    }
+
+    pub(crate) fn response(self, request_id: &str) -> Response<Body> {
+        let problem = Problem {
+            kind: format!("urn:phalanx:problem:{}", self.code),
+            title: self.status.canonical_reason().unwrap_or("Error").to_owned(),
+            status: self.status.as_u16(),
+            detail: self.detail,
+            code: self.code,
+            violations: self.violations,
+            request_id: request_id.to_owned(),
+            more: Default::default(),
+        };
+        let mut response = Response::new(whole(serde_json::to_vec(&problem).unwrap_or_default()));
+        *response.status_mut() = self.status;
+        let kind = HeaderValue::from_static("application/problem+json");
+        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        if self.status == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static("Bearer realm=\"phalanx\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        response
+    }
+}
+
+impl From<raft::Error> for Refusal {
+    fn from(error: raft::Error) -> Self {
+        match error {
+            raft::Error::Invalid(violations) => Self::violations(violations),
+            raft::Error::NoQuorum => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", error.to_string())
+            }
+            raft::Error::TimedOut(_) => {
+                Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown_outcome", error.to_string())
+            }
+            raft::Error::Unconfirmed(reason) => Self::new(StatusCode::CONFLICT, "unconfirmed", reason),
+            // Status 412 is only for a failed If-Match or If-None-Match (RFC 9110, section
+            // 15.5.13). The handlers know whether the request had one.
+            other => Self::of_code(other.code(), other.to_string()),
+        }
+    }
+}
+
+impl From<identity::Error> for Refusal {
+    fn from(error: identity::Error) -> Self {
+        Self::of_code(error.code(), error.to_string())
+    }
+}
+
+/// A complete body.
+pub(crate) fn whole(body: impl Into<Bytes>) -> Body {
+    Full::new(body.into()).map_err(|never| match never {}).boxed_unsync()
+}
+
+/// A successful response whose body is a `T`. Its status and its media type are those that the
+/// operation declares, unless the handler sets others.
+pub(crate) struct Reply<T> {
+    status: Option<StatusCode>,
+    headers: HeaderMap,
+    body: Body,
+    content: PhantomData<fn() -> T>,
+}
+
+impl<T> Reply<T> {
+    /// Returns a response whose body is already encoded.
+    pub(crate) fn raw(body: Body) -> Self {
+        Self { status: None, headers: HeaderMap::new(), body, content: PhantomData }
+    }
+
+    /// Chooses another of the declared statuses.
+    pub(crate) fn with_status(self, status: StatusCode) -> Self {
+        Self { status: Some(status), ..self }
+    }
+
+    pub(crate) fn with_header(mut self, name: impl IntoHeaderName, value: impl Into<HeaderValue>) -> Self {
+        self.headers.insert(name, value.into());
+        self
+    }
+
+    /// Adds the revision of the content as the ETag, and the revision of the config that was read.
+    pub(crate) fn with_revisions(mut self, etag: Revision, config: Revision) -> Self {
+        if let Ok(quoted) = HeaderValue::from_str(&format!("\"{etag}\"")) {
+            self.headers.insert(header::ETAG, quoted);
+        }
+        self.with_header("x-phalanx-revision", config.0)
+    }
+
+    pub(super) fn untyped(self) -> Reply<()> {
+        Reply { status: self.status, headers: self.headers, body: self.body, content: PhantomData }
+    }
+
+    pub(crate) fn into_response(self, operation: &Declaration) -> Response<Body> {
+        let declared = operation.statuses.first().and_then(|status| StatusCode::from_u16(*status).ok());
+        let (status, mut response) = (self.status.or(declared).unwrap_or_default(), Response::new(self.body));
+        (*response.status_mut(), *response.headers_mut()) = (status, self.headers);
+        if matches!(status, StatusCode::OK | StatusCode::CREATED) {
+            let media_type = HeaderValue::from_static(operation.media_type);
+            response.headers_mut().entry(header::CONTENT_TYPE).or_insert(media_type);
+        }
+        response
+    }
+}
+
+/// Returns a JSON response.
+pub(crate) fn json<T: Serialize>(value: &T) -> Answer<T> {
+    let body = serde_json::to_vec(value)
+        .map_err(|error| Refusal::of_code(Code::Internal, format!("the answer can't be written: {error}")))?;
+    Ok(Reply::raw(whole(body)))
+}
+
+/// Returns a JSON response that was read at `revision`, and whose own revision is `etag`.
+pub(crate) fn tagged<T: Serialize>(value: &T, etag: Revision, revision: Revision) -> Answer<T> {
+    Ok(json(value)?.with_revisions(etag, revision))
+}
+
+/// Returns a response without a body.
+pub(crate) fn empty<T>() -> Reply<T> {
+    Reply::raw(whole(Bytes::new()))
+}
