@@ -13,12 +13,15 @@ pub(super) mod reply;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use tokio::sync::RwLockReadGuard;
+
 use self::connections::Permit;
 pub(super) use self::{
     access::Caller,
     endpoint::{Call, Context, Endpoint},
     reply::{Answer, Body, Refusal, Reply},
 };
+use crate::{cluster::member::Member, node::Node};
 
 /// How long open requests may take when the node stops.
 pub(super) const STOP_GRACE: Duration = Duration::from_secs(1);
@@ -42,5 +45,13 @@ impl Origin {
         if let Self::Network { permit, .. } = self {
             permit.set_has_token(has_token);
         }
+    }
+}
+
+impl Node {
+    /// Returns the membership of this node, or the refusal for a node that is in no cluster.
+    pub(super) async fn member(&self) -> Result<RwLockReadGuard<'_, Member>, Refusal> {
+        RwLockReadGuard::try_map(self.member.read().await, Option::as_ref)
+            .map_err(|_| Refusal::not_in_cluster())
     }
 }

@@ -31,8 +31,7 @@ pub(super) async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer
 /// Asks all nodes for the attempts that they have refused.
 pub(super) async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
     let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;
     let attempts = answers.into_iter().flat_map(|(id, attempts)| {
         attempts.into_iter().map(move |attempt| RefusedAttempt { node_id: Some(id), ..attempt })

@@ -34,8 +34,7 @@ pub(super) async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()>
         return Err(Refusal::of_code(model::Code::Exhausted, reason));
     };
     let backup = {
-        let member = node.member.read().await;
-        let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+        let member = &*node.member().await?;
         if call.parameters.stale != Some(true) {
             catch_up(member, &call, WriteOptions::read(&call)?.timeout()).await?;
         }

@@ -31,8 +31,7 @@ const TAG_BYTES_MAX: usize = 1_024;
 pub(super) async fn purge(node: Arc<Node>, call: Call<PurgeCache>) -> Answer<PurgeResult> {
     let request = &call.body;
     let options = WriteOptions::read(&call)?;
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     write::check_still_allowed(member, &call)?;
     options.check(member)?;
     let config = member.consensus.config().borrow().clone();
@@ -92,8 +91,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
 }
 
 pub(super) async fn usage(node: Arc<Node>, _: Call<GetCacheReport>) -> Answer<CacheReport> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let Answers { answers, silent } = member.ask(&GetCacheUsage).await;
     reply::json(&CacheReport { nodes: answers, silent })
 }
@@ -101,8 +99,7 @@ pub(super) async fn usage(node: Arc<Node>, _: Call<GetCacheReport>) -> Answer<Ca
 pub(super) async fn pages(node: Arc<Node>, call: Call<GetStoredPages>) -> Answer<StoredPages> {
     let url = &call.parameters.url;
     PageAddress::parse(url).map_err(Refusal::invalid)?;
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let question = GetCachedPages { url: url.to_owned() };
     let Answers { mut answers, silent } = member.ask(&question).await;
     if !call.caller.role.may_see_values() {

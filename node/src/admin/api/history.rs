@@ -34,8 +34,7 @@ const KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// was committed before.
 pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
     objects::config(node, call).await?;
-    let member = node.member.read().await;
-    Ok(member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.past())
+    Ok(node.member().await?.consensus.past())
 }
 
 /// Which events an answer lists.
@@ -240,8 +239,7 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
 
 pub(super) async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
     objects::newest(&node, &call).await?;
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let waiting = member.consensus.unconfirmed().map(|(change, _)| change.revision);
     let revision = call.body.revision.or(waiting).ok_or_else(|| {
         Refusal::of_code(

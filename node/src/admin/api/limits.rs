@@ -11,7 +11,7 @@ use model::{
 
 use super::content;
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, Call, reply},
     cluster::counters::Used,
     node::Node,
 };
@@ -22,8 +22,7 @@ pub(super) const TOP: usize = 20;
 pub(super) async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let (top, policy) =
         (call.parameters.limit.unwrap_or(TOP), call.parameters.policy.as_ref().map(Name::as_str));
-    let member = node.member.read().await;
-    let view = &member.as_ref().ok_or_else(Refusal::not_in_cluster)?.limits;
+    let view = &node.member().await?.limits;
     let (used, keys) = view.most_used(top, policy);
     let (nodes, cut_off) = view.reached();
     let mut items: Vec<_> = used.into_iter().map(shown).collect();

@@ -59,8 +59,7 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
     if call.common.consistency == Some(Consistency::Linearizable) {
         return newest(node, call).await;
     }
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let config = member.consensus.config().borrow().clone();
     Ok(config)
 }
@@ -68,8 +67,7 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
 /// The config with every change that was committed before this call.
 pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, Refusal> {
     let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     write::catch_up(member, call, timeout).await?;
     let config = member.consensus.config().borrow().clone();
     Ok(config)
@@ -230,8 +228,7 @@ pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteRes
         });
         if request.dry_run {
             if let Some(base) = requested_base.filter(|base| *base != config.revision) {
-                let member = node.member.read().await;
-                let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+                let member = &*node.member().await?;
                 let since = history::describe_since(member, base, config.revision).await;
                 let detail = format!("the config is at revision {}{since}", config.revision);
                 return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, "conflict", detail));

@@ -9,7 +9,7 @@ use model::{
 };
 
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, Call, reply},
     cluster::questions::Answers,
     doctor::{self, Examine, Examined},
     node::Node,
@@ -21,8 +21,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 const PROBLEMS_MAX: usize = 500;
 
 pub(super) async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let Answers { answers, silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
     let mut problems = merge(&answers);
     problems.extend(doctor::compare(&answers, clock::unix_ms()));

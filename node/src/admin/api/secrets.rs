@@ -34,8 +34,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 const NAMES_MAX: usize = 1_000;
 
 pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
     // A node that lags would miss the newest keys.
     write::catch_up(member, &call, APPLY_TIMEOUT).await?;
@@ -97,8 +96,7 @@ fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
 }
 
 pub(super) async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     reply::json(&CaCertificate { pem: read_ca(member)? })
 }
 

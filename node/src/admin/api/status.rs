@@ -14,7 +14,7 @@ use model::{
 use raft::{Followers, Status};
 
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, Call, reply},
     cluster::{gossip::Facts, member::Member},
     node::Node,
 };
@@ -28,10 +28,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 const ELECTION_MAX: Duration = Duration::from_secs(15);
 
 pub(super) async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
-    let member = node.member.read().await;
-    let Some(member) = &*member else {
-        return Err(Refusal::not_in_cluster());
-    };
+    let member = &*node.member().await?;
     let followers = member.consensus.followers(FOLLOWERS_TIMEOUT).await;
     reply::json(&describe(&node, member, followers.as_ref()))
 }

@@ -56,8 +56,7 @@ pub(super) async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine
     }
     let id = hex::encode(&tokens::random::<16>());
     {
-        let member = node.member.read().await;
-        let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+        let member = &*node.member().await?;
         open_here(&node, &id, &filter).await?;
         if filter.shows_content() {
             let what = describe(&filter, duration);

@@ -34,8 +34,7 @@ fn ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
 }
 
 pub(super) async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<TokenInfo>> {
-    let member = node.member.read().await;
-    let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
+    let cluster = node.member().await?.consensus.cluster().borrow().clone();
     let tokens = cluster.join_tokens.iter().map(|(id, token)| TokenInfo {
         id: id.clone(),
         role: None,
@@ -53,8 +52,7 @@ pub(super) async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> A
         return Err(Refusal::invalid("uses must be from 1 to 1,000"));
     }
     let expires_at_ms = clock::unix_ms() + ttl_ms(request.ttl.as_deref())?.unwrap_or(JOIN_TTL_MS);
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let cluster = member.consensus.cluster().borrow().clone();
     // This node's own certificate may still be signed by a replaced CA.
     let founding = cluster.founding.as_ref().ok_or_else(Refusal::not_in_cluster)?;
@@ -69,16 +67,14 @@ pub(super) async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> A
 }
 
 pub(super) async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteJoinToken { id }).await?;
     Ok(reply::empty())
 }
 
 pub(super) async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
-    let member = node.member.read().await;
-    let cluster = member.as_ref().ok_or_else(Refusal::not_in_cluster)?.consensus.cluster().borrow().clone();
+    let cluster = node.member().await?.consensus.cluster().borrow().clone();
     let tokens = cluster.admin_tokens.iter().map(|(id, token)| TokenInfo {
         id: id.clone(),
         role: Some(token.role),
@@ -100,15 +96,13 @@ pub(super) async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) ->
         id: token.id.clone(),
         token: token.stored(request.role, request.label, expires_at_ms),
     };
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     cluster::propose(member, &call, change).await?;
     reply::json(&NewAdminToken { id: token.id.clone(), token: token.text() })
 }
 
 pub(super) async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteAdminToken { id }).await?;
     Ok(reply::empty())

@@ -72,8 +72,7 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
 pub(super) async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = clock::unix_s();
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     // The minutes of the sums must not overlap.
     let spans = Spans::until(now_s);
     let mut sums = vec![Span::new(times_s.clone(), query.parts())];
@@ -266,8 +265,7 @@ pub(super) async fn of_objects(
         _ => return Err(Refusal::invalid("traffic: only routes and consumers have traffic")),
     };
     let (query, now_s) = (Query { top: usize::MAX, ..Query::new(by) }, clock::unix_s());
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let sums = vec![Span::new(now_s.saturating_sub(last_s)..now_s + 1, query.parts())];
     let Answers { answers, silent } =
         ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }).await;
@@ -297,8 +295,7 @@ pub(super) async fn of_objects(
 
 pub(super) async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
     let Revision(revision) = call.parameters.revision;
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let past = member.consensus.past();
     let newest = past.config.revision;
     if Revision(revision) > newest {
@@ -360,8 +357,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
         _ => 24 * HOUR_S,
     };
     let routes: Vec<String> = call.parameters.route.iter().cloned().collect();
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone() });
     let Answers { answers, silent } = ask(&node.traffic, member, TrafficQuestion { sums, steps }).await;
@@ -402,8 +398,7 @@ pub(super) async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Ans
     const LAST_S: u64 = 90 * 86_400;
     let now_s = clock::unix_s();
     let from_s = now_s.saturating_sub(seconds(call.parameters.since, LAST_S));
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let question = TrafficQuestion { sums: vec![span], steps: None };
     let Answers { answers, silent } = ask(&node.traffic, member, question).await;

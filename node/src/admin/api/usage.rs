@@ -11,14 +11,13 @@ use model::{
 
 use super::{content, limits};
 use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
+    admin::server::{Answer, Call, reply},
     node::Node,
 };
 
 pub(super) async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let top = call.parameters.limit.unwrap_or(limits::TOP);
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let agreed = member.consensus.usage().borrow().clone();
     let here = member.limits.period_usage();
     let (policy, now_s) = (call.parameters.policy.as_ref(), clock::unix_s());

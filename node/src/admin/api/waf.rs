@@ -20,8 +20,7 @@ use crate::{
 pub(super) async fn explain(node: Arc<Node>, call: Call<ExplainAttack>) -> Answer<AttackReports> {
     let request_id = call.parameters.id.clone();
     let question = GetAttacks { request_id: request_id.clone() };
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let Answers { mut answers, silent } = member.ask(&question).await;
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
@@ -46,8 +45,7 @@ pub(super) async fn exceptions(
     call: Call<ListWafExceptions>,
 ) -> Answer<SuggestedExceptions> {
     let policy = call.parameters.policy.clone();
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     if let Some(name) = &policy {
         let config = member.consensus.config().borrow().clone();
         let firewalls = config.policies.iter().filter(|(_, policy)| policy.spec.kind == "waf");

@@ -158,8 +158,7 @@ pub(crate) async fn change(
 /// Like [`change`], with an edit whose other fields follow from the request.
 pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result<WriteResult, Refusal> {
     let options = WriteOptions::read(call)?;
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     check_still_allowed(member, call)?;
     options.check(member)?;
     if options.confirm_within.is_some() {

@@ -182,8 +182,7 @@ async fn identify(
         let refusal = Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…");
         return Err(AccessError { refusal, audit_reason: Some((RefusalReason::TokenMissing, None)) });
     }
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let (cluster, secret) =
         (member.consensus.cluster().borrow().clone(), |text: &str| Secret(text.to_owned()));
     if let Some(token) = token {

@@ -34,8 +34,7 @@ pub(super) async fn record(
     what: &str,
     uses: &[SecretUse],
 ) -> Result<(), Refusal> {
-    let member = node.member.read().await;
-    let member = member.as_ref().ok_or_else(Refusal::not_in_cluster)?;
+    let member = &*node.member().await?;
     let check = |obstacle: &str| match uses.iter().find(|one| one.is_new) {
         Some(SecretUse { object, secrets, .. }) => {
             let secrets = secrets.join(" and ");
