@@ -55,7 +55,8 @@ pub struct Object {
     /// The fields of the object. Secrets are omitted: the digest of a key and the private key of a
     /// certificate. For a certificate, `leaf` describes the first certificate of the chain.
     pub spec: Value,
-    /// In a list with the parameter `traffic`: the requests of this route or consumer, if it had any.
+    /// In a list with the parameter `traffic`: the requests of this route or consumer, if it had
+    /// any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub traffic: Option<TrafficRow>,
 }
@@ -78,7 +79,7 @@ pub struct Objects {
     pub silent: Vec<NodeId>,
 }
 
-/// `POST /v1/apply`: applies a whole document.
+/// A request that applies a whole document.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplyRequest {
     /// The document as YAML or JSON.
@@ -108,7 +109,8 @@ pub struct WriteResult {
     /// With `wait`: the nodes that did not install the revision in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging: Vec<NodeId>,
-    /// Objects that have no effect on the responding node, and rules that clients can bypass, in sentences.
+    /// Objects that have no effect on the responding node, and rules that clients can bypass, in
+    /// sentences.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// In a dry run: recent requests that would get another route, the most frequent first.
@@ -178,7 +180,7 @@ pub enum Verb {
     Delete,
 }
 
-/// `POST /v1/keys`: issues an API key.
+/// A request that issues an API key.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct KeyRequest {
     /// The consumer that the key is for.
@@ -194,7 +196,7 @@ pub struct KeyRequest {
     pub import: Option<String>,
 }
 
-/// `POST /v1/keys/{id}/rotate`: issues a new key for the same consumer.
+/// A request that issues a new key for the same consumer.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RotateKeyRequest {
     /// How long the old key stays valid, for example `7d`, which is the default.
@@ -202,7 +204,7 @@ pub struct RotateKeyRequest {
     pub overlap: Option<String>,
 }
 
-/// `POST /v1/revocations`: refuses tokens that were issued until now.
+/// A request that refuses tokens that were issued until now.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RevocationRequest {
     /// The issuer of the tokens (`iss`), or the name of a `token-issuer` policy.
@@ -214,7 +216,7 @@ pub struct RevocationRequest {
     pub ttl: Option<String>,
 }
 
-/// `PUT /v1/schemas/{name}` and `PUT /v1/rule_sets/{name}`: stores a set of files.
+/// A request that stores a set of files.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FilesRequest {
@@ -234,7 +236,7 @@ pub struct Created {
     pub lagging: Vec<NodeId>,
 }
 
-/// `POST /v1/issuers/{name}/rotate`: replaces the signing key of a `token-issuer` policy.
+/// A request that replaces the signing key of a `token-issuer` policy.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RotateIssuerRequest {
     /// If true, the new key is used at once, and all tokens that were signed with earlier keys are

@@ -41,7 +41,7 @@ use crate::{node::Node, os::descriptors::Descriptors};
 /// The time limit for a request, including the time that it waits for other nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// If a body is too large, up to this many bytes of the rest are read and discarded before the
-/// answer.
+/// response.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest method and path in the history, in characters. Names of objects are shorter.
@@ -134,7 +134,7 @@ async fn route(
     let caller = check_access(node, &request, operation, origin, &action).await?;
     action.role = Some(caller.role);
     action.token_id.clone_from(&caller.token_id);
-    // Operations without a token need neither query nor body, so strangers get neither parsed nor stored.
+    // Public operations read neither query nor body, so unauthenticated clients cause no such work.
     let is_open = operation.role.is_none();
     // A body without a length may reach the size limit.
     let length = body.size_hint().upper().and_then(|length| usize::try_from(length).ok());
@@ -207,7 +207,7 @@ async fn add_age_headers(node: &Node, response: &mut Response<Body>) {
 }
 
 /// Reads the whole body. If it is too large, reads and discards the rest for a while. Otherwise a
-/// client that is still sending would see a broken connection instead of the answer.
+/// client that is still sending would see a broken connection instead of the response.
 async fn read_body(mut body: Incoming, bytes_max: usize) -> Result<Bytes, Refusal> {
     if let Ok(whole) = Limited::new(&mut body, bytes_max).collect().await {
         return Ok(whole.to_bytes());

@@ -22,7 +22,7 @@ crate::operations! {
         common = &["timeout", "message", "wait"];
 }
 
-/// `POST /v1/cache/purge`: no node serves these cached responses any more.
+/// A request that purges cached responses on all nodes.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PurgeRequest {
@@ -46,15 +46,15 @@ pub struct PurgeRequest {
 /// The result of a purge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PurgeResult {
-    /// How many purges the cluster has had. A node that has applied this number serves nothing that was
-    /// purged.
+    /// How many purges the cluster has had. A node that has applied this number serves nothing that
+    /// was purged.
     pub number: u64,
     /// With `wait`: the nodes that did not apply the purge in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging: Vec<NodeId>,
 }
 
-/// `GET /v1/cache`: how all nodes use their caches.
+/// How all nodes use their caches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CacheReport {
     /// The nodes, by their ids.
@@ -83,7 +83,7 @@ pub struct CacheUsage {
 /// queries.
 pub const STORED_PAGES_MAX: usize = 100;
 
-/// `GET /v1/cache/pages?url=URL`: what all nodes have stored for a URL.
+/// What all nodes have stored for a URL.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredPages {
     /// The cached pages of each node: one for each query, and for each caller with its own copy. If

@@ -38,7 +38,8 @@ crate::operations! {
 
     /// Download the whole state of the cluster, including its secrets, for `gwnode restore`.
     GetBackup {
-        /// Back up the state of this node, which works without a quorum but may lack recent changes.
+        /// Back up the state of this node, which works without a quorum but may lack recent
+        /// changes.
         pub stale: Option<bool>,
     }: GET "/v1/cluster/backup", Admin => 200, media_type = "application/octet-stream", common = &["timeout"];
     /// Get the certificate of the cluster's CA.
@@ -70,7 +71,7 @@ crate::operations! {
     }: DELETE "/v1/tokens/{id}", Admin => 204, common = CLUSTER_WRITE;
 }
 
-/// `POST /v1/cluster/init`: forms a new cluster with this node. Only available on the local socket.
+/// A request that forms a new cluster with this node. Only available on the local socket.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InitRequest {
     /// `host:port` at which other nodes can reach this node. Overrides the node's setting.
@@ -97,7 +98,7 @@ pub struct NewCluster {
     pub join_address: String,
 }
 
-/// `POST /v1/cluster/join`: lets this node join a cluster. Only available on the local socket.
+/// A request that lets this node join a cluster. Only available on the local socket.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinRequest {
     /// `host:port` of any member.
@@ -121,7 +122,7 @@ pub struct JoinResult {
     pub was_member: bool,
 }
 
-/// `POST /v1/cluster/tokens`: creates a join token.
+/// A request that creates a join token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinTokenRequest {
     /// How long the token is valid, for example `1h`.
@@ -147,7 +148,7 @@ pub struct NewJoinToken {
     pub expires_at_ms: u64,
 }
 
-/// `POST /v1/tokens`: creates an admin token.
+/// A request that creates an admin token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct AdminTokenRequest {
     /// The role of the token.
@@ -187,7 +188,7 @@ pub struct TokenInfo {
     pub uses_left: Option<u32>,
 }
 
-/// `POST /v1/cluster/transfer`: transfers the leadership to another node.
+/// A request that transfers the leadership to another node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TransferRequest {
     /// The new leader. By default, the voter with the most recent log.
@@ -202,14 +203,14 @@ pub struct TransferResult {
     pub leader: NodeId,
 }
 
-/// `GET /v1/cluster/ca`: returns the certificate of the cluster's CA.
+/// The certificate of the cluster's CA.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct CaCertificate {
     /// The certificate in PEM format.
     pub pem: String,
 }
 
-/// `POST /v1/cluster/rotate-secrets`: the response after the cluster has replaced its own secrets.
+/// The response after the cluster has replaced its own secrets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RotateSecretsResult {
     /// The certificate of the new CA in PEM format. Clients of the admin API must trust it from now
@@ -229,7 +230,7 @@ pub struct RotateSecretsResult {
     pub remaining: Vec<StoredSecrets>,
 }
 
-/// `POST /v1/cluster/reconnect`: connects this node to members whose addresses have changed.
+/// A request that connects this node to members whose addresses have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReconnectRequest {
     /// `host:port` of the peer ports of other members.
@@ -243,7 +244,7 @@ pub struct ReconnectResult {
     pub reached: Vec<NodeId>,
 }
 
-/// `GET /v1/cluster`: the state of the cluster as this node sees it.
+/// The state of the cluster as this node sees it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// The id of the cluster: 32 hexadecimal digits. Missing if the node is not in a cluster.
@@ -301,7 +302,7 @@ pub struct ClusterStatus {
     pub members: Vec<MemberStatus>,
 }
 
-/// `PUT /v1/cluster/freeze`
+/// A request that freezes the config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FreezeRequest {
@@ -344,7 +345,7 @@ pub struct MemberStatus {
     /// By how many revisions `installed` is behind the latest revision.
     #[serde(default)]
     pub lag: Option<u64>,
-    /// The version of the program.
+    /// The version of the binary.
     #[serde(default)]
     pub version: String,
     /// The feature level that the member supports; missing while unknown.

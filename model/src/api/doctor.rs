@@ -67,7 +67,7 @@ pub struct FoundProblem {
     pub nodes: Vec<NodeId>,
 }
 
-/// `GET /v1/problems`: the problems that the nodes have found.
+/// The problems that the nodes have found.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProblemReport {
     /// The problems, the most urgent first.

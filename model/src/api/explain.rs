@@ -7,13 +7,14 @@ use super::CONFIG_READ;
 use crate::{Name, Revision};
 
 crate::operations! {
-    /// Explain which route would take a request, why the others don't, and what its policies decide.
+    /// Explain which route would take a request, why the others don't, and what its policies
+    /// decide.
     Explain: POST "/v1/explain", Viewer, ExplainRequest => 200 Explanation, common = CONFIG_READ;
     /// Explain which TCP route would take a connection, and why the others don't.
     ExplainTcp: POST "/v1/explain/tcp", Viewer, TcpExplainRequest => 200 TcpExplanation;
 }
 
-/// `POST /v1/explain`: finds the route that would take a request, explains why the others do not,
+/// A request that finds the route that would take a request, explains why the others do not,
 /// and reports the decisions of the route's policies.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainRequest {
@@ -27,8 +28,8 @@ pub struct ExplainRequest {
     /// The headers of the request, in order.
     #[serde(default)]
     pub headers: Vec<(String, String)>,
-    /// A document, as for `POST /v1/apply`. The explanation is as if it were applied. This needs the
-    /// role operator.
+    /// A document, as for `POST /v1/apply`. The explanation is as if it were applied. This needs
+    /// the role operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
 }
@@ -178,7 +179,7 @@ pub struct Candidate {
     pub failed: Option<String>,
 }
 
-/// `POST /v1/explain/tcp`: finds the TCP route that would take a connection, and explains why the
+/// A request that finds the TCP route that would take a connection, and explains why the
 /// others do not.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TcpExplainRequest {

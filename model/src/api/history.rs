@@ -86,7 +86,7 @@ pub struct EventFilter {
     pub limit: Option<usize>,
 }
 
-/// `GET /v1/history`: the changes of the config that can be undone, the newest first.
+/// The changes of the config that can be undone, the newest first.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct HistoryReport {
     /// The present revision.
@@ -111,7 +111,7 @@ pub struct UnconfirmedChange {
     pub left_ms: u64,
 }
 
-/// `GET /v1/history/{revision}`: one change.
+/// One change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ChangeReport {
     /// The audit event of the change.
@@ -122,7 +122,7 @@ pub struct ChangeReport {
     pub steps: Vec<Step>,
 }
 
-/// `GET /v1/diff`: the objects that differ between two revisions.
+/// The objects that differ between two revisions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct DiffReport {
     /// The first revision.
@@ -135,8 +135,7 @@ pub struct DiffReport {
     pub steps: Vec<Step>,
 }
 
-/// `POST /v1/revert` undoes the change that made a revision. `POST /v1/rollback` makes the config as it
-/// was at a revision.
+/// A request that reverts the change of a revision, or rolls the config back to a revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UndoRequest {
@@ -147,11 +146,12 @@ pub struct UndoRequest {
     pub dry_run: bool,
 }
 
-/// `POST /v1/confirm`: keeps a change that would be reverted otherwise.
+/// A request that keeps a change that would be reverted otherwise.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ConfirmRequest {
-    /// The revision that the change has made. By default, the one that waits for a confirmation.
+    /// The revision that the change has made. By default, the revision that waits for a
+    /// confirmation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Revision>,
 }
@@ -163,14 +163,14 @@ pub struct Confirmed {
     pub revision: Revision,
 }
 
-/// `GET /v1/audit`: the actions of admins, the newest first.
+/// The actions of admins, the newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditReport {
     /// The actions.
     pub items: Vec<Event>,
 }
 
-/// `GET /v1/audit/refused`: the last requests to the admin API that the nodes have refused, the newest
+/// The last requests to the admin API that the nodes have refused, the newest
 /// first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefusalReport {

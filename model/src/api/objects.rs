@@ -26,7 +26,8 @@ crate::operations! {
         pub after: Option<String>,
         /// A filter. All words must match: `text`, `field:text`, `field=one,other` or `field>1`.
         pub q: Option<String>,
-        /// The field to sort by, with `-` in front for descending order. A sorted list has one page.
+        /// The field to sort by, with `-` in front for descending order. A sorted list has one
+        /// page.
         pub sort: Option<String>,
         /// For routes and consumers: add their requests of this period, such as `1h`.
         #[serde(default, with = "OptionalText")]

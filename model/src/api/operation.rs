@@ -131,7 +131,8 @@ impl Declaration {
     }
 }
 
-/// An operation without its Rust types, so that the code that handles all operations is not generic.
+/// An operation without its Rust types, so that the code that handles all operations is not
+/// generic.
 #[derive(Debug, Clone)]
 pub struct Signature {
     /// The method, the path, the role and the limits.

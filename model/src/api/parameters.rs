@@ -140,8 +140,8 @@ impl Signature {
         own
     }
 
-    /// Decodes the parameters of a request. Returns the common ones, and the others as a JSON object
-    /// for [`read_parameters`].
+    /// Decodes the parameters of a request. Returns the common ones, and the others as a JSON
+    /// object for [`read_parameters`].
     ///
     /// # Errors
     /// The message for the client, if a parameter is unknown, repeated, missing or invalid.

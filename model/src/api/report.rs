@@ -31,7 +31,7 @@ crate::operations! {
     }: GET "/v1/usage", Viewer => 200 QuotaReport;
 }
 
-/// `GET /v1/usage`: the usage of quotas. Each key is shown with the current period, or with its
+/// The usage of quotas. Each key is shown with the current period, or with its
 /// last period if it was not used since.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QuotaReport {
@@ -70,7 +70,7 @@ pub struct QuotaReportItem {
     pub nodes: Vec<NodeCount>,
 }
 
-/// `GET /v1/health/targets`: the health of targets as this node sees it.
+/// The health of targets as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TargetHealthReport {
     /// The total number of targets, of all upstreams or of the requested one.
@@ -116,7 +116,7 @@ pub struct TargetCheckResult {
     pub age_ms: u64,
 }
 
-/// `GET /v1/limits`: the usage of rate limits, as far as this node knows.
+/// The usage of rate limits, as far as this node knows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LimitReport {
     /// The id of the responding node.

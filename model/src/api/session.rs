@@ -8,8 +8,8 @@ use crate::cluster::Role;
 crate::operations! {
     /// Show the name and the role of the caller. If the caller is unknown, the status is 204.
     GetSession: GET "/v1/session", Public => 200 | 204 Session;
-    /// Exchange an admin token for a session of 8 hours. The session consists of a cookie, and a key
-    /// in the header `X-Phalanx-Session-Key`.
+    /// Exchange an admin token for a session of 8 hours. The session consists of a cookie, and a
+    /// key in the header `X-Phalanx-Session-Key`.
     BeginSession: POST "/v1/session", Viewer => 200 Session;
     /// Remove the session cookie from the browser.
     EndSession: DELETE "/v1/session", Public => 204;
@@ -39,7 +39,7 @@ crate::operations! {
 /// A request header that lowers the role of the caller to `viewer`, if it has this value.
 pub const ROLE_HEADER: &str = "x-phalanx-role";
 
-/// `GET /v1/session`: who the caller is.
+/// The name and the role of the caller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Session {
     /// The label of the admin token, or `socket`.

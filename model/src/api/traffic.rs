@@ -1,4 +1,5 @@
-//! Types for the traffic of the cluster. Times are in seconds since 1970, durations in milliseconds.
+//! Types for the traffic of the cluster. Times are in seconds since 1970, durations in
+//! milliseconds.
 
 use std::time::Duration;
 
@@ -63,13 +64,13 @@ pub struct TrafficPeriod {
     pub to_s: Option<u64>,
 }
 
-/// `GET /v1/traffic`: requests and errors by route, consumer or target.
+/// Requests and errors by route, consumer or target.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficReport {
-    /// The beginning of the numbers. It is later than asked for if no node has older numbers, and earlier
-    /// if the time begins within a step: 10 s in the last 5 minutes, and a minute before.
+    /// The start of the statistics. It is later than asked for if no node has older statistics, and
+    /// earlier if the time begins within a step: 10 s in the last 5 minutes, and a minute before.
     pub from_s: u64,
-    /// The end of the numbers.
+    /// The end of the statistics.
     pub to_s: u64,
     /// All requests of that time.
     pub total: TrafficTotal,
@@ -88,8 +89,8 @@ pub struct TrafficReport {
     /// Nodes that did not answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub silent: Vec<NodeId>,
-    /// Former members whose requests are partly missing, because the others store only whole days of
-    /// them.
+    /// Former members whose requests are partly missing, because the others store only whole days
+    /// of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<NodeId>,
 }
@@ -115,8 +116,8 @@ pub struct TrafficTotal {
     pub ms: Option<Quantiles>,
 }
 
-/// Durations that 50, 95 and 99 % of the requests did not exceed, in milliseconds. They are at most 5 %
-/// off.
+/// Durations that 50, 95 and 99 % of the requests did not exceed, in milliseconds. They are at most
+/// 5 % off.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Quantiles {
     /// 50 %.
@@ -187,8 +188,8 @@ pub struct TrafficRow {
     /// The size of the bodies of requests and responses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// For routes: from the request head to the end of the response. For targets and nodes: until the
-    /// target's response began.
+    /// For routes: from the request head to the end of the response. For targets and nodes: until
+    /// the target's response began.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ms: Option<Quantiles>,
     /// For consumers: the average duration of a request.
@@ -211,7 +212,7 @@ pub struct BusiestConsumer {
     pub requests: u64,
 }
 
-/// `GET /v1/traffic/series?since=1h&route=NAME`: the traffic over time.
+/// The traffic over time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficSeries {
     /// The beginning of the time.
@@ -245,7 +246,7 @@ pub struct TrafficPoint {
     pub ms: Option<Quantiles>,
 }
 
-/// `GET /v1/traffic/compare?revision=42`: the traffic of 10 minutes before and after a revision.
+/// The traffic of 10 minutes before and after a revision.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TrafficComparison {
     /// The revision.
@@ -285,10 +286,11 @@ pub struct ComparedSide {
     pub p99_ms: Option<f64>,
 }
 
-/// `GET /v1/traffic/unused?since=90d`: routes without requests.
+/// Routes without requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UnusedRoutes {
-    /// The beginning of the numbers. It can be later than asked for, because no node has older numbers.
+    /// The start of the statistics. It can be later than asked for, because no node has older
+    /// statistics.
     pub from_s: u64,
     /// The routes.
     pub routes: Vec<Name>,

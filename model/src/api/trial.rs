@@ -19,7 +19,8 @@ crate::operations! {
 pub struct TrialRequest {
     /// The method.
     pub method: String,
-    /// The absolute URL, or a path that begins with `/`. With a path, the header `Host` is required.
+    /// The absolute URL, or a path that begins with `/`. With a path, the header `Host` is
+    /// required.
     pub url: String,
     /// The headers of the request, in order.
     #[serde(default)]

@@ -21,7 +21,7 @@ crate::operations! {
     }: GET "/v1/waf/exceptions", Viewer => 200 SuggestedExceptions;
 }
 
-/// `GET /v1/waf/requests/{id}`: what firewalls have found in a request.
+/// What firewalls have found in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AttackReports {
     /// The reports of each node that has some.
@@ -31,7 +31,7 @@ pub struct AttackReports {
     pub silent: Vec<NodeId>,
 }
 
-/// `GET /v1/waf/exceptions`: the exceptions that would let recent requests pass.
+/// The exceptions that would let recent requests pass.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SuggestedExceptions {
     /// The exceptions, sorted by their number of requests, descending.
@@ -92,7 +92,8 @@ pub enum WafOutcome {
 pub struct ReportedFinding {
     /// The id of the rule.
     pub rule: u32,
-    /// The value, as exceptions name it: `ARGS:comment`. Empty if the rule looked at no single value.
+    /// The value, as exceptions name it: `ARGS:comment`. Empty if the rule looked at no single
+    /// value.
     pub target: String,
     /// The part of the value around the match. Values with names of credentials are hidden, and
     /// viewers see no values.

@@ -48,8 +48,8 @@ macro_rules! endpoints {
     ($($handler:path),* $(,)?) => { vec![$(Endpoint::new($handler)),*] };
 }
 
-/// All handlers. The type of each names its operation. The first one that matches a request handles
-/// it, so `files` comes before `objects`.
+/// All handlers. The type of a handler names its operation. The first matching operation handles a
+/// request, so `files` comes before `objects`.
 pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(|| {
     endpoints! {
         liveness, readiness, openapi,
@@ -158,7 +158,10 @@ mod tests {
             assert!(takes("/v1/routes/{name}", "delete", name) && !takes("/v1/routes/{name}", "get", name));
         }
         assert!(takes("/v1/traffic", "get", "since") && takes("/v1/traffic", "get", "by"));
-        assert_eq!(document["paths"]["/v1/traffic"]["get"]["summary"], "Show who calls what, and what fails");
+        assert_eq!(
+            document["paths"]["/v1/traffic"]["get"]["summary"],
+            "Show requests and errors by route, consumer or target"
+        );
         let created = &document["paths"]["/v1/tokens"]["post"]["responses"]["201"]["content"];
         assert_eq!(
             created["application/json"]["schema"],

@@ -40,7 +40,7 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
-    /// Notes whether the last request of the connection had a valid token.
+    /// Records whether the last request of the connection had a valid token.
     pub(super) fn set_has_token(&self, has_token: bool) {
         if let Self::Network { permit, .. } = self {
             permit.set_has_token(has_token);

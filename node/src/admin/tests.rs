@@ -82,7 +82,7 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     assert_eq!(formed["join_address"], "127.0.0.1:7000");
     until(&data, "/readyz", StatusCode::OK).await;
 
-    // An object is created, read, and changed with a condition, and mistakes are reported.
+    // An object is created, read, and changed with a condition, and errors are reported.
     let target = json!({"targets": [{"address": "127.0.0.1:9"}]});
     let put = |headers, body| ask(&data, Method::PUT, "/v1/upstreams/u?wait=all", headers, body);
     let (status, _, made) = put(&[("if-none-match", "*")], target.clone()).await.unwrap();

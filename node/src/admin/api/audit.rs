@@ -43,9 +43,9 @@ pub(super) async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer
     reply::json(&RefusalReport { items, silent })
 }
 
-/// Adds an action to the audit log that changes nothing in the cluster, such as a backup. Returns `false`
-/// if only the log of this node has it, as without a quorum. Fails if the leader refuses the caller's
-/// token.
+/// Adds an action to the audit log that changes nothing in the cluster, such as a backup. Returns
+/// `false` if only the log of this node has it, as without a quorum. Fails if the leader refuses
+/// the caller's token.
 pub(super) async fn record(member: &Member, call: &Context, message: String) -> Result<bool, Refusal> {
     let (author, action) = (&call.caller.label, Action { message: message.clone(), ..call.action.clone() });
     let recorded =

@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/backup`: streams the whole replicated state as one file.
+//! Streams the whole replicated state as one file.
 
 use std::{sync::Arc, time::Duration};
 

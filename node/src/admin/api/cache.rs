@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The most names in one purge.
+/// The maximum number of names in one purge.
 const NAMES_MAX: usize = 1_000;
 /// The longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 1_024;
@@ -62,7 +62,7 @@ pub(super) async fn purge(node: Arc<Node>, call: Call<PurgeCache>) -> Answer<Pur
 /// Returns the purges of a request.
 ///
 /// # Errors
-/// A sentence that says what is wrong.
+/// The error message for the client.
 fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     let PurgeRequest { tags, urls, prefixes, routes, soft } = request;
     match tags.len() + urls.len() + prefixes.len() + routes.len() {

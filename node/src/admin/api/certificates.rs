@@ -17,8 +17,8 @@ pub(super) fn add_facts(spec: &mut Value) {
     }
 }
 
-/// Removes the facts that [`add_facts`] adds. Returns true if the private key is missing, as in what
-/// the admin API shows.
+/// Removes the facts that [`add_facts`] adds. Returns true if the private key is missing, as in
+/// what the admin API shows.
 pub(super) fn lacks_key(spec: &mut Value) -> bool {
     let Some(fields) = spec.as_object_mut() else { return false };
     fields.remove("leaf");
@@ -28,7 +28,7 @@ pub(super) fn lacks_key(spec: &mut Value) -> bool {
 /// Adds a provisional certificate if an authority is to issue the real one.
 ///
 /// # Errors
-/// A sentence that says what is wrong.
+/// The error message for the client.
 pub(super) fn begin_order(spec: &mut Value) -> Result<(), String> {
     if !spec["acme"].is_object() || spec.get("chain").is_some() {
         return Ok(());

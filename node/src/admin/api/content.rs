@@ -6,7 +6,8 @@ use model::{
     credential::HIDDEN,
 };
 
-/// The properties by which limits count, as far as the gateway and not the client chooses their values.
+/// The properties by which limits count, as far as the gateway and not the client chooses their
+/// values.
 const OWN_PROPERTIES: [&str; 6] = ["consumer", "group", "key", "route", "address", "network"];
 
 /// Hides the queries of stored pages, and their tags, which targets often make from queries.
@@ -34,8 +35,8 @@ pub(super) fn hide_in_finding(finding: &mut ReportedFinding) {
     }
 }
 
-/// Hides the name in a target such as `ARGS:comment`, if the name is itself the inspected value or is no
-/// usual name of a field.
+/// Hides the name in a target such as `ARGS:comment`, if the name is itself the inspected value or
+/// is no usual name of a field.
 pub(super) fn hide_in_target(target: &mut String) {
     let Some((variable, name)) = target.split_once(':') else { return };
     let is_usual = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.[]".contains(&byte));
@@ -44,8 +45,8 @@ pub(super) fn hide_in_target(target: &mut String) {
     }
 }
 
-/// Hides the values of headers and expressions in the description of a counter, such as `consumer acme,
-/// x-tenant blue`. These values can contain commas, so the text ends at the first of them.
+/// Hides the values of headers and expressions in the description of a counter, such as `consumer
+/// acme, x-tenant blue`. These values can contain commas, so the text ends at the first of them.
 pub(super) fn hide_in_counter(by: &mut String) {
     let mut shown = Vec::new();
     for part in by.split_terminator(", ") {

@@ -1,4 +1,4 @@
-//! The history of the config: who changed what, and how to undo it.
+//! The history of the config: listing, comparing and undoing changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,23 +21,23 @@ use crate::{
     node::Node,
 };
 
-/// The default number of changes in an answer.
+/// The default number of changes in a response.
 const PAGE: usize = 100;
 /// How often a revert or rollback is planned again because the config has changed in the meantime.
 const RETRIES: usize = 4;
-/// The most revisions that the answer to a conflict names.
+/// The maximum number of revisions in the error message for a conflict.
 const NAMED_MAX: usize = 5;
 /// How long a refused request waits until this node knows the changes that it conflicts with.
 const KNOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The config of this node with its history. With `consistency=linearizable`, it has every change that
-/// was committed before.
+/// The config of this node with its history. With `consistency=linearizable`, it has every change
+/// that was committed before.
 pub(super) async fn past(node: &Node, call: &Context) -> Result<Past, Refusal> {
     objects::config(node, call).await?;
     Ok(node.member().await?.consensus.past())
 }
 
-/// Which events an answer lists.
+/// Selects the events of a response.
 pub(super) struct Filter<'a> {
     since_ms: u64,
     by: Option<&'a str>,
@@ -57,7 +57,7 @@ impl<'a> Filter<'a> {
         Ok(Self { since_ms, by: parameters.by.as_deref(), limit })
     }
 
-    /// True if the answer lists an event of this time and author.
+    /// True if the response lists an event of this time and author.
     pub(super) fn has(&self, at_ms: u64, author: &str) -> bool {
         at_ms >= self.since_ms && self.by.is_none_or(|by| by == author)
     }
@@ -127,7 +127,7 @@ pub(super) async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffRep
 enum Undo {
     /// Undo one change, and keep the later ones.
     Revert,
-    /// Make the whole config as it was.
+    /// Restore the whole config of a revision.
     Rollback,
 }
 
@@ -251,8 +251,8 @@ pub(super) async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answe
     reply::json(&Confirmed { revision })
 }
 
-/// Names the changes since a revision, for a request that was made for that revision. The config is at
-/// `current`.
+/// Names the changes since a revision, for a request that was made for that revision. The config is
+/// at `current`.
 pub(super) async fn describe_since(member: &Member, base: Revision, current: Revision) -> String {
     let mut config = member.consensus.config();
     // Another node may be ahead of this one.

@@ -1,4 +1,4 @@
-//! API keys: issuing, importing and replacing them, and deleting expired ones together with their
+//! API keys: issuing, importing and rotating them, and deleting expired ones together with their
 //! consumer.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -26,7 +26,7 @@ use crate::{
 const TTL_S_MAX: u64 = 10 * 365 * 86_400;
 /// The shortest key whose last characters are stored, so that operators can tell keys apart.
 const HINTED_BYTES_MIN: usize = 16;
-/// How long a replaced key stays valid by default.
+/// How long a rotated key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
 pub(super) async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {

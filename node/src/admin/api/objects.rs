@@ -245,8 +245,8 @@ pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteRes
                 WriteResult { revision, changed: false, counts, steps, lagging, warnings, reroutes };
             return reply::json(&applied);
         }
-        // With prune, objects that were created in the meantime would stay. So the config must
-        // still be the one of the plan.
+        // With prune, objects that were created in the meantime would stay. So the config must not
+        // have changed since the plan.
         let base = requested_base.or_else(|| request.prune.then_some(config.revision));
         match write::change(&node, &call, change.ops, Vec::new(), base).await {
             Ok(mut applied) => {

@@ -1,4 +1,4 @@
-//! `GET /v1/problems`: what is wrong with the cluster, as all nodes see it.
+//! Collects the problems that the nodes have found.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
 
 /// How long the nodes may take. A node that does not answer is a result, too.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The most problems of a node that are reported. Each of them is compared with all others.
+/// The maximum number of problems from one node. Each problem is compared with all others.
 const PROBLEMS_MAX: usize = 500;
 
 pub(super) async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {

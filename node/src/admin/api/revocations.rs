@@ -1,4 +1,4 @@
-//! Refusing tokens before they expire, and replacing the signing keys of token issuers.
+//! Revokes tokens, and rotates the signing keys of token issuers.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,7 +20,7 @@ use crate::{
 
 /// The longest duration of a revocation, in seconds.
 const DURATION_S_MAX: u64 = 3_650 * 86_400;
-/// The most issuers that an error lists.
+/// The maximum number of issuers that an error lists.
 const ISSUERS_SHOWN_MAX: usize = 10;
 
 pub(super) async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {

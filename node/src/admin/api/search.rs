@@ -1,4 +1,5 @@
-//! Filters and sorts the objects of a kind, so that clients need not load 100,000 routes to show 50.
+//! Filters and sorts the objects of a kind, so that clients need not load 100,000 routes to show
+//! 50.
 
 use std::{cmp::Ordering, collections::HashMap};
 
@@ -6,7 +7,7 @@ use model::{Config, Kind, Name, api::TrafficRow, route::PathMatch};
 
 use crate::admin::server::Refusal;
 
-/// The most words of a filter.
+/// The maximum number of words of a filter.
 const WORDS_MAX: usize = 16;
 /// The fields with numbers. All but the first need the parameter `traffic`.
 const NUMBERS: [&str; 7] = ["changed", "requests", "4xx", "errors", "p99", "average", "last_use"];
@@ -14,8 +15,8 @@ const NUMBERS: [&str; 7] = ["changed", "requests", "4xx", "errors", "p99", "aver
 /// The traffic of routes or consumers, by their names.
 pub(super) type Traffic = HashMap<String, TrafficRow>;
 
-/// The fields of a kind that have texts. Other fields can't be searched: they may contain credentials,
-/// which a viewer could guess letter by letter.
+/// The fields of a kind that have texts. Other fields can't be searched: they may contain
+/// credentials, which a viewer could guess letter by letter.
 fn text_fields(kind: Kind) -> &'static [&'static str] {
     match kind {
         Kind::Route => &["name", "host", "path", "upstream", "policy", "label"],

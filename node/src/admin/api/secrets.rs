@@ -1,4 +1,4 @@
-//! Replacing all secrets of the cluster while it runs.
+//! Rotates all secrets of the cluster while it runs.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the node checks whether all members have a new certificate.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
-/// Names of each kind of secret that the answer lists.
+/// The maximum number of names for each kind of secret in the response.
 const NAMES_MAX: usize = 1_000;
 
 pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {

@@ -1,4 +1,5 @@
-//! Sessions of web browsers: a cookie and a key that together stand for an admin token (docs/adr/0064).
+//! Sessions of web browsers: a cookie and a key that together stand for an admin token
+//! (docs/adr/0064).
 
 use std::sync::Arc;
 
@@ -19,8 +20,7 @@ use crate::{
 /// How long a session lasts, in seconds.
 const LIFETIME_S: u64 = 8 * 3_600;
 
-/// Without a session, the status is 204: a visitor who has not logged in yet has made
-/// no mistake.
+/// Without a session, the status is 204: not being logged in is not an error.
 pub(super) async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
     if call.caller.label.is_empty() {
         return Ok(reply::empty().with_status(StatusCode::NO_CONTENT));

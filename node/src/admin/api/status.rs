@@ -110,7 +110,7 @@ impl Reach {
         Self { replicates, gossips: silence.is_some_and(is_recent) }
     }
 
-    /// The member's health, and what is wrong.
+    /// Returns the member's health, and a description of its problem.
     fn verdict(self, address: &str) -> (&'static str, String) {
         match (self.replicates, self.gossips) {
             (Some(true) | None, true) => ("healthy", String::new()),
@@ -134,8 +134,8 @@ fn describe_member(
     status: &Status,
     newest: Revision,
 ) -> MemberStatus {
-    // While the voters change, decisions need majorities of the old and of the new ones. A new one counts as a
-    // voter only after that: users may stop another node as soon as they see it.
+    // While the voters change, decisions need majorities of the old and of the new ones. A new one
+    // counts as a voter only after that: users may stop another node as soon as they see it.
     let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
     let role = match (status.leader == Some(id), votes) {
         (true, _) => "leader",

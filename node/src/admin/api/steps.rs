@@ -1,4 +1,4 @@
-//! Describes the effect of a change on each object, for the answers of the admin API.
+//! Describes the effect of a change on each object, for the responses of the admin API.
 
 use model::{
     Config, Kind, Name, Op,
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::objects::show;
 use crate::admin::server::Caller;
 
-/// The most steps in an answer. The counts include the others.
+/// The maximum number of steps in a response. The counts include the others.
 const STEPS_MAX: usize = 10_000;
 
 /// Counts these operations on `config`, and describes the first of them. Deletions come first, then
@@ -46,8 +46,8 @@ fn place(verb: Verb) -> u8 {
     }
 }
 
-/// Counts the objects that differ between two revisions, and describes the first of them, in the same
-/// order as [`describe`].
+/// Counts the objects that differ between two revisions, and describes the first of them, in the
+/// same order as [`describe`].
 pub(super) fn compare(caller: &Caller, differences: &[Difference]) -> (Counts, Vec<Step>) {
     let verb = |one: &Difference| match (&one.before, &one.after) {
         (None, _) => Verb::Create,

@@ -1,4 +1,4 @@
-//! `GET /v1/tap`: streams the requests of all nodes as they end, as one JSON object a line
+//! Streams the requests of all nodes as they end, as one JSON object a line
 //! ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
 
 use std::{
@@ -35,7 +35,7 @@ use crate::{
 
 /// How long a tap runs by default.
 const DURATION: Duration = Duration::from_secs(60);
-/// How often the nodes are asked.
+/// The interval for polling the nodes.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long the client may take for the last lines.
 const LAST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -125,8 +125,8 @@ struct Tap {
 }
 
 impl Tap {
-    /// Sends lines until the time is over or the client has left. While the client does not read, the requests
-    /// wait on their nodes.
+    /// Sends lines until the time is over or the client has left. While the client does not read,
+    /// the requests wait on their nodes.
     async fn stream(mut self, first: NodeAnswers, duration: Duration, parts: mpsc::Sender<Part>) {
         let (end, stop) = (Instant::now() + duration, self.node.stopping().clone());
         let streaming = async {
@@ -160,8 +160,8 @@ impl Tap {
         }
     }
 
-    /// Keeps the tap alive on all nodes, and takes its requests if `takes`. Returns `None` if this node has
-    /// left its cluster, or if the caller's token has ended.
+    /// Keeps the tap alive on all nodes, and takes its requests if `takes`. Returns `None` if this
+    /// node has left its cluster, or if the caller's token is no longer valid.
     async fn ask(&self, takes: bool) -> Option<NodeAnswers> {
         let member = self.node.member.read().await;
         self.caller.check_credential(member.as_ref()?).ok()?;
@@ -170,7 +170,8 @@ impl Tap {
         Some(member.as_ref()?.ask(&question).await)
     }
 
-    /// Returns the lines for these answers, or an empty line that shows the client that the tap is alive.
+    /// Returns the lines for these answers, or an empty line that shows the client that the tap is
+    /// alive.
     fn part(&mut self, answers: NodeAnswers) -> Part {
         let lines = lines(answers, &mut self.missing);
         let lines: Vec<String> = lines.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
@@ -178,8 +179,8 @@ impl Tap {
     }
 }
 
-/// Returns the requests of all nodes by their time, and then the notices. A node that stays in `missing` for
-/// the same reason gets no further notice.
+/// Returns the requests of all nodes by their time, and then the notices. A node that stays in
+/// `missing` for the same reason gets no further notice.
 fn lines(Answers { answers, silent }: NodeAnswers, missing: &mut BTreeMap<NodeId, String>) -> Vec<TapLine> {
     let mut now_missing: BTreeMap<NodeId, String> =
         silent.into_iter().map(|node| (node, "it does not answer".to_owned())).collect();

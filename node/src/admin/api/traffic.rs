@@ -1,4 +1,4 @@
-//! The traffic of the cluster: who calls what, what fails, and since when.
+//! Reports on the traffic of the cluster: requests, errors, and routes that have become worse.
 //!
 //! Adding up many routes takes long, and heartbeats must be sent in the meantime. So it runs in
 //! `block_in_place`.
@@ -37,7 +37,7 @@ const LAST_S: u64 = 5 * MINUTE_S;
 const HOUR_S: u64 = 60 * MINUTE_S;
 /// A comparison needs this much time before and after the revision.
 const COMPARED_S: u64 = 10 * MINUTE_S;
-/// The most routes that a report names as worse.
+/// The maximum number of routes that a report names as worse.
 const WORSE_MAX: usize = 50;
 /// A node that installs a revision this much later than it was made has been off, or is new.
 const INSTALL_DELAY_MAX_S: u64 = 2 * MINUTE_S;
@@ -253,7 +253,8 @@ fn row(Row { keys, requests, columns }: Row) -> TrafficRow {
     }
 }
 
-/// The traffic of each route or consumer in the last `last_s` seconds, and the nodes that did not answer.
+/// The traffic of each route or consumer in the last `last_s` seconds, and the nodes that did not
+/// answer.
 pub(super) async fn of_objects(
     node: &Node,
     kind: Kind,

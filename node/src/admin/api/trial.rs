@@ -25,10 +25,10 @@ use crate::{
 };
 
 /// Each trial has threads of its own, or compiles a whole config. Further trials are refused.
-static PLACES: Semaphore = Semaphore::const_new(2);
+static TRIALS: Semaphore = Semaphore::const_new(2);
 
-fn place() -> Result<SemaphorePermit<'static>, Refusal> {
-    PLACES.try_acquire().map_err(|_| {
+fn acquire_permit() -> Result<SemaphorePermit<'static>, Refusal> {
+    TRIALS.try_acquire().map_err(|_| {
         let detail = "this node runs two trials already: try again in a few seconds";
         Refusal::new(StatusCode::TOO_MANY_REQUESTS, "exhausted", detail)
     })
@@ -36,7 +36,7 @@ fn place() -> Result<SemaphorePermit<'static>, Refusal> {
 
 pub(super) async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
     let Call { context: call, body: request, .. } = call;
-    let _place = place()?;
+    let _permit = acquire_permit()?;
     let (what, write) = (record::describe(&request.method, &request.url), request.write);
     let (author, has_document) = (&call.caller.label, request.document.is_some());
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, what, write, has_document, "tried");
@@ -74,7 +74,7 @@ pub(super) async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Expl
                 "only operators can try a document. Leave it out to explain the present config",
             ));
         }
-        _held = Some((memory::for_document(document.len()).await?, place()?));
+        _held = Some((memory::for_document(document.len()).await?, acquire_permit()?));
         let what = record::describe(&request.method, &request.url);
         config = Some(config_with(&node, &call, &what, document).await?);
     }

@@ -1,4 +1,4 @@
-//! Collects all violations in a document, so that one answer lists them all.
+//! Collects all violations in a document, so that one response lists them all.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,8 @@ use model::{Config, Violation, document::Document};
 
 use crate::cluster::admission;
 
-/// Returns all violations in `document`: those in `found`, from reading it, and those that its
-/// objects would cause in `config`. Violations that only follow from the ones in `found` are left
-/// out.
+/// Returns the violations in `found`, which come from reading `document`, and the violations that
+/// its objects would cause in `config`. Consequences of the violations in `found` are left out.
 pub(super) fn all(
     catalog: &Catalog,
     config: &Config,

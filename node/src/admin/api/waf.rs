@@ -1,4 +1,4 @@
-//! What the firewalls of all nodes have found.
+//! Reports the findings of the firewalls of all nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -67,7 +67,7 @@ pub(super) async fn exceptions(
     reply::json(&SuggestedExceptions { items: merged(answers.into_values().flatten()), silent })
 }
 
-/// Adds up the suggestions of several nodes, those for the most requests first.
+/// Adds up the suggestions of several nodes, sorted by their number of requests.
 fn merged(suggested: impl IntoIterator<Item = SuggestedException>) -> Vec<SuggestedException> {
     let mut by_target = BTreeMap::<(Name, String), SuggestedException>::new();
     for one in suggested {

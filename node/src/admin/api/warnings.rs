@@ -1,5 +1,5 @@
-//! Warnings about changes that are accepted: objects that have no effect because of the settings of this
-//! node, and rules that clients can bypass.
+//! Warnings about changes that are accepted: objects that have no effect because of the settings of
+//! this node, and rules that clients can bypass.
 
 use std::sync::PoisonError;
 
@@ -8,7 +8,7 @@ use model::{Change, Config, Kind, Op, TcpRoute, tcp_route::PROXY_TLS};
 
 use crate::{node::Node, settings::Settings};
 
-/// The most warnings about one change.
+/// The maximum number of warnings about one change.
 const WARNINGS_MAX: usize = 10;
 
 /// Returns the operations of a change that can cause warnings about bypasses.

@@ -29,7 +29,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest that a client may wait.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// The pause before an unreachable member is asked again.
+/// The backoff before an unreachable member is queried again.
 const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time that a change may wait for its confirmation.
 const CONFIRM_WITHIN_MAX: Duration = Duration::from_secs(3_600);
@@ -125,7 +125,7 @@ pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal>
     }
 }
 
-/// Fails if the caller's token has ended, or if this node was removed.
+/// Fails if the caller's token is no longer valid, or if this node was removed.
 pub(crate) fn check_still_allowed(member: &Member, call: &Context) -> Result<(), Refusal> {
     // This also applies to the local socket. The others refuse all calls of a removed node, so a
     // write would seem to lack a quorum.
@@ -143,8 +143,8 @@ pub(crate) async fn catch_up(member: &Member, call: &Context, timeout: Duration)
     check_still_allowed(member, call)
 }
 
-/// Makes a change, and waits for the nodes that the client named. The result lists the nodes that have
-/// not installed it in time.
+/// Makes a change, and waits for the nodes that the client named. The result lists the nodes that
+/// have not installed it in time.
 pub(crate) async fn change(
     node: &Arc<Node>,
     call: &Context,
@@ -208,8 +208,8 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     };
     tracing::info!(target: "audit", author, token_id = call.caller.token_id, ?what, %revision, changed, "changed");
     if waits_briefly {
-        // Followers learn of a commit only after the leader. If the leader failed right after its answer,
-        // they would accept the caller until the next election has ended (docs/adr/0069).
+        // Followers learn of a commit only after the leader. If the leader failed right after its
+        // answer, they would accept the caller until the next election has ended (docs/adr/0069).
         let briefly = WriteOptions { wait: WaitFor::All, timeout: REVOCATION_WAIT, ..options.clone() };
         wait_for(node, member, &briefly, Goal::Installed(revision)).await;
     }
@@ -232,8 +232,8 @@ fn takes_access_away(op: &Op) -> bool {
     }
 }
 
-/// Waits up to `limit` until another member has reached the goal. A member that can't be reached may be
-/// restarting, so it is asked again.
+/// Waits up to `limit` until another member has reached the goal. A member that can't be reached
+/// may be restarting, so it is asked again.
 async fn is_reached_on(member: &Member, id: NodeId, goal: Goal, limit: Duration) -> bool {
     let until = Instant::now() + limit;
     let (consensus, identity) = (&member.consensus, &member.identity);

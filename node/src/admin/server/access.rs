@@ -58,8 +58,8 @@ impl Caller {
         Self { label: label.to_owned(), role, token_id: String::new(), credential: None }
     }
 
-    /// Fails if the caller's token or session has ended since the request began, or if this node
-    /// was removed. Requests that wait or stream must repeat this check.
+    /// Fails if the caller's token or session has expired or was deleted since the request began,
+    /// or if this node was removed. Requests that wait or stream must repeat this check.
     pub(crate) fn check_credential(&self, member: &Member) -> Result<(), Refusal> {
         let Some(credential) = &self.credential else { return Ok(()) };
         if member.consensus.was_removed_itself() {

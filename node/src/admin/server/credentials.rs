@@ -1,11 +1,11 @@
-//! The credentials in a request to the admin API. They are read before the caller is known, so the fuzz
-//! target `tokens` covers this file.
+//! The credentials in a request to the admin API. They are read before the caller is known, so the
+//! fuzz target `tokens` covers this file.
 //!
-//! A session has two halves (docs/adr/0064). The cookie, `END.TOKEN`, has the encrypted admin token.
-//! Scripts can't read it, but browsers send it to all ports of the host. The key is needed to decrypt
-//! the token, and only pages from the admin port can read it. Nothing is stored for a session, so it is
-//! valid on every node, needs no quorum, and ends with its token. The data of a node or a backup is not
-//! enough to make a session, because it has only the digests of tokens.
+//! A session has two halves (docs/adr/0064). The cookie, `END.TOKEN`, has the encrypted admin
+//! token. Scripts can't read it, but browsers send it to all ports of the host. The key is needed
+//! to decrypt the token, and only pages from the admin port can read it. Nothing is stored for a
+//! session, so it is valid on every node, needs no quorum, and ends with its token. The data of a
+//! node or a backup is not enough to make a session, because it has only the digests of tokens.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
@@ -41,8 +41,8 @@ pub fn cookie(headers: &HeaderMap) -> Option<&str> {
     str::from_utf8(base::cookie::get(headers, COOKIE)?).ok()
 }
 
-/// True if a page of this node has sent the request. Browsers also add the cookie to requests from other
-/// ports and hosts of the same site.
+/// True if a page of this node has sent the request. Browsers also add the cookie to requests from
+/// other ports and hosts of the same site.
 pub fn is_same_origin<B>(request: &Request<B>) -> bool {
     let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = header("sec-fetch-site") {
@@ -81,7 +81,8 @@ pub fn verify<'c>(
     tokens::verify_admin(cluster, std::str::from_utf8(token).ok()?, now_ms)
 }
 
-/// Derives the cipher of a session from its key and the pepper, so that `rotate-secrets` ends the session.
+/// Derives the cipher of a session from its key and the pepper, so that `rotate-secrets` ends the
+/// session.
 fn derive_cipher(cluster: &Cluster, key: &str) -> Option<LessSafeKey> {
     let pepper = hmac::Key::new(hmac::HMAC_SHA256, cluster.founding.as_ref()?.pepper.0.as_bytes());
     let derived = hmac::sign(&pepper, format!("phalanx session {key}").as_bytes());

@@ -1,6 +1,6 @@
 //! The listeners of the admin API, and the connections on them.
 //!
-//! They only speak HTTP/1.1. With HTTP/2, a few bytes from a stranger can take megabytes of memory
+//! They only speak HTTP/1.1. With HTTP/2, a few bytes from an attacker can take megabytes of memory
 //! (ADR 0074).
 
 use std::{convert::Infallible, io, os::fd::AsRawFd, sync::Arc, time::Duration};
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Origin, STOP_GRACE, connections::Connections, reply::Body};
 use crate::os::descriptors::Descriptors;
 
-/// The most concurrent connections to the local socket. Further ones wait.
+/// The maximum number of concurrent connections to the local socket. Further ones wait.
 const SOCKET_CONNECTIONS_MAX: usize = 64;
 /// The time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,11 +32,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a connection's buffers for requests and for encrypted responses. The head of a
 /// request must fit into its buffer.
 const BUFFER_BYTES_MAX: usize = 16 << 10;
-/// The most unsent bytes that the kernel queues for a connection.
+/// The maximum number of unsent bytes that the kernel queues for a connection.
 const UNSENT_BYTES_MAX: u32 = 16 << 10;
-/// The pause after a connection could not be accepted, for example because there are no file
+/// The backoff after a connection could not be accepted, for example because there are no file
 /// descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Answers the requests that arrive at a listener.
 pub(crate) trait Api: Clone + Send + Sync + 'static {
@@ -67,7 +67,7 @@ pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: Ca
                         drop(slot);
                     }));
                 }
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
             },
         }
     }
@@ -126,7 +126,7 @@ pub(crate) async fn serve_tls(
                         }
                     }));
                 }
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
             },
         }
     }

@@ -19,20 +19,21 @@ static BODIES_KIB: Semaphore = Semaphore::const_new(128 << 10);
 static SMALL_KIB: Semaphore = Semaphore::const_new(8 << 10);
 /// The large document that is being handled.
 static LARGE: Semaphore = Semaphore::const_new(1);
-/// Answers with many objects that are being made.
+/// Responses with many objects that are being built.
 static LISTS: Semaphore = Semaphore::const_new(4);
 /// How long a request waits for its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request's share of the memory, until this is dropped.
+/// A request's share of the memory. Dropping it releases the memory.
 pub(crate) type Share = SemaphorePermit<'static>;
 
-/// Memory to receive a body of this size.
+/// Reserves memory to receive a body of this size.
 pub(crate) async fn for_body(bytes: usize) -> Result<Share, Refusal> {
     wait(BODIES_KIB.acquire_many(kib(bytes))).await
 }
 
-/// Memory to read and apply a document of this size. Small ones don't wait for a large one.
+/// Reserves memory to read and apply a document of this size. Small ones don't wait for a large
+/// one.
 pub(crate) async fn for_document(bytes: usize) -> Result<Share, Refusal> {
     match bytes > SMALL_BYTES_MAX {
         true => wait(LARGE.acquire()).await,
@@ -40,7 +41,7 @@ pub(crate) async fn for_document(bytes: usize) -> Result<Share, Refusal> {
     }
 }
 
-/// Memory to answer with many objects.
+/// Reserves memory for a response with many objects.
 pub(crate) async fn for_list() -> Result<Share, Refusal> {
     wait(LISTS.acquire()).await
 }

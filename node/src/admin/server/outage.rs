@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{os::descriptors::Descriptors, tokens};
 
-/// Tells load balancers that the node serves clients, and refuses all other requests.
+/// Passes the health checks of load balancers, and refuses all other requests.
 #[derive(Clone)]
 pub(crate) struct Outage {
     pub(crate) descriptors: Descriptors,

@@ -56,8 +56,8 @@ impl Resolver {
 
     /// The public certificate, if the client is no `gwctl` and asks for a host in this certificate.
     fn public_for(&self, hello: &ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // gwctl trusts only the CA of the cluster, and may use the same host as browsers. Unlike them, it
-        // offers no protocols.
+        // gwctl trusts only the CA of the cluster, and may use the same host as browsers. Unlike
+        // them, it offers no protocols.
         hello.alpn()?.next()?;
         let host = ServerName::try_from(hello.server_name()?).ok()?;
         let public = self.public()?;

@@ -137,8 +137,8 @@ pub(crate) fn whole(body: impl Into<Bytes>) -> Body {
     Full::new(body.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A successful response whose body is a `T`. Its status and its media type are those that the
-/// operation declares, unless the handler sets others.
+/// A successful response whose body is a `T`. The declaration of the operation gives the default
+/// status and media type.
 pub(crate) struct Reply<T> {
     status: Option<StatusCode>,
     headers: HeaderMap,

@@ -1,10 +1,11 @@
-//! Each field of the config that takes any text is hidden from viewers, or is listed here as public.
+//! Each field of the config that takes any text is hidden from viewers, or is listed here as
+//! public.
 
 use model::{Kind, credential, schema};
 use serde_json::{Value, json};
 
-/// The ends of the paths of fields that hold names, addresses or pages for everybody. `[]` is an element
-/// of a list, and `*` a name that users choose.
+/// The ends of the paths of fields that hold names, addresses or pages for everybody. `[]` is an
+/// element of a list, and `*` a name that users choose.
 const PUBLIC: &str = "action addresses[] after[] aliases[] allow[] audience audience[] base booleans[] by[] ca \
     claims[] client.id client_headers[] content_type cookie deny[] detail each.add expose[] header headers[] \
     host http.path ignore[] issuer labels.* lists[] method methods[] name names[] namespaces.* numbers[] \

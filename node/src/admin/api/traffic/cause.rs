@@ -9,9 +9,9 @@ use traffic::{Start, Trace};
 
 /// Returns when the route became worse, and after which of the installed revisions.
 ///
-/// The last revision before that time is often the wrong one: it may be about another route, or be the
-/// revert that has ended the errors in the same minute. So changes of the route and of the objects that
-/// it uses are preferred, and among them revisions that undo nothing.
+/// The last revision before that time is often the wrong one: it may be about another route, or be
+/// the revert that has ended the errors in the same minute. So changes of the route and of the
+/// objects that it uses are preferred, and among them revisions that undo nothing.
 pub(super) fn find(
     catalog: &Catalog,
     trace: &Trace,

@@ -10,9 +10,9 @@ use crate::{
     node::Node,
 };
 
-/// The most audit records for one trial.
+/// The maximum number of audit records for one trial.
 const RECORDS_MAX: usize = 8;
-/// The most characters of the method and the URL in a record.
+/// The maximum number of characters of the method and the URL in a record.
 const REQUEST_CHARS_MAX: usize = 200;
 /// Ends a list that does not fit into the records.
 const MORE: &str = "; and more";
@@ -62,8 +62,8 @@ pub(super) async fn record(
     Ok(())
 }
 
-/// Returns the messages of the records, or `None` if they can't have all new uses. So other objects can't
-/// push a new use out of the records.
+/// Returns the messages of the records, or `None` if they can't have all new uses. So other objects
+/// can't push a new use out of the records.
 fn messages(what: &str, uses: &[SecretUse]) -> Option<Vec<String>> {
     let mut messages = vec![what.to_owned()];
     for one in uses {
