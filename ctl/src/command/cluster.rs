@@ -28,8 +28,6 @@ use crate::{
     text::{sanitize, sanitize_lines},
 };
 
-/// The path for freezing the configuration in the admin API.
-
 /// The commands for the cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
