@@ -112,7 +112,7 @@ const OWNED: [(&str, &[&str]); 7] = [
     ("bincode", &["raft"]),
     ("chitchat", &["fuzz", "node"]),
     ("tonic", &["cluster-proto", "node", "raft"]),
-    ("prost", &["cluster-proto", "fuzz", "journal", "raft", "traffic", "yaml"]),
+    ("prost", &["cluster-proto", "fuzz", "journal", "raft", "traffic"]),
     // `waf` only implements the traits with which quick-xml reads. A test below checks that.
     ("tokio", &["ctl", "fuzz", "gateway", "microbench", "node", "panics", "raft", "waf"]),
 ];
