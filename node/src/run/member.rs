@@ -50,7 +50,8 @@ impl Runner {
         let listed = cluster.borrow().nodes.get(&identity.node_id).map(|entry| entry.address.clone());
         let advertise = address::choose(&settings.data, advertise, settings.advertise.as_ref(), listed);
         node.advertised.get_or_init(|| advertise.unwrap_or_default());
-        let member = start_member(node, parts, identity, form).await.inspect_err(|error| {
+        // On the heap, since the future contains all parts of the member.
+        let member = Box::pin(start_member(node, parts, identity, form)).await.inspect_err(|error| {
             // The parts of the member are used up. The next start continues with the data on the
             // disk.
             self.failed.send_replace(Some(format!("become a member: {error:#}")));
