@@ -8,7 +8,6 @@ use bytes::BytesMut;
 use http::{HeaderMap, HeaderValue, StatusCode, Version};
 
 use crate::{
-    base::limits::Limits,
     message::{
         forwarded,
         h1::{
@@ -17,6 +16,7 @@ use crate::{
         },
         headers,
     },
+    support::limits::Limits,
     upstream::{
         balance::{Affinity, Choice},
         compiled::CompiledUpstream,

@@ -6,7 +6,6 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Version};
 
 use crate::{
-    base::limits::Limits,
     client::proxy_protocol::{self, Parsed, ProxyProtocol},
     message::{
         decoding, forwarded,
@@ -20,6 +19,7 @@ use crate::{
         key_set::{KeySet, Signature},
         token::Token,
     },
+    support::limits::Limits,
     tls::tickets::{ClientAuthContext, Tickets},
 };
 

@@ -23,7 +23,6 @@ use prometheus::{
 use tokio::{sync::watch, task::JoinError};
 
 use crate::{
-    base::memory::Memory,
     message::error::Error,
     observe::metrics::{Collected, Exported, Metrics, Registry, gauge},
     plan::{
@@ -35,6 +34,7 @@ use crate::{
     proxy::services::WorkerCounts,
     server::Server,
     settings::Settings,
+    support::memory::Memory,
     tls::tickets::Tickets,
     upstream::{
         compiled::CompileContext,

@@ -6,11 +6,10 @@
 //! `server` accepts connections, `proxy` handles a request, `plan` compiles configs and finds
 //! routes, `policy` contains the policies, `upstream` sends requests to targets, `client`, `tls`
 //! and `observe` contain what belongs to client connections, certificates and logs, `message`
-//! contains HTTP messages, and `base` contains general building blocks.
+//! contains HTTP messages, and `support` contains general building blocks.
 
 #![warn(clippy::too_many_lines)]
 
-mod base;
 #[doc(hidden)]
 pub mod benching;
 mod client;
@@ -24,16 +23,10 @@ mod policy;
 mod proxy;
 mod server;
 mod settings;
+mod support;
 mod tls;
 mod upstream;
 
-pub use base::{
-    cidr::Cidr,
-    lease::{Lease, Moment},
-    limits::{Http2Limits, Limits},
-    packed::{pack, unpack},
-    rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
-};
 pub use client::proxy_protocol::ProxyProtocol;
 pub use gateway::{Gateway, Installed, trial};
 pub use message::{
@@ -61,5 +54,12 @@ pub use policy::{
     waf::AttackLog,
 };
 pub use settings::{AuditLog, Options, Settings};
+pub use support::{
+    cidr::Cidr,
+    lease::{Lease, Moment},
+    limits::{Http2Limits, Limits},
+    packed::{pack, unpack},
+    rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
+};
 pub use tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate};
 pub use upstream::checks::{CheckResult, Checks};

@@ -30,7 +30,6 @@ use imbl::{OrdMap, OrdSet};
 use model::{Config, Consumer, Name, Revision, key::StoredKey};
 
 use crate::{
-    base::{Map, limits::Limits},
     message::{matcher::Head, reading::Reading},
     plan::{metrics::RouteCounts, own_routes::OwnRoutes, router::Router},
     policy::{
@@ -42,6 +41,7 @@ use crate::{
         revocations::Revocations,
         stats::PolicyStats,
     },
+    support::{Map, limits::Limits},
     tls::{certificates::Certificates, tickets::Tickets},
     upstream::{
         compiled::{CompileContext, CompiledUpstream},

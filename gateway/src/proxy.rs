@@ -34,7 +34,6 @@ use self::{
     upgrade::Tunnel,
 };
 use crate::{
-    base::limits::Limit,
     client::{client_address::ClientAddress, connection::Connection, incoming::Incoming, upload::Upload},
     message::{
         authority::{self, RequestHost},
@@ -68,6 +67,7 @@ use crate::{
         facts::{MessageFacts, NoFacts, RequestCopy},
         hooks::{Hooks, ResponseFacts},
     },
+    support::limits::Limit,
     upstream::compiled::CompiledUpstream,
 };
 

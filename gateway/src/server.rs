@@ -15,10 +15,6 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    base::{
-        addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory,
-        socket::KEEPALIVE,
-    },
     message::error::Error,
     observe::{access, metrics::Metrics, tap::Taps},
     proxy::{
@@ -27,6 +23,10 @@ use crate::{
     },
     server::worker::{Listeners, Phase, Shared},
     settings::Settings,
+    support::{
+        addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory,
+        socket::KEEPALIVE,
+    },
 };
 
 /// The length of the kernel's queue of connections that a worker has not accepted yet.

@@ -14,11 +14,11 @@ use tokio::sync::watch;
 
 pub use self::options::Options;
 use crate::{
-    base::{lease::Lease, limits::Limits, rate_limits::RateLimits},
     observe::{
         access::{AccessLog, Destination},
         samples::Samples,
     },
+    support::{lease::Lease, limits::Limits, rate_limits::RateLimits},
     tls::Challenges,
     upstream::checks::Checks,
 };

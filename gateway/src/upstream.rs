@@ -23,10 +23,10 @@ use model::route::RouteTimeout;
 use smallvec::SmallVec;
 
 use crate::{
-    base::timer,
     client::upload::{Progress, RequestBody},
     message::{error::ErrorResponse, reason::Reason},
     observe::access::ExchangeRecord,
+    support::timer,
     upstream::{compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight},
 };
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, header};
 
-use crate::{base::cidr::Cidr, message::forwarded::X_FORWARDED_FOR};
+use crate::{message::forwarded::X_FORWARDED_FOR, support::cidr::Cidr};
 
 /// Headers that some proxies use for the client's address instead of `X-Forwarded-For`. They are
 /// not read: a proxy that sets one header may pass on the other headers unchanged from the client.

@@ -16,16 +16,16 @@ use http::HeaderValue;
 use model::route::Listener;
 
 use crate::{
-    base::{
-        client_lag::ClientLag,
-        limits::{Limit, Limits},
-        timer,
-    },
     client::{connection_auth::Logins, streams::Streams},
     message::{
         authority::LastHost,
         h1::{self, interims::Interims},
         matcher::Arrival,
+    },
+    support::{
+        client_lag::ClientLag,
+        limits::{Limit, Limits},
+        timer,
     },
     tls::{ClientCertificate, Handshake, certificates::Certificates},
 };

@@ -18,7 +18,7 @@ use tokio::{
 use tokio_rustls::server::TlsStream;
 
 use super::watched::Watched;
-use crate::{base::timer::TICK, message::h1::io::Io};
+use crate::{message::h1::io::Io, support::timer::TICK};
 
 /// The beginning of every response.
 pub(super) const BEGINNING: &[u8] = b"HTTP/1.1 ";

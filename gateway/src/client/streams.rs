@@ -8,7 +8,7 @@ use std::{
 
 use tokio::task::AbortHandle;
 
-use crate::base::{cancellations::Allowance, client_lag::ClientLag, limits::Limit, timer};
+use crate::support::{cancellations::Allowance, client_lag::ClientLag, limits::Limit, timer};
 
 /// The requests in progress on an HTTP/2 connection.
 #[derive(Debug, Default)]

@@ -14,7 +14,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use http_body::{Body, Frame, SizeHint};
 
 use crate::{
-    base::timer,
     client::{
         filter::{BodyFilter, FilteredBody},
         incoming::Incoming,
@@ -28,6 +27,7 @@ use crate::{
         buffered::{self, Buffered, Missing},
         headers,
     },
+    support::timer,
 };
 
 /// The maximum number of bytes of an unneeded body that are read and discarded to keep the

@@ -20,12 +20,12 @@ use crate::message::h1::{
     request::{Head, Reader},
 };
 use crate::{
-    base::limits::Limits,
     client::{
         connection::Watch,
         half_closed::{self, BEGINNING, HalfClosed},
     },
     message::body::BodyError,
+    support::limits::Limits,
 };
 
 /// The size of the read buffer for a long body.

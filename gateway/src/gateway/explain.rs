@@ -15,7 +15,6 @@ use serde_json::Value;
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
-    base::{cidr::Cidr, memory::Memory},
     client::client_address::ClientAddress,
     message::{
         error::ErrorResponse,
@@ -33,6 +32,7 @@ use crate::{
         outbound::{Outbound, Outcome},
     },
     settings::Settings,
+    support::{cidr::Cidr, memory::Memory},
 };
 
 /// How long the policies of a route may wait together.

@@ -32,11 +32,11 @@ use self::{
 };
 use super::Gateway;
 use crate::{
-    base::rate_limits::RateLimits,
     message::{h1, header_map},
     plan::Plan,
     policy::Catalog,
     settings::Settings,
+    support::rate_limits::RateLimits,
 };
 
 /// The time limit for a trial.

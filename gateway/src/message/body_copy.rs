@@ -43,7 +43,7 @@ impl BodyCopy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::memory::Memory;
+    use crate::support::memory::Memory;
 
     #[test]
     fn a_copy_ends_at_its_limit_or_without_memory_and_has_no_gaps() {

@@ -174,7 +174,7 @@ mod tests {
     use http_body_util::BodyExt;
 
     use super::*;
-    use crate::base::memory::Memory;
+    use crate::support::memory::Memory;
 
     /// A body of these parts. It ends with an error at a part that is `None`.
     #[derive(Debug)]

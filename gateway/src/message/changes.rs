@@ -8,8 +8,8 @@ use model::{check::PROTECTED_HEADERS, route::HeaderChanges};
 use serde::de::IgnoredAny;
 
 use crate::{
-    base::violations::Violations,
     message::header_map::{self, AppendLine},
+    support::violations::Violations,
 };
 
 /// Changes to headers, applied in this order: remove, set, add. Boxed because most routes have

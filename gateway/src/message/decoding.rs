@@ -7,7 +7,7 @@ use encoding_rs::{DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 use http::{HeaderMap, HeaderValue, header};
 
 pub(crate) use self::compression::{Decompression, decompress};
-use crate::base::helper;
+use crate::support::helper;
 
 /// How a body is encoded, by the headers of its message.
 #[derive(Debug, Clone, Default)]

@@ -10,7 +10,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header::IntoHeaderName};
 
-use crate::base::violations::Violations;
+use crate::support::violations::Violations;
 
 /// The maximum number of headers that one field of the config adds to a message.
 pub(crate) const CONFIGURED_MAX: usize = 64;

@@ -16,7 +16,7 @@ use super::{
     pattern::{Coverage, PathPattern},
     reading::Reading,
 };
-use crate::{base::violations::Violations, message::forwarded};
+use crate::{message::forwarded, support::violations::Violations};
 
 /// The maximum memory for one compiled regular expression, in bytes.
 const REGEX_BYTES_MAX: usize = 1 << 20;

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use base::percent;
 use http::Uri;
 
-use crate::base::violations::Violations;
+use crate::support::violations::Violations;
 
 /// The maximum size of all extra parameters of a request. Providers limit the length of URLs.
 const PARAMETERS_BYTES_MAX: usize = 2 * 1024;

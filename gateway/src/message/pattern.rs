@@ -12,8 +12,8 @@ use regex::Regex;
 pub(crate) use self::coverage::{Address, Coverage};
 use super::matcher;
 use crate::{
-    base::violations::Violations,
     message::path::{self, RawPath},
+    support::violations::Violations,
 };
 
 /// The maximum number of segments of a prefix or template.

@@ -6,8 +6,8 @@ use http::StatusCode;
 use model::route::{PathRewrite, Redirect};
 
 use crate::{
-    base::violations::Violations,
     message::path::{self, RawPath},
+    support::violations::Violations,
 };
 
 /// A compiled path rewrite.

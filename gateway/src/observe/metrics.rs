@@ -21,7 +21,7 @@ use prometheus::{
     proto::{Bucket, Counter as ProtoCounter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType},
 };
 
-use crate::{base::limits::Limit, message::reason::Reason};
+use crate::{message::reason::Reason, support::limits::Limit};
 
 pub use registry::Registry;
 pub(crate) use responses::{CountedResponse, ResponseCounts};

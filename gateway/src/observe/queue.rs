@@ -12,7 +12,7 @@ use base::{budget::Permit, clock};
 use crossbeam_queue::SegQueue;
 use model::{Name, sink::SinkType};
 
-use crate::base::memory::Memory;
+use crate::support::memory::Memory;
 
 /// The memory that a chunk needs besides its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>();

@@ -22,7 +22,7 @@ use self::{
     rate::SamplingRate,
     recent::{CopiedRequest, RecentRequests},
 };
-use crate::{base::timer, message::matcher::Head};
+use crate::{message::matcher::Head, support::timer};
 
 /// How many of the samples of a second are also copied.
 const COPIES_MAX: u32 = 20;

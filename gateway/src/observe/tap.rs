@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 pub(crate) use self::capture::Capture;
 use self::capture::CapturedMessage;
 use super::access::{Condition, Fields, Line, LogField};
-use crate::base::{memory::Memory, timer};
+use crate::support::{memory::Memory, timer};
 
 /// The maximum number of taps on a node.
 const TAPS_MAX: usize = 4;

@@ -14,7 +14,7 @@ use model::Name;
 use traffic::{Batch, Epoch, Record, Recorder};
 
 use super::Outcome;
-use crate::{base::timer, message::reason::Reason};
+use crate::{message::reason::Reason, support::timer};
 
 /// The maximum time that a worker keeps a batch, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
 
 use crate::{
-    base::{packed, violations::Violations},
     plan::{install, own_routes::OwnRoutes, sinks::Sinks},
     policy::{self, BuildContext, Catalog},
+    support::{packed, violations::Violations},
     tls,
     upstream::{compiled::TargetHost, token, transport},
 };

@@ -26,7 +26,7 @@ use self::{
     names::{Names, Source, Variables},
     read::Reader,
 };
-use crate::{base::violations::Violations, message::changes::HeaderText, plan::route::PolicyKinds};
+use crate::{message::changes::HeaderText, plan::route::PolicyKinds, support::violations::Violations};
 
 pub(crate) use step::{Each, PlannedStep, RequestBody, Target};
 

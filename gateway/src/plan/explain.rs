@@ -11,7 +11,6 @@ use model::{
 };
 
 use crate::{
-    base::limits::Limits,
     message::{
         header_map, host,
         matcher::{Arrival, Head},
@@ -21,6 +20,7 @@ use crate::{
         reason::Reason,
     },
     plan::{CompiledRoute, Plan, paths::Unrouted, router},
+    support::limits::Limits,
 };
 
 /// The maximum number of candidates in an explanation.

@@ -10,9 +10,9 @@ use model::{Code, Config, Entry, Name, Violation, objects::Diff};
 
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
 use crate::{
-    base::violations::Violations,
     plan::{Action, CompiledRoute, Plan, own_routes::OwnRoutes, route::PolicyKinds, tcp::CompiledTcpRoute},
     policy::{BuildContext, Catalog, GroupedPolicy},
+    support::violations::Violations,
     tls,
     upstream::compiled::CompiledUpstream,
 };

@@ -6,12 +6,12 @@ use expression::{COST_ON_WORKER, Facts, Name, Program, Scope, Spelling, Template
 use model::{route::PathRewrite, template};
 
 use crate::{
-    base::violations::Violations,
     message::{
         path::{self, RawPath},
         pattern::PathPattern,
         query_edit,
     },
+    support::violations::Violations,
 };
 
 /// A new path that depends on the request, or that has a query.

@@ -17,7 +17,6 @@ use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 
 use crate::{
-    base::violations::Violations,
     message::{
         changes::{self, CompiledHeaders},
         header_map,
@@ -30,6 +29,7 @@ use crate::{
         Catalog, Registration, Stage,
         facts::{self, FactSet},
     },
+    support::violations::Violations,
 };
 use rare::RareParts;
 

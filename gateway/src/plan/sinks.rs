@@ -9,7 +9,6 @@ use model::{
 };
 
 use crate::{
-    base::{memory::Memory, violations::Violations},
     message::header_map,
     observe::{
         access::{
@@ -18,6 +17,7 @@ use crate::{
         },
         queue::Queue,
     },
+    support::{memory::Memory, violations::Violations},
 };
 
 /// Headers of the message itself, which the gateway sets.

@@ -11,8 +11,8 @@ use model::{Name, Revision, tcp_route::PROXY_TLS};
 
 use super::route::Weighted;
 use crate::{
-    base::Map,
     observe::metrics::Count,
+    support::Map,
     tls::certificates::{Certificates, EXACT, Specificity},
     upstream::stats::ByWorker,
 };

@@ -20,8 +20,8 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
+    support::violations::Violations,
 };
 
 /// The maximum number of policies in a list.

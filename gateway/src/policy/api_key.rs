@@ -17,12 +17,12 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
     policy::{
         caller::Caller,
         exchange::{Exchange, Verdict},
     },
+    support::violations::Violations,
 };
 
 /// The shared fields that the policy lacks, because an API key has no claims.

@@ -12,7 +12,6 @@ use serde::Deserialize;
 
 use super::{BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage};
 use crate::{
-    base::{cidr::Cidr, violations::Violations},
     message::{reading, reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
@@ -20,6 +19,7 @@ use crate::{
         refused,
         stats::PolicyStats,
     },
+    support::{cidr::Cidr, violations::Violations},
 };
 
 /// The maximum number of rules in a list, and of values in a field of a rule.

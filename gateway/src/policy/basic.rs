@@ -20,8 +20,8 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
+    support::violations::Violations,
 };
 
 const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];

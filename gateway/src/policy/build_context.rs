@@ -6,7 +6,7 @@ use model::{Config, Name, Violation, document};
 use serde_json::{Map, Value};
 
 use super::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, stats::PolicyStats};
-use crate::base::Map as PersistentMap;
+use crate::support::Map as PersistentMap;
 
 /// Why a policy is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

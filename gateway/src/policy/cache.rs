@@ -39,10 +39,10 @@ pub use self::{
 use self::{key::Owner, metrics::CacheCounts, outcome::CacheOutcome, query::QueryRules, spec::Spec};
 use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext, stats::PolicyStats};
 use crate::{
-    base::violations::Violations,
     message::{changed_body::ChangeVersion, error::Error, refusal::Refusal},
     observe::access::LogField,
     policy::exchange::{Exchange, Verdict},
+    support::violations::Violations,
 };
 
 /// The log field with the [`CacheOutcome`].

@@ -14,9 +14,9 @@ use super::{
     BuildContext, BuildResult, Explain, PolicyRoute, PolicySpec, PolicyType, RequestUse, Stage, StartContext,
 };
 use crate::{
-    base::violations::Violations,
     message::error::Error,
     observe::access::{Field, LogField},
+    support::violations::Violations,
 };
 
 /// The policy types of a data plane, in the order in which they run. A catalog has no state, and is

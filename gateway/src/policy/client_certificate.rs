@@ -15,9 +15,9 @@ use super::{
     csrf,
 };
 use crate::{
-    base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
+    support::violations::Violations,
     tls::{ClientCertificate, distinguished_name},
 };
 

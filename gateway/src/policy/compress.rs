@@ -27,7 +27,6 @@ use self::{
 };
 use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext};
 use crate::{
-    base::violations::Violations,
     message::{
         body::ResponseBody, changed_body::DIGEST_HEADERS, encoded::Form, error::Error, refusal::Refusal, vary,
     },
@@ -36,6 +35,7 @@ use crate::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
     },
+    support::violations::Violations,
 };
 
 /// Compresses response bodies for clients that accept it.

@@ -19,12 +19,12 @@ use super::{
     scope::{Counting, OnPartition},
 };
 use crate::{
-    base::{rate_limits::KeyName, violations::Violations},
     message::{reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
         stats::PolicyStats,
     },
+    support::{rate_limits::KeyName, violations::Violations},
 };
 
 /// The kind of its counters. 0 is never the length of a window.

@@ -19,12 +19,12 @@ use super::{
     csrf::{self, OriginAccess},
 };
 use crate::{
-    base::violations::Violations,
     message::{body::ResponseBody, reason::Reason, refusal::Refusal, vary},
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
     },
+    support::violations::Violations,
 };
 
 /// The maximum number of entries in a list.

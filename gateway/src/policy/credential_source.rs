@@ -10,8 +10,8 @@ use serde::Deserialize;
 
 use super::{exchange::Exchange, sentence::list};
 use crate::{
-    base::violations::Violations,
     message::{changes, headers, matcher::parameters, query_edit, reading, reason::Reason},
+    support::violations::Violations,
 };
 
 /// The maximum number of sources in a list.

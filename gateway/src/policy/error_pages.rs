@@ -18,12 +18,12 @@ use smallvec::SmallVec;
 use self::page::{Facts, Page, PageSpec};
 use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
-    base::violations::Violations,
     message::{body::ResponseBody, refusal::Refusal, vary},
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
     },
+    support::violations::Violations,
 };
 
 /// The maximum number of pages in a policy.

@@ -16,13 +16,13 @@ use super::{
     remaining_chain::{EmptyChain, RemainingChain},
 };
 use crate::{
-    base::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     client::{
         client_address::ClientAddress,
         forged,
         upload::{Content, Upload},
     },
     message::{body::ResponseBody, matcher::Arrival, pattern::PathPattern, refusal::Refusal},
+    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     tls::client::ClientCertificate,
 };
 

@@ -12,7 +12,7 @@ pub(crate) use decision::Decision;
 pub(crate) use request::{FactSet, Params, RequestCopy, RequestView};
 
 use super::caller::CallerFact;
-use crate::base::budget::Budget;
+use crate::support::budget::Budget;
 
 /// A name of [`request_scope`] or [`response_scope`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

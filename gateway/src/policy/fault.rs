@@ -25,7 +25,6 @@ use serde::Deserialize;
 use self::panic::PanicSpec;
 use super::{BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage, StartContext};
 use crate::{
-    base::violations::Violations,
     message::{
         body::ResponseBody,
         error::Error,
@@ -39,6 +38,7 @@ use crate::{
         exchange::{Exchange, Verdict},
         stats::PolicyStats,
     },
+    support::violations::Violations,
 };
 
 /// The longest delay.

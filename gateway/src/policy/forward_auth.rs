@@ -23,13 +23,13 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::{task, violations::Violations},
     message::{body::ResponseBody, header_map::AppendLine, headers, reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
         outbound::Outcome,
     },
+    support::{task, violations::Violations},
 };
 
 /// The maximum size of an unwanted response body that is drained, so that the connection to the

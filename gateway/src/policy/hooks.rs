@@ -12,9 +12,9 @@ use smallvec::SmallVec;
 
 use super::csrf::OriginAccess;
 use crate::{
-    base::{guard::Guard, memory::Memory, rate_limits::RateLimits},
     message::{body::ResponseBody, error::ErrorResponse, headers},
     observe::access::PolicyFields,
+    support::{guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
 
 /// What policies leave to be done with the response, and when the exchange ends.

@@ -31,9 +31,9 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::violations::Violations,
     message::{error::Error, reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
+    support::violations::Violations,
 };
 
 /// The longest token, in bytes.

@@ -8,9 +8,9 @@ use serde::Deserialize;
 
 use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
-    base::{cidr::Cidr, violations::Violations},
     message::{reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
+    support::{cidr::Cidr, violations::Violations},
 };
 
 /// Accepts or refuses requests by the client's address.

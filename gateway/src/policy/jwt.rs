@@ -38,9 +38,9 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::violations::Violations,
     message::{error::Error, reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
+    support::violations::Violations,
 };
 
 /// How often the token of a request is checked again because the keys have changed.

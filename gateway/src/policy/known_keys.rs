@@ -8,7 +8,7 @@ use std::sync::{
 use ahash::RandomState;
 use model::key::{KeyChange, Keys, StoredKey};
 
-use crate::base::Map;
+use crate::support::Map;
 
 /// The HMAC-SHA256 of an API key, with a pepper as its key.
 pub(crate) type Digest = [u8; 32];

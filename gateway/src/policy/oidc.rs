@@ -60,7 +60,6 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::violations::Violations,
     message::{
         body::ResponseBody, changed_body, error::Error, header_map::AppendLine, reason::Reason,
         refusal::Refusal,
@@ -69,6 +68,7 @@ use crate::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
     },
+    support::violations::Violations,
 };
 
 /// How often a token is checked again because the keys have changed.

@@ -12,12 +12,12 @@ use siphasher::sip128::SipHasher13;
 use smallvec::SmallVec;
 
 use crate::{
-    base::violations::Violations,
     message::reading::{Ambiguous, Reading},
     policy::{
         exchange::Exchange,
         facts::{self, head_scope},
     },
+    support::violations::Violations,
 };
 
 /// The maximum number of properties that a partition can combine.

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{BuildContext, Policy, PolicyRoute, StartContext};
-use crate::{base::violations::Violations, message::error::Error, observe::access::LogField};
+use crate::{message::error::Error, observe::access::LogField, support::violations::Violations};
 
 /// A compiled policy, or the errors in its config.
 pub(crate) type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;

@@ -30,13 +30,13 @@ use super::{
     scope::OnPartition,
 };
 use crate::{
-    base::rate_limits::{KeyName, QuotaPeriod},
     message::{reason::Reason, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
         hooks::ResponseHook,
         stats::PolicyStats,
     },
+    support::rate_limits::{KeyName, QuotaPeriod},
 };
 
 /// One in this many admitted requests reports the name of its counter to the admin API. Quotas

@@ -8,7 +8,6 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::{
-    base::violations::Violations,
     message::{
         changes, header_map,
         refusal::{Form, Refusal},
@@ -17,6 +16,7 @@ use crate::{
         exchange::{Exchange, Verdict},
         stats::PolicyStats,
     },
+    support::violations::Violations,
 };
 
 /// The longest text of a refusal, in bytes.

@@ -10,12 +10,12 @@ use serde::Deserialize;
 
 use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
 use crate::{
-    base::violations::Violations,
     message::{body::ResponseBody, changes, error::X_REQUEST_ID, forwarded, refusal::Refusal},
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
     },
+    support::violations::Violations,
 };
 
 /// Shows clients the id of their request, or takes over an id.

@@ -7,7 +7,7 @@ use expression::Value;
 use model::{Name, Revocation, revocation::RevokedTokens};
 
 use super::caller::AccessToken;
-use crate::base::Map;
+use crate::support::Map;
 
 /// A hash of an issuer and a claim by which a revocation can select tokens.
 pub(crate) type TokenGroup = u64;

@@ -6,9 +6,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::{
-    base::violations::Violations,
     message::{reason::Reason, refusal::Refusal},
     policy::exchange::Exchange,
+    support::violations::Violations,
 };
 
 /// Whether nodes count together.

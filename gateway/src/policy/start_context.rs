@@ -7,7 +7,7 @@ use model::Name;
 use tokio::sync::watch;
 
 use super::stats::PolicyStats;
-use crate::{base::limits::Limits, observe::metrics::Registry, upstream::token::TokenSource};
+use crate::{observe::metrics::Registry, support::limits::Limits, upstream::token::TokenSource};
 
 /// The data plane, as [`PolicyType::start`](super::PolicyType::start) sees it.
 pub(crate) struct StartContext<'a> {

@@ -8,8 +8,8 @@ use std::sync::{
 
 use super::StateMap;
 use crate::{
-    base::stripes::{self, STRIPES},
     message::reason::Reason,
+    support::stripes::{self, STRIPES},
 };
 
 /// The statistics of a policy.

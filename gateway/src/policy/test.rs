@@ -21,12 +21,12 @@ use super::{
     outbound::{Outbound, Outcome},
 };
 use crate::{
-    base::{lease::Lease, memory::Memory, rate_limits::RateLimits},
     message::{
         body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern, reason::Reason,
         refusal::Refusal,
     },
     plan::Plan,
+    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
 };
 
 static GET: Method = Method::GET;

@@ -22,10 +22,10 @@ use self::{
 };
 use super::{BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage};
 use crate::{
-    base::helper,
     client::upload::Content,
     message::{body::ResponseBody, reason::Reason, refusal::Refusal},
     policy::exchange::{Exchange, Verdict},
+    support::helper,
 };
 
 /// The largest request for a token, in bytes.

@@ -19,11 +19,6 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::{
-        helper::{self, Waiter},
-        packed,
-        violations::Violations,
-    },
     client::upload::{Content, Upload},
     message::{
         accept,
@@ -35,6 +30,11 @@ use crate::{
         refusal::{Form, Refusal},
     },
     policy::exchange::{Exchange, Verdict},
+    support::{
+        helper::{self, Waiter},
+        packed,
+        violations::Violations,
+    },
 };
 
 /// The largest `max`.

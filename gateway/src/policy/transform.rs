@@ -27,7 +27,6 @@ use self::{
 };
 use super::{BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, StartContext};
 use crate::{
-    base::{helper, violations::Violations},
     client::upload::{Content, Upload},
     message::{
         changed_body::{self, ChangeVersion},
@@ -41,6 +40,7 @@ use crate::{
         remaining_chain::Effect,
         stats::PolicyStats,
     },
+    support::{helper, violations::Violations},
 };
 
 /// The `Accept` for targets whose responses get another format.

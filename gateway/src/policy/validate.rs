@@ -22,7 +22,6 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::{packed, violations::Violations},
     client::upload::Content,
     message::{
         decoding::{BodyEncoding, DecodeError},
@@ -31,6 +30,7 @@ use crate::{
         refusal::{Form, Refusal},
     },
     policy::exchange::{Exchange, Verdict},
+    support::{packed, violations::Violations},
 };
 
 /// The largest `max`.

@@ -29,7 +29,6 @@ use super::{
     stats::PolicyStats,
 };
 use crate::{
-    base::violations::Violations,
     client::upload::{BEGINNING_MAX, Content, Upload},
     message::{
         decoding::BodyEncoding,
@@ -39,6 +38,7 @@ use crate::{
     },
     observe::access::LogField,
     policy::exchange::{Exchange, Verdict},
+    support::violations::Violations,
 };
 
 /// Headers for parts and charsets of a response. Without them, nothing in it can hide from the rules.

@@ -15,7 +15,6 @@ use panics::{Operation, Panic};
 
 use super::{services::Services, stream::OpenStream, upgrade::Tunnel};
 use crate::{
-    base::{guard::Guard, timer},
     client::{connection::Connection, upload::Progress},
     message::{
         body::{BodyError, ResponseBody},
@@ -23,6 +22,7 @@ use crate::{
         reason::Reason,
     },
     observe::{Outcome, access::ExchangeRecord, traffic::Labels},
+    support::{guard::Guard, timer},
 };
 
 /// The body of a response as the client gets it. The exchange ends when this is dropped.

@@ -13,11 +13,6 @@ use base::clock;
 use http::{HeaderValue, Response};
 
 use crate::{
-    base::{
-        cancellations::CancellationsByAddress,
-        memory::Memory,
-        timer::{self, Deadlines},
-    },
     client::connection::Connection,
     message::{body::ResponseBody, error::ErrorResponse, forwarded::RequestIds},
     observe::{access, metrics::Metrics, samples::Sampler, tap::Taps, traffic::Traffic},
@@ -32,6 +27,11 @@ use crate::{
         sinks::SinkBuffers,
     },
     settings::Settings,
+    support::{
+        cancellations::CancellationsByAddress,
+        memory::Memory,
+        timer::{self, Deadlines},
+    },
     upstream::{self, compiled::CompiledUpstream, metrics::ClientCounts},
 };
 

@@ -7,9 +7,9 @@ use http::request::Parts;
 
 use super::services::Services;
 use crate::{
-    base::{limits::Limit, timer},
     client::{connection::Connection, streams::Stream},
     message::error::ErrorResponse,
+    support::{limits::Limit, timer},
 };
 
 /// The memory of a larger head counts towards `body_memory`.

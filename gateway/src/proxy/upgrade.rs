@@ -10,7 +10,6 @@ use hyper_util::rt::TokioIo;
 use panics::Operation;
 
 use crate::{
-    base::{guard::Guard, task},
     client::connection::Connection,
     message::{
         body::ResponseBody,
@@ -20,6 +19,7 @@ use crate::{
         websocket::{self, Key, UPGRADE},
     },
     proxy::{owned_streams::OwnedStream, services::Services},
+    support::{guard::Guard, task},
     upstream::{breaker::ConnectionPermit, pool::Lease, raw_body::RawBody},
 };
 

@@ -10,11 +10,11 @@ use super::{
     http1, http2,
 };
 use crate::{
-    base::limits::Limit,
     client::{connection::Connection, watched::Watched},
     message::{error::ErrorResponse, h1},
     observe::{Outcome, access::Entry, traffic::Labels},
     proxy::services::Services,
+    support::limits::Limit,
 };
 
 /// Serves a connection until it ends. Detects HTTP/2 without TLS if the settings permit it.

@@ -17,9 +17,9 @@ use tokio_rustls::{
 };
 
 use crate::{
-    base::{limits::Limit, timer},
     client::{connection::Connection, watched::Watched},
     proxy::services::Services,
+    support::{limits::Limit, timer},
     tls::{
         Handshake,
         certificate::{self, ServerCertificate},

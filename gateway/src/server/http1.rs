@@ -8,7 +8,6 @@ use http_body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{
-    base::task,
     client::{
         connection::Connection,
         incoming::Incoming,
@@ -28,6 +27,7 @@ use crate::{
     },
     proxy::{self, client_body::ClientBody, services::Services, upgrade::Tunnel},
     server::connection::refuse_head,
+    support::task,
 };
 
 /// After an early response, at most this many bytes from the client are read and discarded before

@@ -13,9 +13,9 @@ use tokio::{
 };
 
 use crate::{
-    base::{cancellations::Allowance, limits::Limits, task, timer},
     client::{connection::Connection, incoming::Incoming},
     proxy::{self, services::Services, stream::OpenStream},
+    support::{cancellations::Allowance, limits::Limits, task, timer},
 };
 
 /// Runs the tasks of a connection's streams on the worker's thread.

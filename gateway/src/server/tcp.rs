@@ -14,12 +14,12 @@ use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_rustls::server::StartHandshake;
 
 use crate::{
-    base::{limits::Limit, timer},
     client::{connection::Connection, watched::Watched},
     observe::metrics::End,
     plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},
     proxy::services::Services,
     server::{connection, handshake::HandshakeStart},
+    support::{limits::Limit, timer},
     upstream::{self, stream},
 };
 

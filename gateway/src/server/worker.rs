@@ -23,15 +23,15 @@ use tokio::{
 };
 
 use crate::{
-    base::{
+    client::{connection::Connection, proxy_protocol},
+    proxy::services::{self, Services, WorkerCounts},
+    server::{connection, tcp},
+    support::{
         addresses::{ConnectionSlot, ConnectionsByAddress},
         helper,
         limits::Limit,
         task, timer,
     },
-    client::{connection::Connection, proxy_protocol},
-    proxy::services::{self, Services, WorkerCounts},
-    server::{connection, tcp},
     upstream::health::active,
 };
 

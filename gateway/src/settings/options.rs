@@ -9,7 +9,7 @@ use model::settings::{
     setting,
 };
 
-use crate::{base::cidr::Cidr, client::proxy_protocol::ProxyProtocol};
+use crate::{client::proxy_protocol::ProxyProtocol, support::cidr::Cidr};
 
 /// The default port of name servers.
 const DNS_PORT: u16 = 53;

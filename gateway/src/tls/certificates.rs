@@ -11,7 +11,7 @@ use super::{
     certificate::ServerCertificate,
     tickets::{ClientAuthContext, Tickets},
 };
-use crate::base::Map;
+use crate::support::Map;
 
 /// How specific a matching host is: the length of the text after `*.` for a wildcard, and the
 /// highest number for an exact name.

@@ -22,12 +22,12 @@ use super::{
 use crate::client::connection_auth;
 use crate::client::replay::Replay;
 use crate::{
-    base::{
+    client::upload::{Progress, RequestBody},
+    message::{error::ErrorResponse, h1::response::Head, headers, reason::Reason, websocket},
+    support::{
         limits::{Limit, Limits},
         timer,
     },
-    client::upload::{Progress, RequestBody},
-    message::{error::ErrorResponse, h1::response::Head, headers, reason::Reason, websocket},
     upstream::{
         Client,
         compiled::CompiledUpstream,

@@ -25,8 +25,8 @@ pub(crate) use maglev::Table;
 use self::levels::LevelHealth;
 use super::health;
 use crate::{
-    base::timer,
     message::header_map::AppendLine,
+    support::timer,
     upstream::{
         compiled::CompiledUpstream,
         endpoint::{Endpoint, Level},

@@ -2,7 +2,7 @@
 
 use std::{rc::Rc, task::Context, time::Duration};
 
-use crate::base::timer::{self, Deadlines};
+use crate::support::timer::{self, Deadlines};
 
 /// The time limits of one response body.
 pub(crate) struct BodyTimeout {

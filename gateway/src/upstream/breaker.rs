@@ -17,8 +17,8 @@ use super::{
     pool::{Pool, Reservation, TargetConnection},
 };
 use crate::{
-    base::timer,
     message::reason::Reason,
+    support::timer,
     upstream::{Client, attempt::Destination, compiled::CompiledUpstream, http1::Http1Connection},
 };
 

@@ -18,10 +18,10 @@ use super::{
     mirror, pool::Pools, response_body::TargetBody,
 };
 use crate::{
-    base::{limits::Limits, timer::Deadlines},
     client::{connection::Connection, replay::KeptBytes, upload::RequestBody},
     message::{body::ResponseBody, error::ErrorResponse},
     observe::{access::ExchangeRecord, metrics::Metrics, traffic::Traffic},
+    support::{limits::Limits, timer::Deadlines},
     upstream::compiled::CompiledUpstream,
 };
 

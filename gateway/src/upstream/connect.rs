@@ -23,11 +23,11 @@ use super::{
     proxy_header,
 };
 use crate::{
-    base::socket::KEEPALIVE,
     message::{
         h1::{self, io::Io},
         reason::Reason,
     },
+    support::socket::KEEPALIVE,
     upstream::{
         Client,
         attempt::Destination,

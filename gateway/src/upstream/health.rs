@@ -12,7 +12,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use model::upstream::{FailureRate, Passive};
 
 use crate::{
-    base::timer,
+    support::timer,
     upstream::{compiled::CompiledUpstream, state::TargetState},
 };
 

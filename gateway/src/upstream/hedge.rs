@@ -25,9 +25,9 @@ use super::{
     retry::{self, FailureKind},
 };
 use crate::{
-    base::timer,
     client::{connection_auth, upload::RequestBody},
     observe::access::ExchangeRecord,
+    support::timer,
     upstream::{NextTarget, compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight},
 };
 

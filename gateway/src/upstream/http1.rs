@@ -24,9 +24,9 @@ use crate::message::h1::{
     response::{self, Head},
 };
 use crate::{
-    base::timer,
     client::{connection_auth::LoginOwner, upload::RequestBody},
     message::body::BodyError,
+    support::timer,
     upstream::{
         breaker::ConnectionPermit,
         pool::{Pool, Reservation},

@@ -14,8 +14,8 @@ use panics::Operation;
 
 use super::peer_settings::STREAMS_UNKNOWN;
 use crate::{
-    base::{limits::Limits, task},
     client::upload::RequestBody,
+    support::{limits::Limits, task},
 };
 
 /// The permitted sizes of flow-control windows and frames (RFC 9113, sections 6.9.1 and 6.5.2).

@@ -21,7 +21,7 @@ use super::{
     pool::{Pool, Reservation, TargetConnection},
 };
 use crate::{
-    base::timer, client::upload::RequestBody, message::reason::Reason, upstream::attempt::Destination,
+    client::upload::RequestBody, message::reason::Reason, support::timer, upstream::attempt::Destination,
 };
 
 /// The assumed number of concurrent streams that a target permits, until it has announced one.

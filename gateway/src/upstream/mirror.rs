@@ -14,9 +14,9 @@ use smallvec::SmallVec;
 
 use super::{Timeouts, admit, caller::Caller, forward, retry, stats};
 use crate::{
-    base::task,
     client::{connection::Connection, connection_auth, replay::Replay, upload::RequestBody},
     observe::access::ExchangeRecord,
+    support::task,
     upstream::{Client, compiled::CompiledUpstream},
 };
 

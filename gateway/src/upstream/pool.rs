@@ -16,7 +16,7 @@ use super::{
 };
 use crate::client::connection_auth::LoginOwner;
 use crate::{
-    base::{limits::Limits, timer},
+    support::{limits::Limits, timer},
     upstream::http1::Http1Connection,
 };
 

@@ -10,7 +10,7 @@ use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
 
 use crate::{
-    base::{
+    support::{
         guard::Guard,
         stripes::{self, STRIPES},
         timer,

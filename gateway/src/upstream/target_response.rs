@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use panics::Operation;
 
 use super::{pool::Lease, raw_body::RawBody};
-use crate::{base::task, client::upload::RequestBody};
+use crate::{client::upload::RequestBody, support::task};
 
 /// A discarded response is read to its end only up to this size and time, so that its connection
 /// can be used again.

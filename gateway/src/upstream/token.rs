@@ -9,12 +9,12 @@ use tokio::sync::watch;
 
 use super::compiled::{CompileContext, CompiledUpstream};
 use crate::{
-    base::violations::Violations,
     message::{
         error::ErrorResponse,
         oauth::{encode_parameters, parse_url},
         reason::Reason,
     },
+    support::violations::Violations,
     tls::roots,
 };
 

@@ -231,7 +231,7 @@ fn a_circle_is_found_through_any_kind_of_path() {
 /// The layers of `gateway/src`, from top to bottom. A layer uses only the layers below it.
 const GATEWAY_LAYERS: &[&str] = &[
     "gateway", "server", "proxy", "settings", "plan", "policy", "upstream", "observe", "client", "tls",
-    "message", "base",
+    "message", "support",
 ];
 
 /// Returns the imports that do not lead to a lower layer. Benchmarks and fuzzing may use all layers.
@@ -252,6 +252,6 @@ fn layers_of_the_data_plane_use_only_layers_below_them() {
 
 #[test]
 fn an_import_from_a_higher_layer_is_found() {
-    let imports = imports::find("mod policy { use crate::{base::timer, plan::Plan}; }", Path::new(""));
+    let imports = imports::find("mod policy { use crate::{support::timer, plan::Plan}; }", Path::new(""));
     assert_eq!(upward_imports(&imports), ["policy -> plan: policy uses crate::plan::Plan"]);
 }

@@ -12,7 +12,7 @@ use flate2::bufread::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use http::HeaderValue;
 
 use super::DecodeError;
-use crate::base::timer::cpu_time;
+use crate::support::timer::cpu_time;
 
 /// Results up to this size are kept at once. Larger ones are measured first, and decompressed again.
 const UNMEASURED_BYTES_MAX: usize = 128 << 10;

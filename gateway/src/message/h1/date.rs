@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, time::SystemTime};
 
-use crate::base::timer;
+use crate::support::timer;
 
 /// How long a formatted date is cached (RFC 9110, section 6.6.1, allows an approximation).
 const FRESH_MS: u64 = 500;

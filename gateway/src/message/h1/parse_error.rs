@@ -1,6 +1,6 @@
 //! Errors in HTTP/1.1 messages.
 
-use crate::base::limits::Limit;
+use crate::support::limits::Limit;
 
 /// An error in an HTTP/1.1 message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

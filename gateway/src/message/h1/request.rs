@@ -6,7 +6,7 @@ use memchr::{memchr, memrchr};
 use percent_encoding::percent_encode_byte;
 
 use super::{ParseError, decoder::Decoder, fields, lines::Lines};
-use crate::base::limits::Limits;
+use crate::support::limits::Limits;
 
 /// The maximum number of empty lines before a request line. Some buggy clients send them (RFC 9112,
 /// section 2.2).

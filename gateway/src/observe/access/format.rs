@@ -184,7 +184,7 @@ fn digits<const N: usize>(mut value: u64) -> [u8; N] {
 
 /// Writes a duration in milliseconds, with one to three decimals.
 fn millis(duration: Duration, to: &mut Vec<u8>) {
-    number(crate::base::timer::millis(duration), to);
+    number(crate::support::timer::millis(duration), to);
     to.push(b'.');
     let decimals = digits::<3>(duration.subsec_micros().into());
     let last = decimals.iter().rposition(|digit| *digit != b'0').unwrap_or(0);

@@ -14,7 +14,7 @@ use super::{
     format,
     line::{Field, Fields, Item, Line, millis},
 };
-use crate::{base::timer, message::reason::Reason, observe::trace::Trace};
+use crate::{message::reason::Reason, observe::trace::Trace, support::timer};
 
 /// Returns the body of a request with the spans or log records of a node in these buffers.
 pub(crate) fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {

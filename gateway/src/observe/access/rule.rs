@@ -16,7 +16,7 @@ use super::{
     LogField,
     line::{Field, Item, Line, millis},
 };
-use crate::base::violations::Violations;
+use crate::support::violations::Violations;
 
 /// Results for the statuses below this are remembered.
 const STATUS_END: usize = 600;

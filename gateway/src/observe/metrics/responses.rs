@@ -6,7 +6,7 @@ use http::StatusCode;
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::{CLASSES, Count, class, counter, family, histogram, labels};
-use crate::base::timer;
+use crate::support::timer;
 
 /// The upper bounds of the duration histogram, in microseconds. There are few, because each route
 /// has its own histogram.

@@ -9,8 +9,8 @@ use model::{
 };
 
 use crate::{
-    base::memory::Memory,
     message::{body_copy::BodyCopy, decoding::BodyEncoding},
+    support::memory::Memory,
 };
 
 /// Replaces a credential.

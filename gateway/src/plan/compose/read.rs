@@ -11,10 +11,10 @@ use super::{
     names::{Names, Source, Variables, are_of_client, source},
 };
 use crate::{
-    base::violations::Violations,
     message::changes::HeaderText,
     plan::route::{self, PolicyKinds},
     policy::facts::Fact,
+    support::violations::Violations,
 };
 
 /// Compiles expressions. Collects their errors and the names that they read.

@@ -6,12 +6,12 @@ use arc_swap::ArcSwap;
 use prometheus::proto::{Metric, MetricType};
 
 use crate::{
-    base::timer,
     observe::metrics::{
         OTHERS, Registry, counter, family, gauge,
         responses::{Families, Responses},
     },
     plan::Plan,
+    support::timer,
     upstream::{
         compiled::CompiledUpstream,
         health,

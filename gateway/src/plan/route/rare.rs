@@ -10,7 +10,6 @@ use model::{
 };
 
 use crate::{
-    base::violations::Violations,
     message::{
         changes::{self, CompiledHeaders},
         matcher::CompiledMatch,
@@ -19,6 +18,7 @@ use crate::{
     observe::access,
     plan::new_path::PathText,
     policy::facts::{self, FactSet},
+    support::violations::Violations,
 };
 
 /// Parts that most routes lack.

@@ -5,9 +5,9 @@ use model::{Code, Config, Kind, Name, config::Secrets, key};
 
 use super::*;
 use crate::{
-    base::lease::Moment,
     plan::Plan,
     policy::test::{World, config, policy, run_in, run_under},
+    support::lease::Moment,
 };
 
 fn credential(seed: u8) -> String {

@@ -14,12 +14,12 @@ use panics::Operation;
 
 use super::{NodeCache, content::Content, entry::Entry, request::Request, store::Key};
 use crate::{
-    base::task,
     message::{
         body::{BodyError, BodyStream, ResponseBody},
         buffered::Missing,
         encoded::{EncodedBodies, Form},
     },
+    support::task,
 };
 
 /// The encoded forms of a body: at most one for each encoding.

@@ -26,7 +26,6 @@ use super::{
     request::Request,
 };
 use crate::{
-    base::task,
     message::{
         body::{ResponseBody, Unframed},
         changed_body::NotShared,
@@ -35,6 +34,7 @@ use crate::{
         headers::other_spellings,
     },
     policy::hooks::{ResponseFacts, ResponseHook},
+    support::task,
 };
 
 /// Stores the response to a request, if the rules allow it.

@@ -23,13 +23,13 @@ use super::{
     request::Request,
 };
 use crate::{
-    base::task,
     message::{body::ResponseBody, header_map::AppendLine, refusal::Refusal},
     policy::{
         caller::Caller,
         exchange::{Exchange, Verdict},
         remaining_chain::BackgroundRequest,
     },
+    support::task,
 };
 
 /// The stored response for a request.

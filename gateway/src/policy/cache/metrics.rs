@@ -12,8 +12,8 @@ use prometheus::proto::{Metric, MetricType};
 
 use super::{CacheOutcome, NodeCache};
 use crate::{
-    base::stripes::{self, STRIPES},
     observe::metrics::{Registry, counter, gauge},
+    support::stripes::{self, STRIPES},
 };
 
 const REQUESTS: (&str, &str) = (

@@ -18,8 +18,8 @@ use super::{
     store::Store,
 };
 use crate::{
-    base::{limits::Limits, memory::Memory, timer},
     policy::InstalledPolicies,
+    support::{limits::Limits, memory::Memory, timer},
 };
 
 /// How often the number of purges is checked.

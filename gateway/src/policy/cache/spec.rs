@@ -13,7 +13,7 @@ use super::{
     query::QueryRules,
     ttl::{Ttl, seconds},
 };
-use crate::{base::violations::Violations, message::changes};
+use crate::{message::changes, support::violations::Violations};
 
 const MIB: u64 = 1 << 20;
 /// The largest `max`.

@@ -7,7 +7,7 @@ use model::StatusPattern;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::base::violations::Violations;
+use crate::support::violations::Violations;
 
 /// The longest duration: a year.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);

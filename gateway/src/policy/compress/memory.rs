@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::metrics::CompressCounts;
-use crate::{base::limits::Limits, observe::metrics::Count};
+use crate::{observe::metrics::Count, support::limits::Limits};
 
 /// The budgets of all workers, by their number.
 #[derive(Debug)]

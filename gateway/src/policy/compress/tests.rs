@@ -317,7 +317,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     let facts = ResponseFacts {
         problem: None,
         id: &HeaderValue::from_static("id"),
-        rates: &crate::base::rate_limits::RateLimits::standalone(),
+        rates: &crate::support::rate_limits::RateLimits::standalone(),
         now_us: &|| 0,
         memory: &crate::policy::test::MEMORY,
         worker: 0,

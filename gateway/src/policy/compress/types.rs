@@ -3,7 +3,7 @@
 use base::media_type;
 use http::HeaderValue;
 
-use crate::base::violations::Violations;
+use crate::support::violations::Violations;
 
 /// The most media types of a policy.
 pub(super) const TYPES_MAX: usize = 64;

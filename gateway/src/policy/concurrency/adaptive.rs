@@ -16,7 +16,7 @@ use imbl::OrdMap;
 use limits::{Bounds, Gradient};
 use model::Name;
 
-use crate::base::guard::Guard;
+use crate::support::guard::Guard;
 
 /// The maximum number of routes with an adaptive limit. Above that, all limits start again.
 const ROUTES_MAX: usize = 100_000;

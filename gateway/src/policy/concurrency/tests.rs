@@ -1,10 +1,10 @@
 use crate::{
-    base::rate_limits::{Pushers, RateLimits},
     plan::Plan,
     policy::{
         hooks::Hooks,
         test::{World, caller, config, policy, run_under},
     },
+    support::rate_limits::{Pushers, RateLimits},
 };
 
 use super::*;

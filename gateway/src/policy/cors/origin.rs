@@ -5,7 +5,7 @@ use regex::Regex;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{base::violations::Violations, message::matcher};
+use crate::{message::matcher, support::violations::Violations};
 
 /// The maximum number of origins in a policy.
 pub(super) const ORIGINS_MAX: usize = 256;

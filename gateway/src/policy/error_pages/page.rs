@@ -6,7 +6,7 @@ use http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{base::violations::Violations, message::html};
+use crate::{message::html, support::violations::Violations};
 
 /// The largest page, in bytes per format.
 const TEXT_BYTES_MAX: usize = 16_384;

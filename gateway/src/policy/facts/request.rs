@@ -219,8 +219,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        base::violations::Violations,
         policy::facts::{MessageFacts, request_scope},
+        support::violations::Violations,
     };
 
     #[test]

@@ -13,12 +13,12 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::{
-    base::helper,
     message::body::{BodyError, BodyStream, ResponseBody},
     policy::{
         exchange::{Exchange, Verdict},
         hooks::{ResponseFacts, ResponseHook},
     },
+    support::helper,
 };
 
 /// A panic, as a bug would cause it.

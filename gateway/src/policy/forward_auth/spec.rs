@@ -11,7 +11,7 @@ use super::{
     Service,
     cache::{Decisions, KeyPart},
 };
-use crate::{base::violations::Violations, message::changes, policy::identity::OwnFields};
+use crate::{message::changes, policy::identity::OwnFields, support::violations::Violations};
 
 /// The maximum number of headers in a list.
 const HEADERS_MAX: usize = 64;

@@ -11,9 +11,9 @@ use serde_json::{Map, Value};
 
 use super::Identity;
 use crate::{
-    base::violations::Violations,
     message::changes,
     policy::{BuildContext, PolicySpec},
+    support::violations::Violations,
 };
 
 /// The maximum number of headers for targets.

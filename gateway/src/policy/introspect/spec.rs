@@ -12,7 +12,6 @@ use super::{
     answers::{Answers, Durations},
 };
 use crate::{
-    base::violations::Violations,
     message::oauth::parse_url,
     policy::{
         BuildContext,
@@ -23,6 +22,7 @@ use crate::{
             client::{ClientSpec, Credentials},
         },
     },
+    support::violations::Violations,
 };
 
 /// The maximum time for which an answer is cached.

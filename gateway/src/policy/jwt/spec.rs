@@ -14,7 +14,6 @@ use super::{
     token::{Expected, is_scope},
 };
 use crate::{
-    base::violations::Violations,
     message::oauth::parse_url,
     policy::{
         PolicyRoute,
@@ -23,6 +22,7 @@ use crate::{
         provider::{KeySource, Providers, TlsSpec},
         token_issuer::{self, keys::published},
     },
+    support::violations::Violations,
 };
 
 /// The maximum number of audiences, and of scopes.

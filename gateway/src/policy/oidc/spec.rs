@@ -8,7 +8,6 @@ use serde::Deserialize;
 
 use super::{Login, Warnings, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
 use crate::{
-    base::violations::Violations,
     message::oauth::{encode_parameters, parse_url},
     policy::{
         BuildContext,
@@ -16,6 +15,7 @@ use crate::{
         jwt::token::Expected,
         provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
     },
+    support::violations::Violations,
 };
 
 /// The maximum number of scopes, and of claims.

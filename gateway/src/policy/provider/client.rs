@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Endpoints;
-use crate::base::violations::Violations;
+use crate::support::violations::Violations;
 
 /// How the gateway identifies itself to a provider.
 #[derive(Deserialize, JsonSchema)]

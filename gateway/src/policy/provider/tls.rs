@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{base::violations::Violations, tls::roots};
+use crate::{support::violations::Violations, tls::roots};
 
 /// How to connect to a provider.
 #[derive(Default, Deserialize, JsonSchema)]

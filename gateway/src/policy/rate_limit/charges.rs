@@ -7,9 +7,9 @@ use limits::Rule;
 use smallvec::SmallVec;
 
 use crate::{
-    base::rate_limits::RateLimits,
     message::body::ResponseBody,
     policy::hooks::{ResponseFacts, ResponseHook},
+    support::rate_limits::RateLimits,
 };
 
 /// The charge of a request on one counter.

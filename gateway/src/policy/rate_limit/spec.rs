@@ -17,7 +17,6 @@ use super::{
     fields, per,
 };
 use crate::{
-    base::violations::Violations,
     message::reading,
     policy::{
         BuildContext,
@@ -28,6 +27,7 @@ use crate::{
         refused::RefusalSpec,
         scope::{Counting, OnPartition},
     },
+    support::violations::Violations,
 };
 
 /// The maximum number of limits in a policy.

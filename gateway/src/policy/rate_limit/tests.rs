@@ -5,7 +5,6 @@ use model::{Kind, Violation};
 
 use super::*;
 use crate::{
-    base::rate_limits::RateLimits,
     message::body::ResponseBody,
     plan::Plan,
     policy::{
@@ -14,6 +13,7 @@ use crate::{
         hooks::{Hooks, ResponseFacts},
         test::{World, caller, config, policy, run_under},
     },
+    support::rate_limits::RateLimits,
 };
 
 const MINUTE_US: u64 = 60_000_000;

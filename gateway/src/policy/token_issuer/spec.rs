@@ -9,7 +9,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{base::violations::Violations, policy::jwt::token::is_scope};
+use crate::{policy::jwt::token::is_scope, support::violations::Violations};
 
 /// The maximum number of audiences, and of scopes.
 const ENTRIES_MAX: usize = 64;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use transcode::Budget;
 
-use crate::base::{helper::Waiter, memory::Memory};
+use crate::support::{helper::Waiter, memory::Memory};
 
 /// The most work on a worker thread, which takes less than a millisecond.
 const WORK_ON_WORKER: usize = 256 << 10;

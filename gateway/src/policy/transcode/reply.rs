@@ -18,7 +18,6 @@ use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
 
 use super::{Transcode, budget::Limits};
 use crate::{
-    base::{helper, memory::Memory},
     message::{
         body::{BodyError, BodyStream, ResponseBody},
         buffered::Missing,
@@ -28,6 +27,7 @@ use crate::{
         refusal::Form,
     },
     policy::hooks::{ResponseFacts, ResponseHook},
+    support::{helper, memory::Memory},
 };
 
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");

@@ -4,8 +4,8 @@ use expression::{Failure, InvalidJson};
 use formats::{Fault, FormError, InvalidXml};
 
 use crate::{
-    base::{budget::Shortage, helper::Expensive},
     message::reading::Ambiguous,
+    support::{budget::Shortage, helper::Expensive},
 };
 
 /// Why a body can't be mapped.

@@ -12,12 +12,12 @@ use serde::Deserialize;
 
 use super::error::MappingError;
 use crate::{
-    base::{budget::Budget, violations::Violations},
     message::{
         accept,
         changed_body::ContentKind,
         decoding::{BodyEncoding, DecodeError},
     },
+    support::{budget::Budget, violations::Violations},
 };
 
 /// The format of a body.

@@ -15,7 +15,6 @@ use super::{
     soap,
 };
 use crate::{
-    base::helper,
     message::{
         body::ResponseBody,
         buffered::Missing,
@@ -29,6 +28,7 @@ use crate::{
         hooks::{ResponseFacts, ResponseHook},
         stats::PolicyStats,
     },
+    support::helper,
 };
 
 /// Changes the response to one request.

@@ -14,12 +14,6 @@ use super::{
     spec::{EditSpec, MappingSpec, Otherwise},
 };
 use crate::{
-    base::{
-        budget::Budget,
-        helper::{Expensive, Waiter},
-        memory::Memory,
-        violations::Violations,
-    },
     message::{
         changed_body::ContentKind,
         changes::{self, CompiledHeaders, RenderedHeaders},
@@ -28,6 +22,12 @@ use crate::{
     policy::{
         facts::{Decision, FactSet, MessageFacts},
         stats::PolicyStats,
+    },
+    support::{
+        budget::Budget,
+        helper::{Expensive, Waiter},
+        memory::Memory,
+        violations::Violations,
     },
 };
 

@@ -9,9 +9,9 @@ use expression::Reason;
 use prometheus::proto::MetricType;
 
 use crate::{
-    base::stripes::{self, STRIPES},
     observe::metrics::{counter, histogram, labels},
     policy::StartContext,
+    support::stripes::{self, STRIPES},
 };
 
 const FAILURES: (&str, &str) = (

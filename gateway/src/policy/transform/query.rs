@@ -6,9 +6,9 @@ use expression::{Name, Scope, Spelling, Template};
 
 use super::spec::QueryChanges;
 use crate::{
-    base::violations::Violations,
     message::{changes, path, query_edit},
     policy::facts::MessageFacts,
+    support::violations::Violations,
 };
 
 /// The compiled changes to the query.

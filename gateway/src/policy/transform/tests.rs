@@ -10,12 +10,12 @@ use super::{
     spec::Spec,
 };
 use crate::{
-    base::violations::Violations,
     message::pattern::PathPattern,
     policy::{
         facts::{MessageFacts, Params, RequestView, response_scope},
         test::policy,
     },
+    support::violations::Violations,
 };
 
 /// Runs the `response` of a config on a body.

@@ -7,7 +7,7 @@ use std::{
 
 use base::budget::Permit;
 
-use crate::base::{
+use crate::support::{
     helper::{self, Waiter},
     memory::Memory,
 };

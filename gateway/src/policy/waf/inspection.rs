@@ -16,8 +16,8 @@ use super::{
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 use crate::{
-    base::memory::Memory,
     message::decoding::{BodyEncoding, DecodeError, Decompression},
+    support::memory::Memory,
 };
 
 /// The longest head that a worker thread inspects itself, in bytes.

@@ -19,8 +19,8 @@ use prometheus::proto::{Counter, Metric, MetricType};
 
 use super::counts::RuleCounts;
 use crate::{
-    base::stripes::{self, STRIPES},
     observe::metrics::{Registry, counter},
+    support::stripes::{self, STRIPES},
 };
 
 /// The number of findings that a node keeps.

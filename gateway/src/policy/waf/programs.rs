@@ -8,7 +8,7 @@ use std::{
 use ::waf::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
 use model::FileSet;
 
-use crate::base::packed;
+use crate::support::packed;
 
 /// The highest level of paranoia, which has all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;

@@ -19,7 +19,6 @@ use super::{
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 use crate::{
-    base::memory::Memory,
     message::{
         body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
         reason::Reason,
@@ -29,6 +28,7 @@ use crate::{
         hooks::{ResponseFacts, ResponseHook},
         stats::PolicyStats,
     },
+    support::memory::Memory,
 };
 
 /// The longest body that a worker thread inspects itself, in bytes.

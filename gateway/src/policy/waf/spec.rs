@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{inspection::Exceptions, programs::PARANOIA_MAX};
-use crate::base::violations::Violations;
+use crate::support::violations::Violations;
 
 /// The largest `max`.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;

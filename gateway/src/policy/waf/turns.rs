@@ -17,8 +17,8 @@ use tokio::sync::Semaphore;
 
 use super::programs::with_scratch;
 use crate::{
-    base::{helper, timer::cpu_time},
     message::decoding::{DecodeError, Decompression},
+    support::{helper, timer::cpu_time},
 };
 
 /// The time after which an inspection lets other requests run. Most need only the first turn. Later

@@ -11,7 +11,6 @@ use super::{
     send::{Sending, Upstreams},
 };
 use crate::{
-    base::timer,
     client::{client_address::ClientAddress, connection::Connection, upload::RequestBody},
     message::error::X_REQUEST_ID,
     observe::access::ExchangeRecord,
@@ -21,6 +20,7 @@ use crate::{
         forward::origin_form,
         services::{PinnedPlan, Services},
     },
+    support::timer,
 };
 
 /// The rest of a step: its later policies, and then its upstream.

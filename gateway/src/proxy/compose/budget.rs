@@ -116,7 +116,7 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::memory::Memory;
+    use crate::support::memory::Memory;
 
     #[test]
     fn memory_is_reserved_as_bodies_arrive() {

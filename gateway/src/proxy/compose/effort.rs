@@ -8,7 +8,7 @@ use std::{
 
 use expression::{COST_ON_HELPER, COST_ON_WORKER};
 
-use crate::{base::timer, plan::compose::PlannedStep};
+use crate::{plan::compose::PlannedStep, support::timer};
 
 /// How long a worker thread works on one request before others get their turn.
 const TURN: Duration = Duration::from_millis(1);

@@ -9,12 +9,12 @@ use super::{
     value::StepValue,
 };
 use crate::{
-    base::memory::Memory,
     plan::compose::{
         Composition,
         names::{Source, are_of_client, source},
     },
     policy::facts::{Fact, RequestView, header},
+    support::memory::Memory,
 };
 
 /// The client's request.

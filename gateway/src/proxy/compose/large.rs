@@ -16,16 +16,16 @@ use super::{
     failure::{Cause, StepFailure},
 };
 use crate::{
-    base::{
-        budget::{Budget, Shortage},
-        helper,
-    },
     message::{
         decoding::{BodyEncoding, DecodeError},
         reason::Reason,
     },
     plan::compose::names::{Source, source},
     policy::facts::{FactSet, MessageFacts, RequestCopy, header},
+    support::{
+        budget::{Budget, Shortage},
+        helper,
+    },
 };
 
 /// A worker thread copies at most this many bytes itself.

@@ -24,10 +24,10 @@ use super::{
     value::StepValue,
 };
 use crate::{
-    base::{memory::Memory, timer},
     message::{reading::Ambiguous, reason::Reason},
     plan::compose::{Composition, PlannedStep, counts::StepOutcome},
     policy::facts::Decision,
+    support::{memory::Memory, timer},
 };
 
 /// Sends the requests of steps. The proxy sends them to upstreams. Others can answer them in another

@@ -15,7 +15,6 @@ use super::{
     run::{Received, Targets},
 };
 use crate::{
-    base::{memory::Memory, timer},
     client::{client_address::ClientAddress, connection::Connection, upload},
     message::{header_map::AppendLine, headers, reason::Reason},
     observe::access::ExchangeRecord,
@@ -25,6 +24,7 @@ use crate::{
         UpstreamRef,
         services::{PinnedPlan, Services},
     },
+    support::{memory::Memory, timer},
     upstream::{Timeouts, caller::Caller, compiled::CompiledUpstream, response_body::TargetBody},
 };
 

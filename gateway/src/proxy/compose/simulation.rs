@@ -22,11 +22,11 @@ use super::{
     run::{Received, Targets, run},
 };
 use crate::{
-    base::memory::Memory,
-    base::violations::Violations,
     message::{pattern::PathPattern, reason::Reason},
     plan::compose::Composition,
     policy::facts::{Params, RequestView},
+    support::memory::Memory,
+    support::violations::Violations,
 };
 
 /// A random step. It needs only steps before it in the list, but their names are in another order.

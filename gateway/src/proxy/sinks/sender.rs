@@ -21,10 +21,10 @@ use super::{
     transport::{self, Answer},
 };
 use crate::{
-    base::{memory::Memory, timer},
     observe::queue::{Chunk, Content},
     plan::sinks::CompiledSink,
     proxy::services::Services,
+    support::{memory::Memory, timer},
 };
 
 /// How long data waits for more.

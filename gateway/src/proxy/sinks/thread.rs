@@ -8,9 +8,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{QUIET_TICK, disk, sender::Sender};
 use crate::{
-    base::timer,
     plan::Plan,
     proxy::services::{Services, Shared, WorkerCounts},
+    support::timer,
 };
 
 /// How often the thread looks for a first sink.

@@ -14,7 +14,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use traffic::otlp::Rejected;
 
 use crate::{
-    base::timer,
     message::reason::Reason,
     observe::{
         access::otlp,
@@ -23,6 +22,7 @@ use crate::{
     plan::sinks::CompiledSink,
     policy::outbound::Outbound,
     proxy::services::Services,
+    support::timer,
     upstream::stream::open_for_gateway,
 };
 

@@ -15,7 +15,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{base::timer, proxy::services::Services};
+use crate::{proxy::services::Services, support::timer};
 
 /// The size of the read buffer. The worker has one for all connections, so a connection needs
 /// memory only for data that the receiver has not accepted yet.

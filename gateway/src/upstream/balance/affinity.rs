@@ -11,7 +11,7 @@ use model::{
 use siphasher::sip128::SipHasher13;
 use smallvec::SmallVec;
 
-use crate::{base::violations::Violations, message::matcher, upstream::endpoint::Endpoints};
+use crate::{message::matcher, support::violations::Violations, upstream::endpoint::Endpoints};
 
 /// Which endpoint should get a request. Empty for most requests.
 #[derive(Debug, Default, Clone, Copy)]

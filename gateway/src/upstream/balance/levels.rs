@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use base::random;
 
-use crate::base::timer;
+use crate::support::timer;
 
 /// All requests, as the sum of all shares.
 pub(crate) const WHOLE: u64 = 1 << 16;

@@ -8,7 +8,7 @@ use std::{
 use model::upstream::Balance;
 
 use crate::{
-    base::timer,
+    support::timer,
     upstream::{endpoint::Endpoint, state::TargetState},
 };
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use base::random;
 
-use crate::{base::timer, upstream::state::TargetState};
+use crate::{support::timer, upstream::state::TargetState};
 
 /// True if the target accepts this request. During the window, it accepts only a part of the
 /// requests.

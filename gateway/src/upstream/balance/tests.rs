@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::*;
 use crate::{
-    base::timer,
+    support::timer,
     upstream::{compiled::CompileContext, names::Names},
 };
 

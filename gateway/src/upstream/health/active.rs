@@ -11,7 +11,7 @@ use std::{
 
 use super::{checked_target::CheckedTarget, probe};
 use crate::{
-    base::timer,
+    support::timer,
     upstream::{Client, checks::Checks, compiled::CompiledUpstream},
 };
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use model::upstream::Active;
 use smallvec::SmallVec;
 
-use crate::base::timer;
+use crate::support::timer;
 
 /// The maximum number of other nodes whose results are kept for a target.
 const RESULTS_MAX: usize = 16;

@@ -15,7 +15,7 @@ use super::{
     probe::CheckFailure,
 };
 use crate::{
-    base::timer,
+    support::timer,
     upstream::{
         checks::{CheckResult, CheckingNodes, Checks},
         compiled::CompiledUpstream,

@@ -9,7 +9,7 @@ use model::{
 
 use super::{check_history::valid_ms, is_ejected, is_unavailable};
 use crate::{
-    base::timer,
+    support::timer,
     upstream::{compiled::CompiledUpstream, endpoint::Endpoint},
 };
 

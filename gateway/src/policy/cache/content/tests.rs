@@ -12,8 +12,8 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    base::memory::Memory,
     message::body::{BodyError, BodyStream},
+    support::memory::Memory,
 };
 
 /// The body of a target, whose parts the test sends.

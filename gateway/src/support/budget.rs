@@ -74,7 +74,7 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::helper;
+    use crate::support::helper;
 
     #[tokio::test]
     async fn a_computation_is_limited_by_its_budget_and_by_the_memory_that_is_left() {

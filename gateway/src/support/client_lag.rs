@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Measures how far a client is behind the lowest allowed rate, in milliseconds. Only the time in
 /// which the gateway waits for the client counts, so a slow target has no effect. Only one thread
 /// uses a value. The fields are atomic for the same reason as those of
-/// [`crate::client::connection::Watch`]. `now_ms` is always [`crate::base::timer::now_ms`].
+/// [`crate::client::connection::Watch`]. `now_ms` is always [`crate::support::timer::now_ms`].
 #[derive(Debug, Default)]
 pub(crate) struct ClientLag {
     /// The time at which the gateway began to wait for the client, or 0 if it does not wait.
