@@ -85,7 +85,7 @@ crate::operations! {
         pub revision: Option<Revision>,
         /// The format of the response. The default is `json`.
         pub format: Option<ExportFormat>,
-    }: GET "/v1/config", Viewer => 200 Value, common = CONFIG_READ;
+    }: GET "/v1/config", Viewer => 200 Value, common = CONFIG_READ, other_media_type = Some("application/yaml");
 }
 
 impl ListObjects {

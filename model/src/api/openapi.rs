@@ -103,12 +103,18 @@ impl Schemas {
         let mut schema = (operation.response)(&mut self.responses).to_value();
         if schema["type"] == "null" {
             schema = json!({"type": "string", "format": "binary"});
+        } else if schema == true {
+            // Generators of clients don't accept the schema `true`.
+            schema = json!({"type": "object", "additionalProperties": true});
         }
-        for status in operation.declaration.statuses {
+        let Declaration { statuses, media_type, other_media_type, .. } = operation.declaration;
+        for status in statuses {
             let response = &mut responses[status.to_string()];
             response["description"] = "Success".into();
             if matches!(status, 200 | 201) {
-                response["content"][operation.declaration.media_type]["schema"] = schema.clone();
+                for media_type in std::iter::once(media_type).chain(other_media_type) {
+                    response["content"][media_type]["schema"] = schema.clone();
+                }
             }
         }
         responses

@@ -89,6 +89,8 @@ pub struct Declaration {
     pub statuses: &'static [u16],
     /// The media type of a successful response.
     pub media_type: &'static str,
+    /// A second media type, which a parameter selects.
+    pub other_media_type: Option<&'static str>,
     /// The names of the [`CommonParameters`](super::CommonParameters) that the operation takes.
     pub common: &'static [&'static str],
     /// The maximum size of the body, in bytes.
@@ -119,6 +121,7 @@ impl Declaration {
             },
             statuses,
             media_type: "application/json",
+            other_media_type: None,
             common: if method == Method::GET || access == Access::Public { &[] } else { &["timeout"] },
             body_bytes_max: if matches!(method, Method::POST | Method::PUT) { 1 << 20 } else { 4 << 10 },
             has_document: false,
