@@ -92,7 +92,7 @@ const get = (path, query) => request("GET", path, { query });
  * @param {string} path
  * @param {unknown} body
  * @param {WriteOptions} options
- * @returns {Promise<Api.Written>}
+ * @returns {Promise<Api.WriteResult>}
  */
 function write(method, path, body, { base, ...query } = {}) {
   return request(method, path, {
@@ -115,28 +115,28 @@ export function logOut() {
   return request("DELETE", "session");
 }
 
-/** @returns {Promise<Api.Cluster>} */
+/** @returns {Promise<Api.ClusterStatus>} */
 export const cluster = () => get("cluster");
 
-/** @returns {Promise<Api.Problems>} */
+/** @returns {Promise<Api.ProblemReport>} */
 export const problems = () => get("problems");
 
-/** @param {string} [upstream] @returns {Promise<Api.Targets>} */
+/** @param {string} [upstream] @returns {Promise<Api.TargetHealthReport>} */
 export const targets = (upstream) => get("health/targets", { upstream });
 
-/** @returns {Promise<Api.Limits>} */
+/** @returns {Promise<Api.LimitReport>} */
 export const limits = () => get("limits", { limit: 1000 });
 
-/** @returns {Promise<Api.Quotas>} */
+/** @returns {Promise<Api.QuotaReport>} */
 export const quotas = () => get("usage", { limit: 1000 });
 
-/** @param {Query} query @returns {Promise<Api.Traffic>} */
+/** @param {Query} query @returns {Promise<Api.TrafficReport>} */
 export const traffic = (query) => get("traffic", query);
 
-/** @param {Query} query @returns {Promise<Api.Series>} */
+/** @param {Query} query @returns {Promise<Api.TrafficSeries>} */
 export const series = (query) => get("traffic/series", query);
 
-/** @param {number} revision @returns {Promise<Api.Comparison>} */
+/** @param {number} revision @returns {Promise<Api.TrafficComparison>} */
 export const comparison = (revision) => get("traffic/compare", { revision });
 
 /**
@@ -155,16 +155,16 @@ export const list = (kind, query) => get(kind, query);
  */
 export const object = (kind, name) => get(`${kind}/${segment(name)}`);
 
-/** @param {Query} query @returns {Promise<Api.History>} */
+/** @param {Query} query @returns {Promise<Api.HistoryReport>} */
 export const history = (query) => get("history", query);
 
-/** @param {number} revision @returns {Promise<Api.Change>} */
+/** @param {number} revision @returns {Promise<Api.ChangeReport>} */
 export const change = (revision) => get(`history/${revision}`);
 
-/** @returns {Promise<Api.Audit>} */
+/** @returns {Promise<Api.AuditReport>} */
 export const audit = () => get("audit", { limit: 500 });
 
-/** @returns {Promise<Api.Refusals>} */
+/** @returns {Promise<Api.RefusalReport>} */
 export const refusals = () => get("audit/refused", { limit: 500 });
 
 /** @param {{method: string, url: string, headers: string[][]}} body @returns {Promise<Api.Explanation>} */

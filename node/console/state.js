@@ -8,9 +8,9 @@
 export const known = {
   /** @type {Api.Session | undefined} */
   session: undefined,
-  /** @type {Api.Cluster | undefined} */
+  /** @type {Api.ClusterStatus | undefined} */
   cluster: undefined,
-  /** @type {Api.History["unconfirmed"]} */
+  /** @type {Api.HistoryReport["unconfirmed"]} */
   unconfirmed: undefined,
 };
 

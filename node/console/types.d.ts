@@ -1,252 +1,826 @@
-// The parts of the admin API that the console uses. model/src/api.rs explains the fields. A test compares
-// these types with the answers of a real cluster.
+// deno-fmt-ignore-file
+// Written by `cargo xtask generate` from the OpenAPI document. model/src/api explains the fields.
 
-export interface Session {
-  name: string;
-  role: string;
-  has_cookie: boolean;
-  context?: string;
-}
+export * from "./objects.d.ts";
 
-export interface Member {
-  id: number;
-  name: string;
-  address: string;
-  role: string;
-  health: string;
-  problem?: string;
-  installed: number | null;
-  version: string;
-  certificate_expires_at_ms: number | null;
-}
+export type AccessLog = boolean | string;
 
-export interface Cluster {
+export type AttackReport = {
+  at_ms: number;
+  findings: Array<ReportedFinding>;
+  outcome: WafOutcome;
+  policy: string;
+  request_id: string;
+  route: string;
+  score: number;
+  threshold: number;
+};
+
+export type AttackReports = {
+  nodes: Record<string, Array<AttackReport>>;
+  silent?: Array<NodeId>;
+};
+
+export type AuditReport = {
+  items: Array<Event>;
+};
+
+export type BusiestConsumer = {
+  consumer: string;
+  requests: number;
+};
+
+export type CaCertificate = {
+  pem: string;
+};
+
+export type CacheReport = {
+  nodes: Record<string, CacheUsage>;
+  silent?: Array<NodeId>;
+};
+
+export type CacheUsage = {
+  bytes: number;
+  bytes_max: number;
+  evictions: number;
+  pages: number;
+  requests: Record<string, number>;
+};
+
+export type Candidate = {
+  failed?: string;
+  index: number;
+  matcher: string;
+  route: string;
+};
+
+export type ChangeReport = {
+  counts: Counts;
+  event: Event;
+  steps: Array<ObjectChange>;
+};
+
+export type ClusterStatus = {
+  cluster_id: string | null;
+  confirmed_ms: number | null;
+  epoch: number;
+  feature_level: number;
+  freeze?: ConfigFreeze;
+  held_back_by?: Array<NodeId>;
+  is_electing?: boolean;
+  leader: NodeId | null;
+  leader_contact_ms: number | null;
+  leaving?: Array<NodeId>;
+  members: Array<MemberStatus>;
+  node_id: NodeId | null;
   quorum: boolean;
+  removed?: boolean;
+  revision: Revision;
+  term: number;
   tolerates: number;
-  revision: number;
-  freeze?: { reason: string; by: string };
-  members: Member[];
-}
+  unconfirmed?: Revision;
+};
 
-export interface Quantiles {
+export type ComparedRoute = {
+  after: ComparedSide;
+  before: ComparedSide;
+  route: string;
+  worse?: Worse;
+};
+
+export type ComparedSide = {
+  errors: number;
+  p99_ms?: number;
+  requests: number;
+};
+
+export type Compose = {
+  max?: string | number;
+  respond?: ComposedResponse;
+  steps: Record<string, Step>;
+};
+
+export type ComposedResponse = {
+  body?: string;
+  headers?: Record<string, string | number | boolean>;
+  status?: Status;
+};
+
+export type ConcurrencyReportItem = {
+  by: string;
+  each_node?: boolean;
+  elsewhere: number;
+  here: number;
+  key: string;
+  limit: number;
+  policy: string | null;
+  refused: number;
+};
+
+export type ConfigFreeze = {
+  by: string;
+  reason: string;
+  since_ms: number;
+};
+
+export type Confirmed = {
+  revision: Revision;
+};
+
+export type Consumer = {
+  aliases?: Array<string>;
+  disabled?: boolean;
+  groups?: Array<string>;
+};
+
+export type Counts = {
+  create: number;
+  delete: number;
+  update: number;
+};
+
+export type Created = {
+  id: string;
+  lagging?: Array<NodeId>;
+  revision: Revision;
+};
+
+export type DiffReport = {
+  counts: Counts;
+  from: Revision;
+  steps: Array<ObjectChange>;
+  to: Revision;
+};
+
+export type Each = {
+  add?: string;
+  as?: string;
+  in: string;
+  max_calls?: number;
+  parallel?: number;
+};
+
+export type Event = {
+  address?: string;
+  at_ms: number;
+  author: string;
+  message?: string;
+  number: number;
+  objects?: Array<Subject>;
+  objects_total: number;
+  request: string;
+  request_id?: string;
+  revision?: Revision;
+  role?: Role;
+  token_id?: string;
+  tool: Tool;
+};
+
+export type ExplainedCaller = {
+  consumer?: string;
+  groups?: Array<string>;
+  issuer?: string;
+  key?: string;
+  subject?: string;
+};
+
+export type ExplainedPolicy = {
+  caller?: ExplainedCaller;
+  name: string;
+  reason?: string;
+  result: PolicyResult;
+  status?: number;
+  type: string;
+  why?: string;
+};
+
+export type ExplainedStep = {
+  name: string;
+  optional: boolean;
+  policies: Array<string>;
+  request: string;
+  requests_max: number;
+  upstream: string;
+  waits_for: Array<string>;
+  writes: boolean;
+};
+
+export type Explanation = {
+  action?: string;
+  candidates: Array<Candidate>;
+  candidates_left_out: number;
+  dropped_headers?: Array<string>;
+  host: string;
+  path: string;
+  policies?: Array<ExplainedPolicy>;
+  reason?: string;
+  refused?: string;
+  revision: Revision;
+  route?: string;
+  steps?: Array<ExplainedStep>;
+  tcp_route?: string;
+};
+
+export type FoundProblem = {
+  clients: string;
+  next: string;
+  nodes: Array<NodeId>;
+  problem: ProblemKind;
+  since_ms: number;
+  subject?: string;
+  what: string;
+};
+
+export type HeaderChanges = {
+  add?: Record<string, string>;
+  remove?: Array<string>;
+  set?: Record<string, string>;
+};
+
+export type HistoryReport = {
+  items: Array<Event>;
+  revision: Revision;
+  since: Revision;
+  unconfirmed?: UnconfirmedChange;
+};
+
+export type JoinResult = {
+  cluster_id: string;
+  node_id: NodeId;
+  was_member: boolean;
+};
+
+export type Key = {
+  consumer: string;
+  digest: string;
+  expires_at_s?: number;
+  hint: string;
+  issued_at_s: number;
+  label?: string;
+  pepper?: number;
+};
+
+export type Kind = "upstream" | "policy" | "group" | "consumer" | "route" | "key" | "certificate" | "tcp_route" | "secret" | "revocation" | "rotating_key" | "schema" | "rule_set" | "sink";
+
+export type LimitReport = {
+  cut_off: boolean;
+  in_flight: Array<ConcurrencyReportItem>;
+  items: Array<LimitReportItem>;
+  keys: number;
+  node_id: NodeId;
+  nodes: number;
+};
+
+export type LimitReportItem = {
+  admitted: number;
+  by: string;
+  each_node?: boolean;
+  key: string;
+  limit: string | null;
+  nodes: Array<NodeCount>;
+  per: string;
+  policy: string | null;
+  refused: number;
+  remaining: number;
+  requests: number;
+};
+
+export type Listener = "proxy" | "proxy-tls";
+
+export type Match = {
+  headers?: Record<string, ValueMatch>;
+  listener?: Listener;
+  methods?: Array<string>;
+  path?: PathMatch;
+  port?: number;
+  query?: Record<string, ValueMatch>;
+  scheme?: Scheme;
+};
+
+export type MemberStatus = {
+  address: string;
+  admin: string;
+  applied: Revision | null;
+  certificate_expires_at_ms: number | null;
+  feature_level: number | null;
+  health: string;
+  id: NodeId;
+  installed: Revision | null;
+  lag: number | null;
+  last_contact_ms: number | null;
+  name: string;
+  phase: string;
+  problem?: string;
+  role: string;
+  version: string;
+};
+
+export type Mirror = {
+  percent?: number;
+  upstream: string;
+};
+
+export type NewAdminToken = {
+  id: string;
+  token: string;
+};
+
+export type NewCluster = {
+  admin: string;
+  admin_token: string;
+  ca_certificate: string;
+  cluster_id: string;
+  join_address: string;
+  join_token: string;
+  node_id: NodeId;
+};
+
+export type NewJoinToken = {
+  address: string;
+  data: string;
+  expires_at_ms: number;
+  id: string;
+  token: string;
+};
+
+export type NewKey = {
+  id: string;
+  key?: string;
+  lagging?: Array<NodeId>;
+  revision: Revision;
+  warnings?: Array<string>;
+};
+
+export type NodeCount = {
+  admitted: number;
+  node_id: NodeId;
+};
+
+export type NodeId = number;
+
+export type NotStored = {
+  reason: string;
+  why: string;
+};
+
+export type Object = {
+  changed: Revision;
+  created: Revision;
+  kind: Kind;
+  name: string;
+  spec: unknown;
+  traffic?: TrafficRow;
+};
+
+export type ObjectChange = {
+  after?: unknown;
+  before?: unknown;
+  kind: Kind;
+  name: string;
+  verb: Verb;
+};
+
+export type Objects = {
+  items: Array<Object>;
+  next?: string;
+  revision: Revision;
+  silent?: Array<NodeId>;
+  total: number;
+};
+
+export type PathMatch = {
+  exact?: string;
+  prefix?: string;
+  regex?: string;
+  template?: string;
+};
+
+export type PathRewrite = {
+  full?: string;
+  prefix?: string;
+};
+
+export type PolicyResult = "passes" | "refuses" | "would_refuse" | "answers" | "not_checked" | "not_reached";
+
+export type ProbeResult = {
+  status: string;
+};
+
+export type ProblemKind = "NoQuorum" | "NodeDown" | "ConfigStuck" | "TargetsOut" | "ErrorsUp" | "LimitsCutOff" | "SinkBehind" | "CertificateEnds" | "DiskFull" | "DiskSlow" | "FewFiles" | "ClockOff" | "SettingsDiffer";
+
+export type ProblemReport = {
+  checks: number;
+  nodes: Array<NodeId>;
+  problems: Array<FoundProblem>;
+  silent?: Array<NodeId>;
+};
+
+export type PurgeResult = {
+  lagging?: Array<NodeId>;
+  number: number;
+};
+
+export type Quantiles = {
   p50: number;
   p95: number;
   p99: number;
-}
+};
 
-export interface Figures {
+export type QuotaReport = {
+  items: Array<QuotaReportItem>;
+  keys: number;
+};
+
+export type QuotaReportItem = {
+  by: string;
+  ends_at_s: number;
+  key: string;
+  limit?: string;
+  nodes: Array<NodeCount>;
+  over?: boolean;
+  policy: string;
+  replicated: number;
   requests: number;
-  client_errors?: number;
-  errors?: number;
-  ms?: Quantiles;
-  average_ms?: number;
-  last_s?: number;
-}
+  used: number;
+};
 
-export interface TrafficRow extends Figures {
-  keys: string[];
-  busiest?: { consumer: string; requests: number };
-}
+export type ReconnectResult = {
+  reached: Array<NodeId>;
+};
 
-export interface Worse {
-  errors?: { from: number; to: number };
-  slower?: { from_ms: number; to_ms: number };
-}
+export type Redirect = {
+  host?: string;
+  path?: PathRewrite;
+  port?: number;
+  scheme?: Scheme;
+  status?: 301 | 302 | 303 | 307 | 308;
+};
 
-export interface WorseRoute {
-  route: string;
-  change: Worse;
-  since_s?: number;
-  revision?: number;
-  after_s?: number;
+export type RefusalReport = {
+  items: Array<RefusedAttempt>;
+  silent?: Array<NodeId>;
+};
+
+export type RefusedAttempt = {
+  address?: string;
+  at_ms: number;
   author?: string;
   message?: string;
-}
+  node_id?: NodeId;
+  reason: string;
+  request: string;
+  request_id?: string;
+  role?: Role;
+  token_id?: string;
+  tool: Tool;
+};
 
-export interface Traffic {
-  from_s: number;
-  to_s: number;
-  total: Figures;
-  worse?: WorseRoute[];
-  rows: TrafficRow[];
-}
+export type ReportedFinding = {
+  has_macros?: boolean;
+  matched: string;
+  message: string;
+  rule: number;
+  score: number;
+  target: string;
+  value: string;
+};
 
-export interface Point {
-  from_s: number;
+export type RequestChanges = {
+  headers?: HeaderChanges;
+  host?: string;
+  path?: PathRewrite;
+};
+
+export type Reroute = {
+  examples: Array<string>;
+  from: string | null;
+  samples: number;
+  to: string | null;
+};
+
+export type Respond = {
+  body?: string;
+  headers?: Record<string, string>;
+  status: number;
+};
+
+export type ResponseChanges = {
+  headers?: HeaderChanges;
+  public_urls?: boolean;
+};
+
+export type Revision = number;
+
+export type Role = "viewer" | "operator" | "admin";
+
+export type RotateSecretsResult = {
+  ca_certificate: string;
+  members: Record<string, string>;
+  remaining: Array<StoredSecrets>;
+  waiting: Array<NodeId>;
+  was_node_removed: boolean;
+};
+
+export type Route = {
+  access_log?: AccessLog;
+  compose?: Compose;
+  hosts?: Array<string>;
+  https_redirect?: boolean;
+  labels?: Record<string, string>;
+  match?: Array<Match>;
+  mirror?: Array<Mirror>;
+  policies?: Array<string>;
+  raw_path?: boolean;
+  redirect?: Redirect;
+  request?: RequestChanges;
+  respond?: Respond;
+  response?: ResponseChanges;
+  timeout?: RouteTimeout;
+  upstream?: string;
+  upstreams?: Array<SplitUpstream>;
+};
+
+export type RouteTimeout = {
+  attempt?: string;
+  request?: string;
+};
+
+export type Scheme = "http" | "https";
+
+export type Session = {
+  context?: string;
+  has_cookie: boolean;
+  name: string;
+  role: Role;
+};
+
+export type SplitUpstream = {
+  request?: RequestChanges;
+  response?: ResponseChanges;
+  upstream: string;
+  weight?: number;
+};
+
+export type Status = number | string;
+
+export type Step = {
+  after?: Array<string>;
+  body?: string;
+  default?: unknown;
+  each?: Each;
+  headers?: Record<string, string | number | boolean>;
+  method?: string;
+  optional?: boolean;
+  pass_errors?: boolean;
+  path?: string;
+  pick?: Array<string>;
+  policies?: Array<string>;
+  query?: Record<string, string | number | boolean>;
+  safe?: boolean;
+  send?: Array<string>;
+  timeout?: string;
+  upstream: string;
+  when?: string;
+};
+
+export type StoredPage = {
+  not_stored?: NotStored;
+  route: string;
+  url: string;
+  variants: Array<StoredVariant>;
+};
+
+export type StoredPages = {
+  nodes: Record<string, Array<StoredPage>>;
+  silent?: Array<NodeId>;
+};
+
+export type StoredSecrets = {
+  count: number;
+  kind: string;
+  names?: Array<string>;
+};
+
+export type StoredVariant = {
+  age_s: number;
+  bytes: number;
+  decided_by: string;
+  fresh_for_s: number;
+  is_public: boolean;
+  is_purged: boolean;
+  status: number;
+  tags: Array<string>;
+  vary: Array<string>;
+};
+
+export type Subject = {
+  kind: string;
+  name: string;
+};
+
+export type SuggestedException = {
+  policy: string;
   requests: number;
+  rules: Array<number>;
+  target: string;
+};
+
+export type SuggestedExceptions = {
+  items: Array<SuggestedException>;
+  silent?: Array<NodeId>;
+};
+
+export type TargetCheckResult = {
+  age_ms: number;
+  node_id: NodeId;
+  well: boolean;
+};
+
+export type TargetHealth = {
+  back_in_ms?: number;
+  checked: boolean;
+  failures: number;
+  found?: Array<TargetCheckResult>;
+  state: string;
+  target: string;
+  upstream: string;
+  why?: string;
+};
+
+export type TargetHealthReport = {
+  items: Array<TargetHealth>;
+  out: number;
+  targets: number;
+};
+
+export type TcpCandidate = {
+  failed?: string;
+  host: string;
+  route: string;
+};
+
+export type TcpExplanation = {
+  action: string;
+  candidates: Array<TcpCandidate>;
+  candidates_left_out: number;
+  has_listener: boolean;
+  host?: string;
+  listener: string;
+  reads_hello: boolean;
+  revision: Revision;
+  route?: string;
+};
+
+export type TokenInfo = {
+  expires_at_ms?: number;
+  id: string;
+  label?: string;
+  role?: Role;
+  uses_left?: number;
+};
+
+export type TokenInfoList = {
+  items: Array<TokenInfo>;
+};
+
+export type Tool = "gwctl" | "console" | "api" | "cluster";
+
+export type TrafficComparison = {
+  installed_s: number;
+  revision: Revision;
+  routes: Array<ComparedRoute>;
+  silent?: Array<NodeId>;
+};
+
+export type TrafficPoint = {
+  client_errors: number;
+  errors: number;
+  from_s: number;
+  ms?: Quantiles;
+  requests: number;
+};
+
+export type TrafficReport = {
+  by: string;
+  from_s: number;
+  left?: Array<NodeId>;
+  more?: number;
+  nodes: Array<NodeId>;
+  rows: Array<TrafficRow>;
+  silent?: Array<NodeId>;
+  to_s: number;
+  total: TrafficTotal;
+  worse?: Array<WorseRoute>;
+};
+
+export type TrafficRow = {
+  average_ms?: number;
+  busiest?: BusiestConsumer;
+  bytes?: number;
+  client_errors?: number;
+  errors?: number;
+  keys: Array<string>;
+  last_s?: number;
+  ms?: Quantiles;
+  requests: number;
+};
+
+export type TrafficSeries = {
+  from_s: number;
+  installs: Array<[Revision, number]>;
+  points: Array<TrafficPoint>;
+  silent?: Array<NodeId>;
+  step_s: number;
+  to_s: number;
+};
+
+export type TrafficTotal = {
+  bytes: number;
+  client_errors: number;
   errors: number;
   ms?: Quantiles;
-}
-
-export interface Series {
-  from_s: number;
-  to_s: number;
-  step_s: number;
-  points: Point[];
-  /** Pairs of a revision and the time of its installation. */
-  installs: number[][];
-}
-
-export interface Side {
   requests: number;
-  errors: number;
-  p99_ms?: number;
-}
+};
 
-export interface Comparison {
-  routes: { route: string; before: Side; after: Side; worse?: Worse }[];
-}
+export type TransferResult = {
+  leader: NodeId;
+};
 
-export interface Problem {
-  problem: string;
-  subject?: string;
-  what: string;
-  clients: string;
-  next: string;
-  since_ms: number;
-}
-
-export interface Problems {
-  problems: Problem[];
-  checks: number;
-}
-
-export interface Target {
-  upstream: string;
-  target: string;
-  state: string;
-  why?: string;
-  back_in_ms?: number;
-}
-
-export interface Targets {
-  targets: number;
-  out: number;
-  items: Target[];
-}
-
-export interface Limits {
-  items: { policy: string | null; by: string; requests: number; per: string; admitted: number }[];
-}
-
-export interface Quotas {
-  items: { policy: string; by: string; requests: number; used: number; over?: boolean }[];
-}
-
-export interface Route {
-  hosts?: string[];
-  match?: {
-    path?: { prefix?: string; exact?: string; regex?: string; template?: string };
-    methods?: string[];
-  }[];
-  policies?: string[];
-  upstream?: string;
-  upstreams?: { upstream: string }[];
-  redirect?: object;
-  respond?: { status?: number };
-  compose?: object;
-}
-
-export interface Consumer {
-  groups?: string[];
-  disabled?: boolean;
-}
-
-export interface Key {
-  consumer: string;
-  hint: string;
-  label?: string;
-  issued_at_s: number;
-  expires_at_s?: number;
-  last_used_s?: number;
-}
-
-export interface Item<Spec = object> {
-  kind: string;
-  name: string;
-  changed: number;
-  spec: Spec;
-  traffic?: TrafficRow;
-}
-
-export interface Items<Spec = object> {
-  items: Item<Spec>[];
-  total: number;
-}
-
-export interface Specs {
-  routes: Route;
-  consumers: Consumer;
-  keys: Key;
-  policies: { type: string };
-  upstreams: object;
-  groups: object;
-  tcp_routes: object;
-  sinks: object;
-}
-
-export interface AdminEvent {
-  number: number;
-  at_ms: number;
-  author: string;
-  request: string;
-  tool: string;
-  address?: string;
-  message?: string;
-  objects?: { kind: string; name: string }[];
-  objects_total: number;
-  revision?: number;
-}
-
-export interface History {
-  unconfirmed?: { revision: number; author: string; left_ms: number };
-  items: AdminEvent[];
-}
-
-export interface Audit {
-  items: AdminEvent[];
-}
-
-export interface Refusals {
-  items: { at_ms: number; reason: string; author?: string; request: string; address?: string }[];
-}
-
-export interface Step {
-  verb: string;
-  kind: string;
-  name: string;
-  before?: object;
-  after?: object;
-}
-
-export interface Counts {
-  create: number;
-  update: number;
-  delete: number;
-}
-
-export interface Change {
-  event: AdminEvent;
-  counts: Counts;
-  steps: Step[];
-}
-
-export interface Written {
-  revision: number;
-  counts?: Counts;
-  steps?: Step[];
-  warnings?: string[];
-  reroutes?: { from: string | null; to: string | null; examples: string[] }[];
-  key?: string;
-}
-
-export interface Explanation {
-  refused?: string;
+export type Trial = {
+  calls: Array<TrialCall>;
+  problems?: Array<string>;
+  response: TrialMessage;
   route?: string;
-  tcp_route?: string;
-  action?: string;
-  dropped_headers?: string[];
-  policies?: { name: string; type: string; result: string; status?: number; why?: string }[];
-  candidates: { route: string; index: number; matcher: string; failed?: string }[];
-  candidates_left_out: number;
-}
+};
+
+export type TrialCall = {
+  duration_ms: number;
+  received?: TrialMessage;
+  sent: TrialMessage;
+  source: TrialSource;
+  step?: string;
+  target: string;
+  upstream: string;
+};
+
+export type TrialMessage = {
+  body: string;
+  body_bytes: number;
+  headers: Array<[string, string]>;
+  status?: number;
+};
+
+export type TrialSource = "target" | "request" | "not_sent";
+
+export type UnconfirmedChange = {
+  author: string;
+  left_ms: number;
+  revision: Revision;
+};
+
+export type UnusedRoutes = {
+  from_s: number;
+  routes: Array<string>;
+  silent?: Array<NodeId>;
+};
+
+export type ValueMatch = {
+  exact?: string;
+  present?: boolean;
+  regex?: string;
+};
+
+export type Verb = "create" | "update" | "delete";
+
+export type WafOutcome = "passed" | "refused" | "would_refuse";
+
+export type Worse = {
+  errors?: {
+    from: number;
+    to: number;
+  };
+  slower?: {
+    from_ms: number;
+    to_ms: number;
+  };
+};
+
+export type WorseRoute = {
+  after_s?: number;
+  author?: string;
+  change: Worse;
+  message?: string;
+  revision?: Revision;
+  route: string;
+  since_s?: number;
+};
+
+export type WriteResult = {
+  changed: boolean;
+  counts: Counts;
+  lagging?: Array<NodeId>;
+  reroutes?: Array<Reroute>;
+  revision: Revision;
+  steps?: Array<ObjectChange>;
+  warnings?: Array<string>;
+};

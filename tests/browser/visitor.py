@@ -20,11 +20,12 @@ RUN_AXE = """async (runOnly) => (await axe.run({ runOnly, resultTypes: ["violati
     .flatMap((rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`))"""
 # The types in types.d.ts, by the paths below /v1/.
 TYPES = {
-    "session": "Session", "cluster": "Cluster", "problems": "Problems", "health/targets": "Targets", "limits": "Limits",
-    "usage": "Quotas", "traffic": "Traffic", "traffic/series": "Series", "traffic/compare": "Comparison", "history": "History",
-    r"history/\d+": "Change", "audit": "Audit", "audit/refused": "Refusals", "explain": "Explanation",
-    "apply|revert|rollback": "Written", "routes": "Items<Api.Route>", "routes/.*": "Item<Api.Route>",
-    "consumers": "Items<Api.Consumer>", "consumers/.*": "Item<Api.Consumer>", "keys": "Items<Api.Key>",
+    "session": "Session", "cluster": "ClusterStatus", "problems": "ProblemReport",
+    "health/targets": "TargetHealthReport", "limits": "LimitReport", "usage": "QuotaReport", "traffic": "TrafficReport",
+    "traffic/series": "TrafficSeries", "traffic/compare": "TrafficComparison", "history": "HistoryReport",
+    r"history/\d+": "ChangeReport", "audit": "AuditReport", "audit/refused": "RefusalReport", "explain": "Explanation",
+    "apply|revert|rollback": "WriteResult", "routes": "Items<Api.Route>", "routes/.*": "Item<Api.Route>",
+    "consumers": "Items<Api.Consumer>", "consumers/.*": "Item<Api.Consumer>", "keys": "Items<Api.ShownKey>",
     "policies": "Items<Api.Specs['policies']>",
 }
 
@@ -135,8 +136,7 @@ class Visitor:
         answers = {(name, response.text()) for (name, _), response in list(self.responses.items())}
         assert {name for name, _ in answers} == set(TYPES.values()), set(TYPES.values()) - {name for name, _ in answers}
         lines = [f"import type * as Api from {json.dumps((CONSOLE / 'types.d.ts').as_uri())};"]
-        # A variable may have more fields than its type, unlike a literal.
-        lines += [f"const a{n} = {text}; export const b{n}: Api.{name} = a{n};" for n, (name, text) in enumerate(answers)]
+        lines += [f"export const answer{n}: Api.{name} = {text};" for n, (name, text) in enumerate(answers)]
         with tempfile.TemporaryDirectory() as folder:
             Path(folder, "answers.ts").write_text("\n".join(lines))
             environment = os.environ | {"DENO_DIR": folder, "NO_COLOR": "1"}

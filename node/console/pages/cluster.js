@@ -13,7 +13,7 @@ import { known, timeRange } from "../state.js";
 export const title = () => "Cluster";
 export const command = () => "gwctl cluster status";
 
-/** @param {Api.Cluster | undefined} cluster */
+/** @param {Api.ClusterStatus | undefined} cluster */
 function describe(cluster) {
   if (!cluster?.quorum) return "No majority of the nodes is reachable.";
   if (cluster.tolerates === 0) return "If one more node fails, the config can no longer be changed.";
@@ -22,7 +22,7 @@ function describe(cluster) {
 
 export async function load() {
   const { rows } = await api.traffic({ by: "node", since: timeRange(), limit: 1000 });
-  const trafficOf = (/** @type {Api.Member} */ member) =>
+  const trafficOf = (/** @type {Api.MemberStatus} */ member) =>
     rows.find((row) => row.keys[0] === String(member.id));
   return () => [
     heading("Cluster", describe(known.cluster)),

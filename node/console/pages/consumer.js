@@ -102,7 +102,7 @@ export async function load() {
   ];
 }
 
-/** @param {Api.Item<Api.Key>[]} rows */
+/** @param {Api.Item<Api.ShownKey>[]} rows */
 function keyTable(rows) {
   return table({
     label: "Keys",

@@ -73,7 +73,7 @@ export function ending(at) {
   return left > 0 && left < SOON_S ? badge("warn", text) : h("span", { class: "quiet" }, text);
 }
 
-/** The number of valid keys, and the first end. @param {Api.Key[]} keys */
+/** The number of valid keys, and the first end. @param {Api.ShownKey[]} keys */
 function describeKeys(keys) {
   const ends = keys.map((key) => key.expires_at_s ?? Infinity).filter((at) => at > Date.now() / 1000);
   if (ends.length === 0) return keys.length ? badge("bad", "all have ended") : undefined;

@@ -30,8 +30,8 @@ export async function load() {
 
 /**
  * The share of errors before (-1) or after (1) a change. The step of the change belongs to neither side.
- * @param {Api.Series} series
- * @param {Api.AdminEvent} event
+ * @param {Api.TrafficSeries} series
+ * @param {Api.Event} event
  * @param {-1 | 1} side
  */
 function errorsAround({ points, step_s }, event, side) {
@@ -44,7 +44,10 @@ function errorsAround({ points, step_s }, event, side) {
 }
 
 async function changes() {
-  const [history, series] = await Promise.all([api.history({ limit: 500 }), api.series({ since: timeRange() })]);
+  const [history, series] = await Promise.all([
+    api.history({ limit: 500 }),
+    api.series({ since: timeRange() }),
+  ]);
   const rows = history.items.map((event) => ({
     ...event,
     before: errorsAround(series, event, -1),

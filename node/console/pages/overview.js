@@ -68,7 +68,7 @@ export async function load() {
   ];
 }
 
-/** @param {Api.Traffic} traffic @param {HTMLElement[]} found @param {number} checks */
+/** @param {Api.TrafficReport} traffic @param {HTMLElement[]} found @param {number} checks */
 function verdict({ total }, found, checks) {
   const isWell = found.length === 0;
   const text = isWell
@@ -99,7 +99,7 @@ function verdict({ total }, found, checks) {
   );
 }
 
-/** @param {Api.WorseRoute} worse @param {Api.AdminEvent[]} events */
+/** @param {Api.WorseRoute} worse @param {Api.Event[]} events */
 function worseRoute({ route, change: { errors, slower }, since_s, after_s, ...cause }, events) {
   const what = [
     named("route", route),
@@ -113,7 +113,7 @@ function worseRoute({ route, change: { errors, slower }, since_s, after_s, ...ca
 /**
  * @param {{share: number, since: number, revision?: number}} failing
  * @param {Api.Item[]} routes the busiest routes with errors
- * @param {Api.AdminEvent[]} events
+ * @param {Api.Event[]} events
  */
 function failingRequests({ share, since, revision }, routes, events) {
   const where = routes.length > 0 &&
@@ -127,9 +127,9 @@ function failingRequests({ share, since, revision }, routes, events) {
   );
 }
 
-/** The problems of the cluster that no other finding names. @param {Api.Problems} doctor @param {Api.Traffic} traffic */
+/** The problems of the cluster that no other finding names. @param {Api.ProblemReport} doctor @param {Api.TrafficReport} traffic */
 function problems({ problems }, { worse = [] }) {
-  const isNew = (/** @type {Api.Problem} */ { problem, subject }) =>
+  const isNew = (/** @type {Api.FoundProblem} */ { problem, subject }) =>
     problem !== "ErrorsUp" || !worse.some(({ route }) => route === subject);
   // The nodes wait for a minute before they call a member down.
   const isReported = problems.some(({ problem }) => problem === "NodeDown");
@@ -145,11 +145,11 @@ function problems({ problems }, { worse = [] }) {
 /**
  * Finds out whether requests fail at present, and since when. Nodes only report routes that have become
  * worse, and need some earlier traffic for that.
- * @param {Api.Series} minutes
+ * @param {Api.TrafficSeries} minutes
  */
 export function failingNow({ points, installs, step_s, to_s }) {
   const [newest] = points.slice(-1);
-  const isBad = (/** @type {Api.Point} */ point) => errorShare(point) >= ERRORS_BAD;
+  const isBad = (/** @type {Api.TrafficPoint} */ point) => errorShare(point) >= ERRORS_BAD;
   // The last minute may have only a few requests so far.
   const present = newest?.requests >= 100 ? [newest] : points.slice(-2);
   const sum = (/** @type {"requests" | "errors"} */ name) =>
@@ -181,7 +181,7 @@ function finding(what, detail, actions) {
  * @param {Child} what
  * @param {string} when
  * @param {{revision?: number, author?: string, message?: string}} cause
- * @param {Api.AdminEvent[]} events
+ * @param {Api.Event[]} events
  */
 function suspicion(what, when, { revision, author, message }, events) {
   if (!revision) return finding(what, "No change of the config is known to have caused this.", undefined);
@@ -201,11 +201,11 @@ function suspicion(what, when, { revision, author, message }, events) {
 
 /**
  * Returns the revert or rollback that has undone a change, if it is the only later change of its objects.
- * @param {Api.AdminEvent} change
- * @param {Api.AdminEvent[]} events
+ * @param {Api.Event} change
+ * @param {Api.Event[]} events
  */
 export function undoOf(change, events) {
-  const names = (/** @type {Api.AdminEvent} */ { objects = [] }) =>
+  const names = (/** @type {Api.Event} */ { objects = [] }) =>
     objects.map(({ kind, name }) => `${kind} ${name}`);
   const changed = names(change);
   const later = events.filter((event) =>
@@ -217,7 +217,7 @@ export function undoOf(change, events) {
 /** @param {string} page @param {string} text @param {string} [q] */
 const pageButton = (page, text, q) => h("a", { class: "button", href: link({ page, q }) }, text);
 
-/** @param {Api.Problem} problem */
+/** @param {Api.FoundProblem} problem */
 function problem({ problem, subject, what, clients, next, since_ms }) {
   const button = problem === "TargetsOut"
     ? pageButton("upstreams", "Targets", `upstream=${subject}`)
@@ -265,7 +265,7 @@ function busiest(rows) {
   });
 }
 
-/** @param {Api.AdminEvent[]} events */
+/** @param {Api.Event[]} events */
 function changes(events) {
   if (events.length === 0) return h("p", { class: "empty" }, "The config has not been changed yet.");
   return h(

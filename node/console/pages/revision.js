@@ -11,14 +11,14 @@ import { parameter } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
-/** @typedef {Api.Comparison["routes"][0]} Compared */
+/** @typedef {Api.TrafficComparison["routes"][0]} Compared */
 
 const number = () => Number(parameter("revision"));
 
 export const title = () => `Revision ${number()}`;
 export const command = () => gwctl(["history", number()]);
 
-/** The last change that was loaded. It stays the same, and may have 10,000 objects. @type {Api.Change | undefined} */
+/** The last change that was loaded. It stays the same, and may have 10,000 objects. @type {Api.ChangeReport | undefined} */
 let loaded;
 
 export async function load() {
@@ -85,7 +85,7 @@ export async function load() {
 /**
  * The columns of a number before and after the change.
  * @param {string} name
- * @param {(side: Api.Side) => number | undefined} read
+ * @param {(side: Api.ComparedSide) => number | undefined} read
  * @param {(value: number, worse?: Api.Worse) => import("../parts/dom.js").Child} format
  * @returns {import("../parts/table.js").Column<Compared>[]}
  */

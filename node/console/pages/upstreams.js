@@ -9,12 +9,12 @@ import { timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
-/** @typedef {Api.Target & {traffic?: Api.TrafficRow}} Target */
+/** @typedef {Api.TargetHealth & {traffic?: Api.TrafficRow}} Target */
 
 export const title = () => "Upstreams";
 export const command = () => "gwctl targets";
 
-/** @param {Api.Target[]} targets @param {Api.Traffic} traffic @returns {Target[]} */
+/** @param {Api.TargetHealth[]} targets @param {Api.TrafficReport} traffic @returns {Target[]} */
 function withTraffic(targets, { rows }) {
   const byAddress = new Map(rows.map((row) => [row.keys[0], row]));
   return targets.map((target) => ({ ...target, traffic: byAddress.get(target.target) }));

@@ -14,14 +14,14 @@ import { quote, sentence } from "./format.js";
  * A change that has not been made yet. `base` is the revision for which `steps` are true: if it is no longer
  * the newest one, the node refuses the change. `next` is the page to open afterwards.
  * @typedef {{
- *   steps: Api.Step[],
+ *   steps: Api.ObjectChange[],
  *   counts?: Api.Counts,
- *   reroutes?: Api.Written["reroutes"],
+ *   reroutes?: Api.WriteResult["reroutes"],
  *   base?: number,
  *   command: string,
  *   canWait?: boolean,
  *   next?: string,
- *   make: (options: api.WriteOptions) => Promise<Api.Written>,
+ *   make: (options: api.WriteOptions) => Promise<Api.WriteResult>,
  * }} Plan `canWait` is true if the change can wait for a confirmation.
  */
 
@@ -220,7 +220,7 @@ function review(dialog, plan, back) {
 /**
  * Shows the result, and which nodes use the change.
  * @param {Dialog} dialog
- * @param {Api.Written} written
+ * @param {Pick<Api.WriteResult, "revision" | "warnings"> & {key?: string}} written
  */
 async function follow(dialog, { revision, warnings = [], key }) {
   const list = h("ul", { class: "nodes", "aria-live": "polite" });
@@ -232,8 +232,8 @@ async function follow(dialog, { revision, warnings = [], key }) {
     warnings.map((warning) => notice("warn", sentence(warning))),
     list,
   ]);
-  const hasIt = (/** @type {Api.Member} */ member) => (member.installed ?? 0) >= revision;
-  const line = (/** @type {Api.Member} */ member) =>
+  const hasIt = (/** @type {Api.MemberStatus} */ member) => (member.installed ?? 0) >= revision;
+  const line = (/** @type {Api.MemberStatus} */ member) =>
     h(
       "li",
       {},

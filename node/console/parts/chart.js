@@ -16,7 +16,7 @@ const MARKS_MAX = 40;
  * without requests; without it, the line has a gap there.
  * @typedef {{
  *   title: string,
- *   value: (point: Api.Point) => number | undefined,
+ *   value: (point: Api.TrafficPoint) => number | undefined,
  *   format: (value: number) => string,
  *   least: number,
  *   idle?: number,
@@ -35,7 +35,7 @@ export function ceiling(value) {
 
 /**
  * The value of each step, from the first step with requests on. `x` is in percent of the width.
- * @param {Api.Series} series
+ * @param {Api.TrafficSeries} series
  * @param {Pick<Measure, "value" | "idle">} measure
  */
 export function steps(series, { value, idle }) {
@@ -55,12 +55,12 @@ export function steps(series, { value, idle }) {
   return all;
 }
 
-/** @param {Api.Series} series @param {number} at */
+/** @param {Api.TrafficSeries} series @param {number} at */
 const position = ({ from_s, to_s }, at) => Math.max(0, 100 * (at - from_s) / Math.max(to_s - from_s, 1));
 
 /**
  * The revisions in the time of a chart. Of marks that are close together, the last one has a label.
- * @param {Api.Series} series
+ * @param {Api.TrafficSeries} series
  */
 export function marks(series) {
   const inside = series.installs.filter(([revision, at]) => revision > 0 && at > series.from_s);
@@ -94,7 +94,7 @@ export function paths(steps, top) {
   };
 }
 
-/** @param {Api.Series} series @param {Measure} measure */
+/** @param {Api.TrafficSeries} series @param {Measure} measure */
 function chart(series, measure) {
   const { title, format, least, isBad } = measure;
   const all = steps(series, measure);
@@ -159,7 +159,7 @@ function mark({ revision, at, x, hasLabel }) {
 
 /**
  * Requests, errors and durations side by side.
- * @param {Api.Series} series
+ * @param {Api.TrafficSeries} series
  * @returns {HTMLElement}
  */
 export function charts(series) {
@@ -173,7 +173,7 @@ export function charts(series) {
       : undefined;
     update(/** @type {Element} */ (event.currentTarget), charts(series));
   }
-  const seconds = (/** @type {Api.Point} */ point) =>
+  const seconds = (/** @type {Api.TrafficPoint} */ point) =>
     Math.max(1, Math.min(series.step_s, series.to_s - point.from_s));
   return h(
     "div",

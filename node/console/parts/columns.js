@@ -18,7 +18,7 @@ export function shareCell(share, isBad = share >= ERRORS_BAD) {
   return h("span", { class: isBad ? "alarm" : share === 0 && "quiet" }, percent(share));
 }
 
-/** Name, value and cell by the name of the field. Shares are in percent, as in filters. @satisfies {Record<string, [string, (figures: Api.Figures) => number | undefined, (value: number) => import("./dom.js").Child]>} */
+/** Name, value and cell by the name of the field. Shares are in percent, as in filters. @satisfies {Record<string, [string, (figures: Api.TrafficRow) => number | undefined, (value: number) => import("./dom.js").Child]>} */
 const FIGURES = {
   requests: ["Requests", (figures) => figures.requests, count],
   "4xx": [
@@ -37,7 +37,7 @@ const FIGURES = {
  * Columns about the traffic of a row.
  * @template Row
  * @param {(keyof typeof FIGURES)[]} fields
- * @param {(row: Row) => Api.Figures | undefined} traffic
+ * @param {(row: Row) => Api.TrafficRow | undefined} traffic
  * @returns {Column<Row>[]}
  */
 export function figures(fields, traffic) {
@@ -75,7 +75,7 @@ export const CHANGED = {
   cell: (item) => revisionLink(item.changed, `#${item.changed}`),
 };
 
-/** The objects of an event, as "route orders, upstream orders". @param {Api.AdminEvent} event */
+/** The objects of an event, as "route orders, upstream orders". @param {Api.Event} event */
 export function objectsOf({ objects = [], objects_total }) {
   const first = objects.slice(0, objects_total > 3 ? 2 : 3);
   const more = objects_total - first.length;
@@ -87,7 +87,7 @@ export function objectsOf({ objects = [], objects_total }) {
   ];
 }
 
-/** The columns of every list of changes. @type {Column<Api.AdminEvent>[]} */
+/** The columns of every list of changes. @type {Column<Api.Event>[]} */
 export const EVENT = [
   {
     name: "Revision",

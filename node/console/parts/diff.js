@@ -68,7 +68,7 @@ export function shorten(lines) {
   );
 }
 
-/** @param {Api.Step} step */
+/** @param {Api.ObjectChange} step */
 function showStep({ verb, kind, name, before, after }) {
   const lines = shorten(compare(before ? yaml(before) : [], after ? yaml(after) : []));
   const tone = verb === "create" ? "good" : verb === "delete" ? "bad" : "warn";
@@ -86,7 +86,7 @@ function showStep({ verb, kind, name, before, after }) {
   );
 }
 
-/** @param {Api.Step[]} steps @param {Api.Counts} [counts] also those steps that the node has left out */
+/** @param {Api.ObjectChange[]} steps @param {Api.Counts} [counts] also those steps that the node has left out */
 export function diff(steps, counts) {
   const shown = steps.slice(0, STEPS_MAX);
   const more = (counts ? counts.create + counts.update + counts.delete : steps.length) - shown.length;

@@ -239,6 +239,7 @@ export function issueKey(consumer) {
   );
   propose(`Issue a key for ${consumer}`, fields, (data) => {
     const key = { consumer, label: textOf(data, "label"), ttl: textOf(data, "ttl") || undefined };
+    /** @type {Api.ObjectChange[]} */
     const steps = [{
       verb: "create",
       kind: "key",
@@ -249,7 +250,7 @@ export function issueKey(consumer) {
   });
 }
 
-/** @param {Api.Item<Api.Key>} item */
+/** @param {Api.Item<Api.ShownKey>} item */
 export function rotateKey({ name, spec: { consumer, label } }) {
   const times = [["7d", "7 days"], ["1d", "A day"], ["1h", "An hour"]];
   propose(
@@ -257,6 +258,7 @@ export function rotateKey({ name, spec: { consumer, label } }) {
     field("The old key stays valid for at most", select("overlap", times)),
     (data) => {
       const overlap = textOf(data, "overlap");
+      /** @type {Api.ObjectChange[]} */
       const steps = [
         {
           verb: "update",

@@ -38,7 +38,7 @@ export function actions(item) {
   ];
 }
 
-/** The config of an object beside its changes. @param {Api.Item} item @param {Api.History} history */
+/** The config of an object beside its changes. @param {Api.Item} item @param {Api.HistoryReport} history */
 export function configAndHistory(item, history) {
   return h(
     "div",

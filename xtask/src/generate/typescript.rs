@@ -49,7 +49,9 @@ impl<'a> Writer<'a> {
             self.pending.push(name);
             return name.to_owned();
         }
+        // Beside a type, the choices are only rules, such as which fields are required.
         let choices = schema["anyOf"].as_array().or(schema["oneOf"].as_array());
+        let choices = choices.filter(|_| schema["type"].is_null());
         let union: Vec<String> = match (choices, schema["enum"].as_array(), &schema["type"]) {
             (Some(choices), ..) => choices.iter().map(|choice| self.write(choice, indent)).collect(),
             (_, Some(words), _) => words.iter().map(Value::to_string).collect(),
