@@ -104,8 +104,9 @@ async fn run_untimed(
     };
     let mut config = only(&config, route.as_ref());
     let (log, mut recorders) = (Log::default(), JoinSet::new());
+    let start_relay = |config: Config| start(&settings, &catalog, config, true);
     let relay = match &route {
-        Some(route) => divert(&settings, &catalog, &mut config, route, request, &log, &mut recorders).await?,
+        Some(route) => divert(start_relay, &mut config, route, request, &log, &mut recorders).await?,
         None => None,
     };
     let problems = Problems::default();
@@ -194,8 +195,7 @@ fn start(
 /// Leads the requests of the route to recorders. Returns the gateway to which they pass requests on,
 /// if they do.
 async fn divert(
-    settings: &Settings,
-    catalog: &Catalog,
+    start_relay: impl FnOnce(Config) -> Result<Gateway, TrialError>,
     config: &mut Config,
     route: &Name,
     request: &TrialRequest,
@@ -221,9 +221,7 @@ async fn divert(
     let mut secret = [0; 16];
     aws_lc_rs::rand::fill(&mut secret).map_err(failed)?;
     let secret = format!("{:032x}", u128::from_be_bytes(secret));
-    let relay = is_relayed
-        .then(|| start(settings, catalog, relay_config(config, &spec, &secret)?, true))
-        .transpose()?;
+    let relay = is_relayed.then(|| start_relay(relay_config(config, &spec, &secret)?)).transpose()?;
     let writing: Vec<String> = spec
         .compose
         .iter()
