@@ -1,5 +1,14 @@
 //! The handlers of the admin API, with a file for each resource.
 
+/// Lists the handlers of a module. The type of a handler names its operation.
+macro_rules! endpoints {
+    ($($handler:ident),* $(,)?) => {
+        pub(super) fn endpoints() -> Vec<$crate::admin::server::Endpoint> {
+            vec![$($crate::admin::server::Endpoint::new($handler)),*]
+        }
+    };
+}
+
 mod audit;
 mod backup;
 mod cache;
@@ -44,42 +53,38 @@ use crate::{
     node::Node,
 };
 
-macro_rules! endpoints {
-    ($($handler:path),* $(,)?) => { vec![$(Endpoint::new($handler)),*] };
-}
+endpoints!(liveness, readiness, openapi);
 
-/// All handlers. The type of a handler names its operation. The first matching operation handles a
-/// request, so `files` comes before `objects`.
+/// All operations with their handlers. The first matching operation handles a request, so `files`
+/// comes before `objects`.
 pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(|| {
-    endpoints! {
-        liveness, readiness, openapi,
-        audit::list, audit::refused,
-        backup::backup,
-        cache::usage, cache::pages, cache::purge,
-        cluster::init, cluster::join, cluster::leave, cluster::remove,
-        cluster::freeze, cluster::unfreeze, cluster::reconnect, cluster::transfer,
-        console::redirect, console::page, console::asset, console::module,
-        files::put_schema, files::put_rule_set,
-        health::targets,
-        history::list, history::get, history::diff, history::revert, history::rollback, history::confirm,
-        keys::issue, keys::rotate,
-        limits::used,
-        metrics::metrics,
-        objects::list, objects::get, objects::put, objects::delete,
-        objects::apply, objects::export, objects::explain_tcp,
-        problems::list,
-        revocations::add, revocations::rotate_issuer,
-        secrets::rotate, secrets::ca,
-        session::get, session::begin, session::end,
-        status::status,
-        tap::tap,
-        tokens::list_join, tokens::make_join, tokens::delete_join, tokens::list_admin,
-        tokens::make_admin, tokens::delete_admin,
-        traffic::report, traffic::compare, traffic::series, traffic::unused,
-        trial::run, trial::explain,
-        usage::used,
-        waf::explain, waf::exceptions,
-    }
+    let modules = [
+        endpoints,
+        audit::endpoints,
+        backup::endpoints,
+        cache::endpoints,
+        cluster::endpoints,
+        console::endpoints,
+        files::endpoints,
+        health::endpoints,
+        history::endpoints,
+        keys::endpoints,
+        limits::endpoints,
+        metrics::endpoints,
+        objects::endpoints,
+        problems::endpoints,
+        revocations::endpoints,
+        secrets::endpoints,
+        session::endpoints,
+        status::endpoints,
+        tap::endpoints,
+        tokens::endpoints,
+        traffic::endpoints,
+        trial::endpoints,
+        usage::endpoints,
+        waf::endpoints,
+    ];
+    modules.into_iter().flat_map(|endpoints| endpoints()).collect()
 });
 
 /// Returns the OpenAPI document of this build.

@@ -17,10 +17,12 @@ use crate::{
     node::{Node, questions::GetRefusals},
 };
 
+endpoints!(list, refused);
+
 /// How long an action that changes nothing waits until the audit log has it.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
+async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer<AuditReport> {
     let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
     let past = history::past(&node, &call).await?;
     let events = past.history.events().filter(|event| filter.has(event.at_ms, &event.author));
@@ -29,7 +31,7 @@ pub(super) async fn list(node: Arc<Node>, call: Call<ListAuditEvents>) -> Answer
 }
 
 /// Asks all nodes for the attempts that they have refused.
-pub(super) async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
+async fn refused(node: Arc<Node>, call: Call<ListRefusals>) -> Answer<RefusalReport> {
     let filter = Filter::new(&call.parameters.filter, usize::try_from(EVENTS_MAX).unwrap_or(usize::MAX))?;
     let member = &*node.member().await?;
     let Answers { answers, silent } = member.ask(&GetRefusals).await;

@@ -19,6 +19,8 @@ use crate::{
     node::Node,
 };
 
+endpoints!(backup);
+
 /// The size of the pieces in which the file is sent.
 const PART_BYTES: usize = 64 << 10;
 /// How long a client may take to receive a piece.
@@ -28,7 +30,7 @@ static CONCURRENT_BACKUPS: Semaphore = Semaphore::const_new(2);
 
 /// The backup contains everything that was committed before the request.
 /// With `stale=true`, it contains the state of this node, which also works without a quorum.
-pub(super) async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
+async fn backup(node: Arc<Node>, call: Call<GetBackup>) -> Answer<()> {
     let Ok(slot) = CONCURRENT_BACKUPS.try_acquire() else {
         let reason = "this node is already sending two backups. Try again later, or at another node";
         return Err(Refusal::of_code(model::Code::Exhausted, reason));

@@ -23,12 +23,14 @@ use crate::{
     },
 };
 
+endpoints!(usage, pages, purge);
+
 /// The maximum number of names in one purge.
 const NAMES_MAX: usize = 1_000;
 /// The longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 1_024;
 
-pub(super) async fn purge(node: Arc<Node>, call: Call<PurgeCache>) -> Answer<PurgeResult> {
+async fn purge(node: Arc<Node>, call: Call<PurgeCache>) -> Answer<PurgeResult> {
     let request = &call.body;
     let options = WriteOptions::read(&call)?;
     let member = &*node.member().await?;
@@ -90,13 +92,13 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     Ok(marks.into_iter().map(|mark| Purge { mark: mark.to_bytes(), is_soft: *soft }).collect())
 }
 
-pub(super) async fn usage(node: Arc<Node>, _: Call<GetCacheReport>) -> Answer<CacheReport> {
+async fn usage(node: Arc<Node>, _: Call<GetCacheReport>) -> Answer<CacheReport> {
     let member = &*node.member().await?;
     let Answers { answers, silent } = member.ask(&GetCacheUsage).await;
     reply::json(&CacheReport { nodes: answers, silent })
 }
 
-pub(super) async fn pages(node: Arc<Node>, call: Call<GetStoredPages>) -> Answer<StoredPages> {
+async fn pages(node: Arc<Node>, call: Call<GetStoredPages>) -> Answer<StoredPages> {
     let url = &call.parameters.url;
     PageAddress::parse(url).map_err(Refusal::invalid)?;
     let member = &*node.member().await?;

@@ -21,6 +21,8 @@ use crate::{
     node::Node,
 };
 
+endpoints!(init, join, leave, remove, freeze, unfreeze, reconnect, transfer);
+
 /// How long to wait until this node has applied a change that the leader has committed.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest reason for a freeze, in bytes.
@@ -48,20 +50,20 @@ fn outcome_to_result(outcome: ClusterOutcome) -> Result<(), Refusal> {
     }
 }
 
-pub(super) async fn init(node: Arc<Node>, call: Call<InitCluster>) -> Answer<NewCluster> {
+async fn init(node: Arc<Node>, call: Call<InitCluster>) -> Answer<NewCluster> {
     let formed = node.form(call.body.advertise.clone()).await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, cluster = formed.cluster_id, "formed");
     reply::json(&formed)
 }
 
-pub(super) async fn join(node: Arc<Node>, call: Call<JoinCluster>) -> Answer<JoinResult> {
+async fn join(node: Arc<Node>, call: Call<JoinCluster>) -> Answer<JoinResult> {
     let JoinRequest { address, token, advertise } = &call.body;
     let joined = node.join(address, token, advertise.clone()).await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, id = %joined.node_id, "joined");
     reply::json(&joined)
 }
 
-pub(super) async fn leave(node: Arc<Node>, call: Call<LeaveCluster>) -> Answer<()> {
+async fn leave(node: Arc<Node>, call: Call<LeaveCluster>) -> Answer<()> {
     let member = &*node.member().await?;
     remove_member(&node, member, &call, member.identity.node_id).await
 }
@@ -81,12 +83,12 @@ async fn remove_member(node: &Node, member: &Member, call: &Context, node_id: No
     Ok(reply::empty())
 }
 
-pub(super) async fn remove(node: Arc<Node>, call: Call<RemoveMember>) -> Answer<()> {
+async fn remove(node: Arc<Node>, call: Call<RemoveMember>) -> Answer<()> {
     let member = &*node.member().await?;
     remove_member(&node, member, &call, call.parameters.id).await
 }
 
-pub(super) async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
+async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<()> {
     let reason = call.body.reason.clone();
     if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX || reason.chars().any(char::is_control) {
         return Err(Refusal::invalid("reason must be a line of 1 to 300 bytes"));
@@ -97,20 +99,20 @@ pub(super) async fn freeze(node: Arc<Node>, call: Call<FreezeConfig>) -> Answer<
     Ok(reply::empty())
 }
 
-pub(super) async fn unfreeze(node: Arc<Node>, call: Call<UnfreezeConfig>) -> Answer<()> {
+async fn unfreeze(node: Arc<Node>, call: Call<UnfreezeConfig>) -> Answer<()> {
     let member = &*node.member().await?;
     propose(member, &call, ClusterChange::Unfreeze).await?;
     Ok(reply::empty())
 }
 
-pub(super) async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectResult> {
+async fn reconnect(node: Arc<Node>, call: Call<Reconnect>) -> Answer<ReconnectResult> {
     let member = &*node.member().await?;
     let reached = member.consensus.reconnect(call.body.addresses.clone()).await?;
     tracing::info!(target: "audit", author = call.caller.label, token_id = call.caller.token_id, ?reached, "reconnected");
     reply::json(&ReconnectResult { reached })
 }
 
-pub(super) async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<TransferResult> {
+async fn transfer(node: Arc<Node>, call: Call<TransferLeadership>) -> Answer<TransferResult> {
     let options = WriteOptions::read(&call)?;
     let member = &*node.member().await?;
     // A transfer is not a log entry, so the leader does not check the token.

@@ -22,6 +22,8 @@ use crate::{
     node::Node,
 };
 
+endpoints!(redirect, page, asset, module);
+
 macro_rules! files {
     ($($name:literal)*) => {
         &[$(($name, include_bytes!(concat!("../../../console/", $name)))),*]
@@ -82,22 +84,22 @@ pub(super) fn check_enabled(node: &Node) -> Result<(), Refusal> {
 }
 
 /// The addresses in the page are relative to `/console/`.
-pub(super) async fn redirect(node: Arc<Node>, _: Call<RedirectToConsole>) -> Answer<()> {
+async fn redirect(node: Arc<Node>, _: Call<RedirectToConsole>) -> Answer<()> {
     check_enabled(&node)?;
     Ok(reply::empty().with_header(header::LOCATION, HeaderValue::from_static("console/")))
 }
 
-pub(super) async fn page(node: Arc<Node>, call: Call<GetConsole>) -> Answer<String> {
+async fn page(node: Arc<Node>, call: Call<GetConsole>) -> Answer<String> {
     check_enabled(&node)?;
     send(PAGE, &call, "no-cache")
 }
 
-pub(super) async fn asset(node: Arc<Node>, call: Call<GetConsoleFile>) -> Answer<String> {
+async fn asset(node: Arc<Node>, call: Call<GetConsoleFile>) -> Answer<String> {
     let GetConsoleFile { version, file } = &call.parameters;
     send_versioned(&node, &call, version, file)
 }
 
-pub(super) async fn module(node: Arc<Node>, call: Call<GetConsoleModule>) -> Answer<String> {
+async fn module(node: Arc<Node>, call: Call<GetConsoleModule>) -> Answer<String> {
     let GetConsoleModule { version, folder, file } = &call.parameters;
     send_versioned(&node, &call, version, &format!("{folder}/{file}"))
 }

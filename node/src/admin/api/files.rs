@@ -15,11 +15,13 @@ use crate::{
     node::Node,
 };
 
-pub(super) async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResult> {
+endpoints!(put_schema, put_rule_set);
+
+async fn put_schema(node: Arc<Node>, call: Call<PutSchema>) -> Answer<WriteResult> {
     put(&node, &call.context, (Kind::Schema, call.parameters.name), call.body).await
 }
 
-pub(super) async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteResult> {
+async fn put_rule_set(node: Arc<Node>, call: Call<PutRuleSet>) -> Answer<WriteResult> {
     put(&node, &call.context, (Kind::RuleSet, call.parameters.name), call.body).await
 }
 

@@ -9,7 +9,9 @@ use crate::{
     node::Node,
 };
 
-pub(super) async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
+endpoints!(targets);
+
+async fn targets(node: Arc<Node>, call: Call<GetTargetHealth>) -> Answer<TargetHealthReport> {
     let health = {
         let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
         gateway.as_ref().map(|gateway| gateway.targets(call.parameters.upstream.as_ref()))

@@ -21,6 +21,8 @@ use crate::{
     node::Node,
 };
 
+endpoints!(list, get, diff, revert, rollback, confirm);
+
 /// The default number of changes in a response.
 const PAGE: usize = 100;
 /// How often a revert or rollback is planned again because the config has changed in the meantime.
@@ -78,7 +80,7 @@ fn object(query: &ListChanges) -> Option<(Kind, &Name)> {
     names.into_iter().find_map(|(kind, name)| Some((kind, name.as_ref()?)))
 }
 
-pub(super) async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
+async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport> {
     let (filter, object) = (Filter::new(&call.parameters.filter, CHANGES_MAX)?, object(&call.parameters));
     let past = past(&node, &call).await?;
     let unconfirmed = node.member.read().await.as_ref().and_then(|member| member.consensus.unconfirmed());
@@ -103,7 +105,7 @@ pub(super) async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<His
     reply::json(&report)
 }
 
-pub(super) async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
+async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<ChangeReport> {
     let revision = call.parameters.revision;
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
@@ -114,7 +116,7 @@ pub(super) async fn get(node: Arc<Node>, call: Call<GetChange>) -> Answer<Change
     reply::json(&ChangeReport { event: Event::clone(event), counts, steps })
 }
 
-pub(super) async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
+async fn diff(node: Arc<Node>, call: Call<GetDiff>) -> Answer<DiffReport> {
     let _memory = memory::for_list().await?;
     let past = past(&node, &call).await?;
     let (from, to) = (call.parameters.from, call.parameters.to.unwrap_or(past.config.revision));
@@ -186,11 +188,11 @@ impl Undo {
     }
 }
 
-pub(super) async fn revert(node: Arc<Node>, call: Call<Revert>) -> Answer<WriteResult> {
+async fn revert(node: Arc<Node>, call: Call<Revert>) -> Answer<WriteResult> {
     undo(&node, call.context, call.body, Undo::Revert).await
 }
 
-pub(super) async fn rollback(node: Arc<Node>, call: Call<Rollback>) -> Answer<WriteResult> {
+async fn rollback(node: Arc<Node>, call: Call<Rollback>) -> Answer<WriteResult> {
     undo(&node, call.context, call.body, Undo::Rollback).await
 }
 
@@ -237,7 +239,7 @@ async fn undo(node: &Arc<Node>, mut call: Context, request: UndoRequest, undo: U
     }
 }
 
-pub(super) async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
+async fn confirm(node: Arc<Node>, call: Call<ConfirmChange>) -> Answer<Confirmed> {
     objects::newest(&node, &call).await?;
     let member = &*node.member().await?;
     let waiting = member.consensus.unconfirmed().map(|(change, _)| change.revision);

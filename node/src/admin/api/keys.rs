@@ -22,6 +22,8 @@ use crate::{
     tokens,
 };
 
+endpoints!(issue, rotate);
+
 /// The longest validity of a key, in seconds: ten years.
 const TTL_S_MAX: u64 = 10 * 365 * 86_400;
 /// The shortest key whose last characters are stored, so that operators can tell keys apart.
@@ -29,7 +31,7 @@ const HINTED_BYTES_MIN: usize = 16;
 /// How long a rotated key stays valid by default.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 
-pub(super) async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
+async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
     let Call { context: call, body: request, .. } = call;
     // Another node may have just imported the same key.
     let config = match request.import {
@@ -66,7 +68,7 @@ pub(super) async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKe
     respond(&NewKey { id, key, warnings: warnings(&node.catalog, &config), revision, lagging })
 }
 
-pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
+async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     let Call { context: call, parameters: RotateKey { id: old_id }, body: request } = call;
     let overlap = request.overlap.as_deref().map(model::duration::parse).transpose();
     let overlap_s = overlap.map_err(Refusal::invalid)?.unwrap_or(OVERLAP_DEFAULT).as_secs();

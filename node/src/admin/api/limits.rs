@@ -16,10 +16,12 @@ use crate::{
     node::Node,
 };
 
+endpoints!(used);
+
 /// The default number of keys or rows in a report.
 pub(super) const TOP: usize = 20;
 
-pub(super) async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
+async fn used(node: Arc<Node>, call: Call<GetLimits>) -> Answer<LimitReport> {
     let (top, policy) =
         (call.parameters.limit.unwrap_or(TOP), call.parameters.policy.as_ref().map(Name::as_str));
     let view = &node.member().await?.limits;

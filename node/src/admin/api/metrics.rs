@@ -13,6 +13,8 @@ use crate::{
     node::{Node, Phase},
 };
 
+endpoints!(metrics);
+
 /// A metric that is computed for each request: its name, its help text, and its value if it has
 /// one. It is a counter if its name ends with `_total`, and otherwise a gauge.
 type Computed = (&'static str, &'static str, Option<f64>);
@@ -106,7 +108,7 @@ pub(crate) fn register_build_info(registry: &Registry) -> Result<(), prometheus:
     registry.register(Box::new(gauge))
 }
 
-pub(super) async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
+async fn metrics(node: Arc<Node>, _: Call<GetMetrics>) -> Answer<String> {
     let mut text =
         prometheus::TextEncoder::new().encode_to_string(&node.registry.gather()).unwrap_or_default();
     let state = State::read(&node).await;

@@ -24,6 +24,8 @@ use crate::{
     node::Node,
 };
 
+endpoints!(list, get, put, delete, apply, export, explain_tcp);
+
 /// Default number of objects in a page.
 const PAGE: usize = 1_000;
 /// How often a document is planned again because the config has changed in the meantime.
@@ -90,7 +92,7 @@ async fn config_to_plan(
     }
 }
 
-pub(super) async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
+async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Objects> {
     let ListObjects { kind, limit, traffic: last, last_use, ref after, ref q, ref sort } = call.parameters;
     let (limit, after) = (limit.unwrap_or(PAGE), after.as_deref().unwrap_or_default());
     let config = config(&node, &call).await?;
@@ -124,7 +126,7 @@ pub(super) async fn list(node: Arc<Node>, call: Call<ListObjects>) -> Answer<Obj
     }
 }
 
-pub(super) async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
+async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object> {
     let Call { context: call, parameters: GetObject { kind, name }, .. } = call;
     let config = config(&node, &call).await?;
     let stored =
@@ -132,7 +134,7 @@ pub(super) async fn get(node: Arc<Node>, call: Call<GetObject>) -> Answer<Object
     reply::tagged(&show(&call.caller, kind, &name, &stored), stored.changed, config.revision)
 }
 
-pub(super) async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
+async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
     let Call { context: call, parameters: PutObject { kind, name }, body: ObjectSpec(mut value) } = call;
     if kind.is_generated() {
         return Err(Refusal::invalid(format!(
@@ -180,7 +182,7 @@ pub(super) async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteR
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-pub(super) async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult> {
+async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult> {
     let Call { context: call, parameters: DeleteObject { kind, name }, .. } = call;
     if kind == Kind::RotatingKey {
         return Err(Refusal::invalid(
@@ -204,7 +206,7 @@ pub(super) async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<
     reply::tagged(&applied, applied.revision, applied.revision)
 }
 
-pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
+async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     let Call { context: call, body: request, .. } = call;
     let text = request.document;
     let read = panics::spawn_blocking(move || Document::read_leniently(&text)).await;
@@ -259,7 +261,7 @@ pub(super) async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteRes
     }
 }
 
-pub(super) async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
+async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
     let config = history::config_at(&node, &call, call.parameters.revision).await?;
     let _memory = memory::for_list().await?;
     let mut document = Document::export(&config);
@@ -277,7 +279,7 @@ pub(super) async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<
     Ok(reply.with_header(http::header::CONTENT_TYPE, http::HeaderValue::from_static("application/yaml")))
 }
 
-pub(super) async fn explain_tcp(node: Arc<Node>, call: Call<ExplainTcp>) -> Answer<TcpExplanation> {
+async fn explain_tcp(node: Arc<Node>, call: Call<ExplainTcp>) -> Answer<TcpExplanation> {
     let gateway = node.gateway.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let gateway = gateway.as_ref().ok_or_else(Refusal::draining)?;
     let explanation = gateway.explain_tcp(&call.body);

@@ -15,12 +15,14 @@ use crate::{
     node::Node,
 };
 
+endpoints!(list);
+
 /// How long the nodes may take. A node that does not answer is a result, too.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of problems from one node. Each problem is compared with all others.
 const PROBLEMS_MAX: usize = 500;
 
-pub(super) async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
+async fn list(node: Arc<Node>, _: Call<ListProblems>) -> Answer<ProblemReport> {
     let member = &*node.member().await?;
     let Answers { answers, silent } = member.ask_within(&Examine, ANSWER_TIMEOUT).await;
     let mut problems = merge(&answers);

@@ -18,12 +18,14 @@ use crate::{
     tokens,
 };
 
+endpoints!(add, rotate_issuer);
+
 /// The longest duration of a revocation, in seconds.
 const DURATION_S_MAX: u64 = 3_650 * 86_400;
 /// The maximum number of issuers that an error lists.
 const ISSUERS_SHOWN_MAX: usize = 10;
 
-pub(super) async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
+async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
     let Call { context: call, body: request, .. } = call;
     let duration = request.ttl.as_deref().map(model::duration::parse).transpose();
     let duration_s = duration
@@ -70,7 +72,7 @@ fn find_issuer(catalog: &Catalog, config: &Config, named: &str) -> Result<(Strin
     })
 }
 
-pub(super) async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
+async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<WriteResult> {
     let Call { context: call, parameters: RotateIssuer { name }, body: request } = call;
     let config = objects::newest(&node, &call).await?;
     let catalog = node.catalog.clone();

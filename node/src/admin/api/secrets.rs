@@ -24,6 +24,8 @@ use crate::{
     tokens,
 };
 
+endpoints!(rotate, ca);
+
 /// The longest wait until every reachable member has a certificate of the new CA.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait until this node has applied a committed change.
@@ -33,7 +35,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of names for each kind of secret in the response.
 const NAMES_MAX: usize = 1_000;
 
-pub(super) async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
+async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecretsResult> {
     let member = &*node.member().await?;
     let deadline = Instant::now() + WriteOptions::read(&call)?.timeout().min(RENEWAL_TIMEOUT);
     // A node that lags would miss the newest keys.
@@ -95,7 +97,7 @@ fn was_node_removed(before: &Cluster, after: &Cluster) -> bool {
     !after.leaving.is_empty() || key_id(after) != key_id(before).wrapping_add(1)
 }
 
-pub(super) async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
+async fn ca(node: Arc<Node>, _: Call<GetCa>) -> Answer<CaCertificate> {
     let member = &*node.member().await?;
     reply::json(&CaCertificate { pem: read_ca(member)? })
 }

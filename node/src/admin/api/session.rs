@@ -17,11 +17,13 @@ use crate::{
     node::Node,
 };
 
+endpoints!(get, begin, end);
+
 /// How long a session lasts, in seconds.
 const LIFETIME_S: u64 = 8 * 3_600;
 
 /// Without a session, the status is 204: not being logged in is not an error.
-pub(super) async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
+async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session> {
     if call.caller.label.is_empty() {
         return Ok(reply::empty().with_status(StatusCode::NO_CONTENT));
     }
@@ -29,7 +31,7 @@ pub(super) async fn get(_: Arc<Node>, call: Call<GetSession>) -> Answer<Session>
     describe(call.context, has_cookie)
 }
 
-pub(super) async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
+async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<Session> {
     console::check_enabled(&node)?;
     if call.headers.contains_key(ROLE_HEADER) {
         return Err(Refusal::denied("a session has all rights of its token: log in without X-Phalanx-Role"));
@@ -44,7 +46,7 @@ pub(super) async fn begin(node: Arc<Node>, call: Call<BeginSession>) -> Answer<S
     Ok(reply.with_header(KEY_HEADER, header_value(&issued.key)?))
 }
 
-pub(super) async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
+async fn end(_: Arc<Node>, _: Call<EndSession>) -> Answer<()> {
     set_cookie(reply::empty(), "", 0)
 }
 

@@ -19,6 +19,8 @@ use crate::{
     node::Node,
 };
 
+endpoints!(status);
+
 /// Time limit for asking the leader how it reaches the others.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member that was silent for longer is not reached. Heartbeats and gossip come several times a
@@ -27,7 +29,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// An election takes less. Without a leader for longer, too few members reach each other.
 const ELECTION_MAX: Duration = Duration::from_secs(15);
 
-pub(super) async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
+async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
     let member = &*node.member().await?;
     let followers = member.consensus.followers(FOLLOWERS_TIMEOUT).await;
     reply::json(&describe(&node, member, followers.as_ref()))

@@ -33,6 +33,8 @@ use crate::{
     tokens,
 };
 
+endpoints!(tap);
+
 /// How long a tap runs by default.
 const DURATION: Duration = Duration::from_secs(60);
 /// The interval for polling the nodes.
@@ -46,7 +48,7 @@ type Part = io::Result<Frame<Bytes>>;
 type NodeAnswers = Answers<Result<TapBatch, TapError>>;
 
 /// The tap runs on all nodes when the response begins.
-pub(super) async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
+async fn tap(node: Arc<Node>, call: Call<StartTap>) -> Answer<TapLine> {
     let (filter, duration) = check(&call.parameters)?;
     if filter.shows_content() && !call.caller.role.may_see_values() {
         node.refusals.add(RefusalReason::RoleTooLow, Some(&call.caller.label), call.action.clone());

@@ -19,6 +19,8 @@ use crate::{
     tokens,
 };
 
+endpoints!(list_join, make_join, delete_join, list_admin, make_admin, delete_admin);
+
 /// The default validity of a join token, in milliseconds.
 const JOIN_TTL_MS: u64 = 3_600_000;
 /// The longest validity of a token, in milliseconds: ten years.
@@ -33,7 +35,7 @@ fn ttl_ms(text: Option<&str>) -> Result<Option<u64>, Refusal> {
     }
 }
 
-pub(super) async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<TokenInfo>> {
+async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answer<Items<TokenInfo>> {
     let cluster = node.member().await?.consensus.cluster().borrow().clone();
     let tokens = cluster.join_tokens.iter().map(|(id, token)| TokenInfo {
         id: id.clone(),
@@ -45,7 +47,7 @@ pub(super) async fn list_join(node: Arc<Node>, _: Call<ListJoinTokens>) -> Answe
     reply::json(&Items { items: tokens.collect() })
 }
 
-pub(super) async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJoinToken> {
+async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> Answer<NewJoinToken> {
     let request = &call.body;
     let uses = request.uses.unwrap_or(1);
     if !(1..=1_000).contains(&uses) {
@@ -66,14 +68,14 @@ pub(super) async fn make_join(node: Arc<Node>, call: Call<CreateJoinToken>) -> A
     reply::json(&made)
 }
 
-pub(super) async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
+async fn delete_join(node: Arc<Node>, call: Call<DeleteJoinToken>) -> Answer<()> {
     let member = &*node.member().await?;
     let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteJoinToken { id }).await?;
     Ok(reply::empty())
 }
 
-pub(super) async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
+async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Answer<Items<TokenInfo>> {
     let cluster = node.member().await?.consensus.cluster().borrow().clone();
     let tokens = cluster.admin_tokens.iter().map(|(id, token)| TokenInfo {
         id: id.clone(),
@@ -85,7 +87,7 @@ pub(super) async fn list_admin(node: Arc<Node>, _: Call<ListAdminTokens>) -> Ans
     reply::json(&Items { items: tokens.collect() })
 }
 
-pub(super) async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
+async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) -> Answer<NewAdminToken> {
     let Call { context: call, body: request, .. } = call;
     if request.label.is_empty() || request.label.len() > 128 {
         return Err(Refusal::invalid("label must name the owner of the token, in 1 to 128 bytes"));
@@ -101,7 +103,7 @@ pub(super) async fn make_admin(node: Arc<Node>, call: Call<CreateAdminToken>) ->
     reply::json(&NewAdminToken { id: token.id.clone(), token: token.text() })
 }
 
-pub(super) async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {
+async fn delete_admin(node: Arc<Node>, call: Call<DeleteAdminToken>) -> Answer<()> {
     let member = &*node.member().await?;
     let id = call.parameters.id.clone();
     cluster::propose(member, &call, ClusterChange::DeleteAdminToken { id }).await?;

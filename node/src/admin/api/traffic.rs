@@ -31,6 +31,8 @@ use crate::{
     traffic::{Received, SPAN_S, STEP_S, Span, Spans, Steps, TrafficQuestion, ask, ask_except, installed_at},
 };
 
+endpoints!(report, compare, series, unused);
+
 const MINUTE_S: u64 = 60;
 /// The time of the report, if the caller names none.
 const LAST_S: u64 = 5 * MINUTE_S;
@@ -69,7 +71,7 @@ fn query(parameters: &GetTraffic) -> Result<Query, Refusal> {
     Ok(query)
 }
 
-pub(super) async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
+async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport> {
     let now_s = clock::unix_s();
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
     let member = &*node.member().await?;
@@ -294,7 +296,7 @@ pub(super) async fn of_objects(
     Ok((found, silent))
 }
 
-pub(super) async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
+async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficComparison> {
     let Revision(revision) = call.parameters.revision;
     let member = &*node.member().await?;
     let past = member.consensus.past();
@@ -347,7 +349,7 @@ fn compared(Comparison { route, before, after, worse: change }: Comparison) -> C
     ComparedRoute { route, before: side(before), after: side(after), worse: change.map(worse) }
 }
 
-pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
+async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<TrafficSeries> {
     let now_s = clock::unix_s();
     let times_s = times(&call.parameters.period, now_s)?;
     // At most some 400 points.
@@ -395,7 +397,7 @@ pub(super) async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Ans
     reply::json(&series)
 }
 
-pub(super) async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
+async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedRoutes> {
     const LAST_S: u64 = 90 * 86_400;
     let now_s = clock::unix_s();
     let from_s = now_s.saturating_sub(seconds(call.parameters.since, LAST_S));

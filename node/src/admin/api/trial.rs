@@ -24,6 +24,8 @@ use crate::{
     node::Node,
 };
 
+endpoints!(run, explain);
+
 /// Each trial has threads of its own, or compiles a whole config. Further trials are refused.
 static TRIALS: Semaphore = Semaphore::const_new(2);
 
@@ -34,7 +36,7 @@ fn acquire_permit() -> Result<SemaphorePermit<'static>, Refusal> {
     })
 }
 
-pub(super) async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
+async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
     let Call { context: call, body: request, .. } = call;
     let _permit = acquire_permit()?;
     let (what, write) = (record::describe(&request.method, &request.url), request.write);
@@ -62,7 +64,7 @@ pub(super) async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial
     reply::tagged(&outcome, revision, revision)
 }
 
-pub(super) async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
+async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
     /// Each explanation takes a thread for up to 2 s. Further ones wait.
     static EXPLANATIONS: Semaphore = Semaphore::const_new(8);
     let Call { context: call, body: request, .. } = call;

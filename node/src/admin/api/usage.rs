@@ -15,7 +15,9 @@ use crate::{
     node::Node,
 };
 
-pub(super) async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
+endpoints!(used);
+
+async fn used(node: Arc<Node>, call: Call<GetQuotas>) -> Answer<QuotaReport> {
     let top = call.parameters.limit.unwrap_or(limits::TOP);
     let member = &*node.member().await?;
     let agreed = member.consensus.usage().borrow().clone();

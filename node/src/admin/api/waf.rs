@@ -17,7 +17,9 @@ use crate::{
     },
 };
 
-pub(super) async fn explain(node: Arc<Node>, call: Call<ExplainAttack>) -> Answer<AttackReports> {
+endpoints!(explain, exceptions);
+
+async fn explain(node: Arc<Node>, call: Call<ExplainAttack>) -> Answer<AttackReports> {
     let request_id = call.parameters.id.clone();
     let question = GetAttacks { request_id: request_id.clone() };
     let member = &*node.member().await?;
@@ -40,10 +42,7 @@ pub(super) async fn explain(node: Arc<Node>, call: Call<ExplainAttack>) -> Answe
     reply::json(&AttackReports { nodes: answers, silent })
 }
 
-pub(super) async fn exceptions(
-    node: Arc<Node>,
-    call: Call<ListWafExceptions>,
-) -> Answer<SuggestedExceptions> {
+async fn exceptions(node: Arc<Node>, call: Call<ListWafExceptions>) -> Answer<SuggestedExceptions> {
     let policy = call.parameters.policy.clone();
     let member = &*node.member().await?;
     if let Some(name) = &policy {
