@@ -84,7 +84,7 @@ pub(crate) struct Confirm {
 }
 
 impl Confirm {
-    /// Returns this option and those of `wait` as parameters of a request.
+    /// Returns the request parameters for this option and for `wait`.
     pub(crate) fn parameters(&self, wait: &Wait, global: &Global) -> CommonParameters {
         CommonParameters { confirm_within: self.confirm_within, ..wait.parameters(global) }
     }

@@ -62,7 +62,7 @@ impl Global {
         let local = || if self.selects_a_cluster() { None } else { local::socket() };
         match self.socket.clone().or_else(local) {
             Some(socket) => Ok(Client::socket(socket, self.timeout)),
-            None => Client::network(&self.merged()?, self.timeout),
+            None => Client::network(&self.effective_context()?, self.timeout),
         }
     }
 
@@ -112,7 +112,7 @@ impl Global {
         self.override_context(base)
     }
 
-    fn merged(&self) -> Result<Context, Failure> {
+    fn effective_context(&self) -> Result<Context, Failure> {
         let has_token = self.token.is_some() || self.token_file.is_some();
         let is_whole = self.context.is_none() && !self.address.is_empty() && has_token && self.ca.is_some();
         self.override_context(match is_whole {

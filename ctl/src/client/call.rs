@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{HeaderName, Method, header};
 use model::api::{self, CommonParameters, Operation, RequestBody};
 
-/// A request whose operation is unknown, such as one that `gwctl console` forwards.
+/// A request whose operation is unknown, such as a request forwarded by `gwctl console`.
 #[derive(Debug, Clone)]
 pub(crate) struct RawCall {
     pub(crate) method: Method,

@@ -8,7 +8,7 @@ use model::{
 };
 
 use crate::{
-    command::history::{Range, objects, when},
+    command::history::{Range, format_time, objects},
     failure::Failure,
     global::Global,
     output::{self, table::Table},
@@ -56,7 +56,7 @@ fn describe(report: &AuditReport, now_ms: u64) -> String {
         let Event { number, at_ms, author, action, revision, .. } = event;
         table.row([
             number.to_string(),
-            when(*at_ms, now_ms),
+            format_time(*at_ms, now_ms),
             author.clone(),
             sender(action),
             action.request.clone(),
@@ -71,7 +71,7 @@ fn describe_refused(report: &RefusalReport, now_ms: u64) -> String {
     let mut table = Table::new(&["TIME", "FROM", "REQUEST", "REASON", "TOKEN OF", "NODE"]);
     for attempt in &report.items {
         table.row([
-            when(attempt.at_ms, now_ms),
+            format_time(attempt.at_ms, now_ms),
             sender(&attempt.action),
             attempt.action.request.clone(),
             attempt.reason.replace('_', " "),

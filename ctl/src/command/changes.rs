@@ -15,7 +15,7 @@ use crate::{
 
 /// Prints the changes of a write request. Fails if some nodes did not install them in time.
 pub(crate) fn report(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
-    output::print(global.output, applied, done)?;
+    output::print(global.output, applied, format_result)?;
     for warning in &applied.warnings {
         output::note(&format!("warning: {}", sanitize(warning)));
     }
@@ -24,10 +24,10 @@ pub(crate) fn report(global: &Global, applied: &WriteResult) -> Result<(), Failu
 
 /// Prints the result of a dry run.
 pub(crate) fn report_plan(global: &Global, applied: &WriteResult) -> Result<(), Failure> {
-    output::print(global.output, applied, planned)
+    output::print(global.output, applied, format_plan)
 }
 
-fn done(applied: &WriteResult) -> String {
+fn format_result(applied: &WriteResult) -> String {
     let counts = applied.counts;
     // The fields of a new or deleted object would tell the user nothing new.
     let steps = steps(&applied.steps, counts, |step| step.verb == Verb::Update);
@@ -40,7 +40,7 @@ fn done(applied: &WriteResult) -> String {
     }
 }
 
-fn planned(applied: &WriteResult) -> String {
+fn format_plan(applied: &WriteResult) -> String {
     let counts = applied.counts;
     match counts.total() {
         0 => format!("Nothing to change at revision {}\n", applied.revision),
@@ -144,7 +144,7 @@ update tcp-route old
 40000 more are not shown: 40000 to create
 40002 to change at revision 7: 40000 to create, 1 to update, 1 to delete
 ";
-        assert_eq!(planned(&cut), want);
+        assert_eq!(format_plan(&cut), want);
     }
 
     #[test]
@@ -154,6 +154,6 @@ update tcp-route old
   ~ upstream: u -> v
 Done at revision 7: 1 updated, 1 deleted
 ";
-        assert_eq!(done(&applied(true, Counts { create: 0, update: 1, delete: 1 })), want);
+        assert_eq!(format_result(&applied(true, Counts { create: 0, update: 1, delete: 1 })), want);
     }
 }

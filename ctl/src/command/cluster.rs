@@ -200,7 +200,7 @@ impl TokenCommand {
             }
             Self::List => {
                 let tokens = client.call(&ListJoinTokens {}).await?;
-                output::print(global.output, &tokens, |tokens| token::listed(&tokens.items))
+                output::print(global.output, &tokens, |tokens| token::format_table(&tokens.items))
             }
             Self::Delete { id } => {
                 client.call(&DeleteJoinToken { id: parse_name(&id)?.to_string() }).await?;

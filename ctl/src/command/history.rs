@@ -139,7 +139,7 @@ pub(crate) fn age(at_ms: u64, now_ms: u64) -> String {
 }
 
 /// Formats the time of an event: its age in the first hour, and the local time after that.
-pub(crate) fn when(at_ms: u64, now_ms: u64) -> String {
+pub(crate) fn format_time(at_ms: u64, now_ms: u64) -> String {
     if now_ms.saturating_sub(at_ms) < 3_600_000 { age(at_ms, now_ms) } else { time(at_ms / 1_000) }
 }
 
@@ -169,7 +169,7 @@ fn describe(report: &HistoryReport, now_ms: u64) -> String {
     for event in &report.items {
         table.row([
             event.revision.unwrap_or_default().to_string(),
-            when(event.at_ms, now_ms),
+            format_time(event.at_ms, now_ms),
             event.author.clone(),
             objects(event),
             event.action.message.clone(),
@@ -197,7 +197,7 @@ pub(crate) fn describe_change(change: &ChangeReport) -> String {
     let mut text = format!(
         "revision {revision} by {}, {}\n",
         sanitize(&event.author),
-        when(event.at_ms, clock::unix_ms())
+        format_time(event.at_ms, clock::unix_ms())
     );
     if !event.action.message.is_empty() {
         text.push_str(&format!("  {}\n", sanitize(&event.action.message)));
@@ -270,8 +270,8 @@ The history begins with revision 7
 
     #[test]
     fn older_events_have_a_date_and_a_full_list_says_that_there_may_be_more() {
-        assert_eq!(when(0, 300_000), "5m ago");
-        assert!(when(1_798_120_800_000, u64::MAX).contains(':'));
+        assert_eq!(format_time(0, 300_000), "5m ago");
+        assert!(format_time(1_798_120_800_000, u64::MAX).contains(':'));
         let range = Range { since: None, by: None, limit: 2 };
         assert!(range.limit_note(1).is_empty() && range.limit_note(2).contains("--limit"));
     }

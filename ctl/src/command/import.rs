@@ -117,9 +117,12 @@ impl Command {
                 options.audience.clone_from(audience);
                 import::kong(file, &text, &options)
             }
-            Self::Nginx { .. } => {
-                import::nginx(file, &text, &|pattern: &str| files::included(&common.file, pattern), &options)
-            }
+            Self::Nginx { .. } => import::nginx(
+                file,
+                &text,
+                &|pattern: &str| files::read_included(&common.file, pattern),
+                &options,
+            ),
             Self::Traefik { .. } => import::traefik(file, &text, &options),
             Self::Openapi { upstream, .. } => import::openapi(file, &text, upstream, &options),
             Self::GatewayApi { .. } => import::gateway_api(file, &text, &options),

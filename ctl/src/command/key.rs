@@ -150,10 +150,10 @@ impl Command {
             Self::List => {
                 let keys = ListObjects { last_use: Some(true), ..ListObjects::new(Kind::Key) };
                 let (items, silent) = list_with(&client, keys).await?;
-                output::print_list(global.output, &items, |items| listed(items, clock::unix_s()))?;
+                output::print_list(global.output, &items, |items| format_table(items, clock::unix_s()))?;
                 for node in silent {
                     output::note(&format!(
-                        "warning: node {node} has not answered, so uses of keys there are missing"
+                        "warning: node {node} did not respond, so its key usage is missing"
                     ));
                 }
                 Ok(())
@@ -178,7 +178,7 @@ fn warn(issued: &NewKey) {
 }
 
 /// Formats the keys as a table.
-fn listed(items: &[Object], now_s: u64) -> String {
+fn format_table(items: &[Object], now_s: u64) -> String {
     let mut table = Table::new(&["ID", "CONSUMER", "LABEL", "ENDS WITH", "CREATED", "EXPIRES", "LAST USED"]);
     for item in items {
         let field = |name: &str| item.spec[name].as_str().unwrap_or_default().to_owned();
@@ -219,7 +219,7 @@ mod tests {
         };
         let used = key(serde_json::json!({"last_used_s": 951_782_430}));
         let expired = key(serde_json::json!({"expires_at_s": 951_868_800, "unused_since_s": 951_782_400}));
-        let text = listed(&[used, expired], 951_782_460);
+        let text = format_table(&[used, expired], 951_782_460);
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[1].ends_with("2000-02-29  never                 30s ago"), "{text}");
         assert!(lines[2].ends_with("2000-02-29  2000-03-01 (expired)  not since 2000-02-29"), "{text}");

@@ -245,7 +245,7 @@ impl RouteSpec {
         {
             ("upstream", json!(upstream))
         } else if !self.upstream.is_empty() {
-            ("upstreams", weighted(&self.upstream)?)
+            ("upstreams", parse_weighted(&self.upstream)?)
         } else if let Some(url) = &self.redirect {
             // Keep the current status of a redirect, unless an option sets a new one.
             let status = spec["redirect"]["status"].as_u64().unwrap_or(302);
@@ -271,7 +271,7 @@ impl RouteSpec {
 }
 
 /// Parses upstreams with weights.
-pub(crate) fn weighted(upstreams: &[String]) -> Result<Value, Failure> {
+pub(crate) fn parse_weighted(upstreams: &[String]) -> Result<Value, Failure> {
     let weights = upstreams.iter().filter(|upstream| upstream.contains(':')).count();
     if weights != 0 && weights != upstreams.len() {
         return Err(Failure::usage("some upstreams have a weight and others do not")

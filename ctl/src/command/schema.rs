@@ -33,7 +33,7 @@ impl Command {
     /// Runs the command.
     pub(crate) async fn run(self, global: &Global) -> Result<(), Failure> {
         match self {
-            Self::Set(set) => set.run(global, Kind::Schema, is_wanted).await,
+            Self::Set(set) => set.run(global, Kind::Schema, is_schema_file).await,
             Self::List => files::show_all(global, Kind::Schema).await,
             Self::Delete(delete) => delete.run(global, Kind::Schema).await,
             Self::Config => output::write(CONFIG),
@@ -42,6 +42,6 @@ impl Command {
 }
 
 /// True for descriptions of APIs.
-fn is_wanted(name: &str) -> bool {
+fn is_schema_file(name: &str) -> bool {
     [".yaml", ".yml", ".json", ".proto"].iter().any(|ending| name.ends_with(ending))
 }

@@ -55,13 +55,13 @@ fn row(item: &TargetHealth) -> [String; 5] {
         item.upstream.to_string(),
         item.target.clone(),
         state,
-        checks(item),
+        format_checks(item),
         item.why.clone().unwrap_or_default(),
     ]
 }
 
 /// Formats the results of health checks by node.
-fn checks(item: &TargetHealth) -> String {
+fn format_checks(item: &TargetHealth) -> String {
     let by = |well: bool| {
         let node = |found: &TargetCheckResult| match found.node_id.0 {
             0 => "this node".to_owned(),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::{
     command::{
         object::{Spec, Verbs},
-        route::{columns::upstreams, weighted},
+        route::{columns::upstreams, parse_weighted},
         upstream::set_tcp_targets,
     },
     failure::Failure,
@@ -102,7 +102,7 @@ Examples:
             _ if !self.to.is_empty() => ("upstream", json!(name)),
             [] => return Ok(()),
             [upstream] if !upstream.contains(':') => ("upstream", json!(upstream)),
-            several => ("upstreams", weighted(several)?),
+            several => ("upstreams", parse_weighted(several)?),
         };
         field::drop_field(spec, "upstream");
         field::drop_field(spec, "upstreams");

@@ -107,7 +107,7 @@ impl Command {
             }
             Self::List => {
                 let tokens = client.call(&ListAdminTokens {}).await?;
-                output::print(global.output, &tokens, |tokens| listed(&tokens.items))
+                output::print(global.output, &tokens, |tokens| format_table(&tokens.items))
             }
             Self::Delete { id } => {
                 client.call(&DeleteAdminToken { id: parse_name(&id)?.to_string() }).await?;
@@ -118,7 +118,7 @@ impl Command {
 }
 
 /// Formats the tokens as a table.
-pub(crate) fn listed(tokens: &[TokenInfo]) -> String {
+pub(crate) fn format_table(tokens: &[TokenInfo]) -> String {
     let mut table = Table::new(&["ID", "ROLE", "LABEL", "USES LEFT", "EXPIRES"]);
     for token in tokens {
         let role = token.role.map(|role| format!("{role:?}").to_lowercase()).unwrap_or_default();

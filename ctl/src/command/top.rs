@@ -70,7 +70,7 @@ async fn watch(client: &Client, mut state: State) -> std::io::Result<()> {
         loop {
             screen.draw(|frame| draw::screen(frame, &mut state))?;
             tokio::select! {
-                loaded = &mut loading, if state.wants_answer() => {
+                loaded = &mut loading, if state.needs_refresh() => {
                     state.show(loaded, Instant::now());
                     due = Instant::now() + REFRESH;
                     break;

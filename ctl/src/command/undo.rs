@@ -59,7 +59,7 @@ impl Undo {
             if planned.counts.total() == 0 {
                 return report_plan(global, &planned);
             }
-            if !is_wanted(global, &planned, verb)? {
+            if !ask_for_confirmation(global, &planned, verb)? {
                 return output::write("Nothing was changed.\n");
             }
             // The user has agreed to these changes only.
@@ -73,7 +73,7 @@ impl Undo {
 }
 
 /// Shows the changes, and asks whether they should be made.
-fn is_wanted(global: &Global, planned: &WriteResult, verb: &str) -> Result<bool, Failure> {
+fn ask_for_confirmation(global: &Global, planned: &WriteResult, verb: &str) -> Result<bool, Failure> {
     if global.output != Format::Table || !std::io::stdin().is_terminal() {
         return Err(Failure::usage("can't ask for confirmation without a terminal").hint("add --yes"));
     }

@@ -66,7 +66,7 @@ pub(crate) fn set(spec: &mut Value, path: &str, value: Value) -> Result<(), Fail
 
 /// Adds a value to the list at `path`, unless the list already contains it.
 pub(crate) fn add(spec: &mut Value, path: &str, value: Value) -> Result<(), Failure> {
-    let value = match identifier(last(path)) {
+    let value = match identifier(last_name(path)) {
         Some(identifier) if value.is_string() => json!({ identifier: value }),
         _ => value,
     };
@@ -117,7 +117,7 @@ pub(crate) fn remove(spec: &mut Value, path: &str, value: Option<&Value>) -> Res
         return Err(Failure::usage(format!("{path} is not a list")).hint(format!("use --remove {path}")));
     };
     let before = items.len();
-    let identifier = identifier(last(path));
+    let identifier = identifier(last_name(path));
     items.retain(|item| item != value && identifier.is_none_or(|field| item[field] != *value));
     if items.len() == before {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -194,7 +194,7 @@ fn name_of_item(item: &Value) -> Option<&str> {
 }
 
 /// Returns the last name of a path.
-fn last(path: &str) -> &str {
+fn last_name(path: &str) -> &str {
     path.rsplit('.').next().unwrap_or(path)
 }
 

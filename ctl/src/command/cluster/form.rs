@@ -59,12 +59,12 @@ pub(super) fn join_command(address: &str, token: &str, data: &str) -> String {
          `--data` is the data directory of the new node.\n",
         sanitize(token),
         sanitize(address),
-        quoted(&sanitize(data)),
+        shell_quote(&sanitize(data)),
     )
 }
 
 /// Quotes a word for the shell, if necessary.
-fn quoted(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_simple = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%".contains(&byte);
     if word.bytes().all(is_simple) { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }

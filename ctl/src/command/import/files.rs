@@ -11,7 +11,7 @@ const FOLDERS: [&str; 4] =
 
 /// Returns the files for an `include`, each with its name and text. `config` is the main file. Only
 /// the last part of the pattern may contain `*`.
-pub(super) fn included(config: &str, pattern: &str) -> Vec<(String, String)> {
+pub(super) fn read_included(config: &str, pattern: &str) -> Vec<(String, String)> {
     let base = Path::new(config).parent().unwrap_or(Path::new(""));
     let here = |path: &Path| {
         let relative = FOLDERS.iter().find_map(|folder| path.strip_prefix(folder).ok());
@@ -67,7 +67,7 @@ mod tests {
         symlink("/etc/nginx/sites/x", folder.path().join("conf.d/x.conf")).unwrap();
         let config = folder.path().join("nginx.conf");
         let texts = |pattern: &str| -> Vec<String> {
-            included(config.to_str().unwrap(), pattern).into_iter().map(|(_, text)| text).collect()
+            read_included(config.to_str().unwrap(), pattern).into_iter().map(|(_, text)| text).collect()
         };
         assert_eq!(texts("conf.d/*.conf"), ["a", "b", "x"]);
         assert_eq!(texts("/etc/nginx/conf.d/a.conf"), ["a"]);

@@ -73,7 +73,7 @@ pub(super) async fn run(
         command_name(kind),
         output::yaml(&spec)?,
     );
-    let (after, file) = edited(&editor(), name, &before)?;
+    let (after, file) = run_editor(&editor(), name, &before)?;
     if after == before {
         return output::write("Nothing was changed.\n");
     }
@@ -96,7 +96,7 @@ fn editor() -> String {
 }
 
 /// Opens the text in the editor, in a file that only the user can read. Returns the edited text.
-fn edited(editor: &str, name: &str, text: &str) -> Result<(String, TempPath), Failure> {
+fn run_editor(editor: &str, name: &str, text: &str) -> Result<(String, TempPath), Failure> {
     let failed = |error: std::io::Error| Failure::usage(format!("cannot edit a temporary file: {error}"));
     let mut file = tempfile::Builder::new()
         .prefix(&format!("gwctl-{name}-"))
@@ -144,14 +144,14 @@ mod tests {
 
     #[test]
     fn the_edited_text_is_returned_and_kept_on_failure() {
-        let (text, path) = edited("sed -i s/a/b/", "orders", "a: 1\n").unwrap();
+        let (text, path) = run_editor("sed -i s/a/b/", "orders", "a: 1\n").unwrap();
         assert_eq!(text, "b: 1\n");
         let kept = keep(Failure::refused("wrong"), path, "route set orders", 7).hint.unwrap();
         assert!(kept.contains("--if-match 7"), "{kept}");
         let file = kept.split_whitespace().find(|word| word.starts_with('/')).unwrap().trim_end_matches(':');
         assert_eq!(std::fs::read_to_string(file).unwrap(), "b: 1\n");
         std::fs::remove_file(file).unwrap();
-        assert!(edited("false", "orders", "a: 1\n").is_err());
+        assert!(run_editor("false", "orders", "a: 1\n").is_err());
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl State {
     }
 
     /// False while the screen must not change.
-    pub(super) fn wants_answer(&self) -> bool {
+    pub(super) fn needs_refresh(&self) -> bool {
         match &self.overlay {
             Some(overlay) => overlay.text.is_none(),
             None => !self.is_paused || !self.has_rows,

@@ -162,12 +162,12 @@ fn old_and_paused_numbers_are_marked() {
     state.show(Err(Failure::unavailable("no node can be reached")), Instant::now());
     type_keys(&mut state, " ");
     let lines = screen(&mut state);
-    assert!(lines[1].ends_with("PAUSED") && !state.wants_answer(), "{lines:?}");
+    assert!(lines[1].ends_with("PAUSED") && !state.needs_refresh(), "{lines:?}");
     assert_eq!(lines[2], "! these numbers are old: no node can be reached");
     assert!(lines[6].contains("orders 812"), "{lines:?}");
     // Another view needs its first rows even while paused.
     type_keys(&mut state, "4");
-    assert!(state.wants_answer());
+    assert!(state.needs_refresh());
 }
 
 #[test]

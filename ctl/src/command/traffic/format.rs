@@ -67,7 +67,7 @@ pub(crate) fn time(at_s: u64) -> String {
     at.strftime(pattern).to_string()
 }
 
-fn silent(nodes: &[NodeId]) -> String {
+fn format_silent_nodes(nodes: &[NodeId]) -> String {
     nodes
         .iter()
         .map(|node| format!("node {node}: no response, so its newest requests are missing here\n"))
@@ -110,7 +110,7 @@ pub(super) fn report(report: &TrafficReport) -> String {
             "node {node}: has left the cluster, so some of its requests are missing here\n"
         ));
     }
-    text + &silent(&report.silent)
+    text + &format_silent_nodes(&report.silent)
 }
 
 fn change(change: Worse) -> String {
@@ -228,7 +228,7 @@ pub(super) fn comparison(compared: &TrafficComparison) -> String {
             + &table.text()
             + "Each pair of columns has up to 10 minutes before and after the revision.\n";
     }
-    text + &silent(&compared.silent)
+    text + &format_silent_nodes(&compared.silent)
 }
 
 /// True if the share of errors has risen by more than 10 points. With few requests, that can be
@@ -271,7 +271,7 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64) -> String {
         text.push_str(&format!("Careful: the nodes have numbers of only {}\n", format_span(known_s)));
     }
     unused.routes.iter().for_each(|route| text.push_str(&format!("{route}\n")));
-    text + &silent(&unused.silent)
+    text + &format_silent_nodes(&unused.silent)
 }
 
 #[cfg(test)]
