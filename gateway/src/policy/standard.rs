@@ -85,7 +85,7 @@ mod tests {
             ("login", client, &["client.secret: secret s"]),
             ("transcode", r#""schema":"s""#, &["schema: schema s"]),
             ("validate", r#""schema":"s""#, &["schema: schema s"]),
-            ("waf", r#""rules":"r""#, &["rules: rule_set r"]),
+            ("waf", r#""rules":"r","shadow":false"#, &["rules: rule_set r"]),
             ("basic", r#""hide":true"#, &[]),
             (
                 "authorize",
