@@ -148,8 +148,8 @@ impl Client {
     /// response goes to no other node, because it may have crashed the first node (ADR 0077).
     pub(crate) async fn send<T: DeserializeOwned>(&self, call: Call<T>) -> Result<T, Failure> {
         let body = self.exchange(call.raw, read_body).await?;
-        // A response without content is `()`.
-        serde_json::from_slice(if body.is_empty() { b"null" } else { &body[..] }).map_err(|error| {
+        // An unexpected body is ignored. Otherwise a stolen node could use it to abort its removal.
+        serde_json::from_slice(if call.has_content { &body[..] } else { b"null" }).map_err(|error| {
             Failure::refused(format!("the node's response is invalid: {error}"))
                 .hint("`gwctl version` and `gwctl cluster status` show whether the versions differ")
         })

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use http::{HeaderName, Method, header};
-use model::api::{self, CommonParameters, Operation, RequestBody};
+use model::api::{self, CommonParameters, Declaration, Operation, RequestBody};
 
 /// A request whose operation is unknown, such as a request forwarded by `gwctl console`.
 #[derive(Debug, Clone)]
@@ -20,6 +20,8 @@ pub(crate) struct RawCall {
 #[derive(Debug, Clone)]
 pub(crate) struct Call<T> {
     pub(super) raw: RawCall,
+    /// False if the operation responds without a body.
+    pub(super) has_content: bool,
     response: PhantomData<T>,
 }
 
@@ -30,11 +32,12 @@ impl<T> Call<T> {
         body: &O::Body,
         common: &CommonParameters,
     ) -> Self {
-        let (method, path, body) =
-            (O::declaration().method, api::request_target(operation, common), body.write());
+        let Declaration { method, statuses, .. } = O::declaration();
+        let (path, body) = (api::request_target(operation, common), body.write());
         let headers = body.iter().map(|_| (header::CONTENT_TYPE, "application/json".to_owned())).collect();
         Self {
             raw: RawCall { method, path, headers, body: body.unwrap_or_default().into() },
+            has_content: statuses != [204],
             response: PhantomData,
         }
     }
