@@ -38,7 +38,7 @@ examples:
     - {targets: [{address: "$ORIGIN"}], retry: {on: [connect]}, health: {passive: {on: [connect]}}}
     - {targets: [{address: "$ORIGIN"}], sticky: {cookie: a1}}
     - {targets: [{address: "$ORIGIN"}], protocol: http2, http2: {}}
-    - {targets: [{address: "$ORIGIN"}], health: {active: {http: {}, timeout: 100ms}}}
+    - {targets: [{address: "$ORIGIN"}], health: {active: {http: {statuses: [2xx]}, timeout: 100ms}}}
     - {targets: [{address: "$ORIGIN"}], protocol: http2, health: {active: {grpc: {}}}}
     - {targets: [{address: "$ORIGIN"}], tls: {ca: $CA}}
     - targets: [{address: "$ORIGIN"}]

@@ -109,8 +109,8 @@ fn a_dead_target_is_ejected_without_failed_requests_and_returns() {
 
     dying.start_again(&program);
     until("the target responds again", || (responding_target(proxy) == "dying").then_some(()));
-    until("gwctl reports that the target is in use", || {
-        gwctl(&cluster, "targets").contains("0 of 2 targets are out of use").then_some(())
+    until("gwctl reports that the target is healthy", || {
+        gwctl(&cluster, "targets").contains("0 of 2 targets are unavailable").then_some(())
     });
     // Requests in flight at the killed target were retried, like all others.
     load.stop_without_failure();
