@@ -115,6 +115,7 @@ impl Local {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a join token, which is shown only once.
+    #[command(visible_alias = "issue")]
     Create {
         /// How long the token is valid, such as `1h`.
         #[arg(long, value_name = "DURATION")]
@@ -126,6 +127,7 @@ pub(crate) enum TokenCommand {
     /// List join tokens, without their secrets.
     List,
     /// Delete a join token.
+    #[command(visible_alias = "revoke")]
     Delete {
         /// Id of the token, as shown by `list`.
         id: String,

@@ -27,6 +27,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create a key, which is shown only once.
+    #[command(visible_alias = "issue")]
     Create {
         #[command(flatten)]
         owner: Owner,
@@ -43,6 +44,7 @@ pub(crate) enum Command {
         wait: Wait,
     },
     /// Revoke a key, or all keys of a consumer.
+    #[command(visible_alias = "revoke")]
     Delete {
         /// Id of the key.
         #[arg(required_unless_present = "consumer")]

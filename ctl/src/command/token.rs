@@ -64,6 +64,7 @@ fn text(made: &TokenWithContext, addresses: &[String]) -> String {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create a token, which is shown only once.
+    #[command(visible_alias = "issue")]
     Create {
         /// Role of the token.
         #[arg(long, value_enum)]
@@ -78,6 +79,7 @@ pub(crate) enum Command {
     /// List tokens, without their secrets.
     List,
     /// Delete a token.
+    #[command(visible_alias = "revoke")]
     Delete {
         /// Id of the token, as shown by `list`.
         id: String,
