@@ -163,7 +163,7 @@ fn run_tests(sh: &Shell, suites: &[Suite], dist: &Path, tag: &str) -> Result<()>
     let scripts = crate::root().join("tests/dist");
     for suite in suites {
         match suite {
-            Suite::Containers => crate::test::containers(sh, tag)?,
+            Suite::Containers => crate::nextest::run_in_containers(sh, tag)?,
             Suite::Packages => sh.cmd(scripts.join("packages")).arg(dist).run()?,
             Suite::Chart => {
                 tools::install(sh, &[Tool::Helm, Tool::Python])?;

@@ -10,6 +10,7 @@ use xshell::{Cmd, Shell, cmd};
 
 use crate::{
     build,
+    nextest::{CONTAINER_TESTS, nextest},
     tools::{self, Tool},
 };
 
@@ -25,8 +26,6 @@ const TOOLS: [Tool; 8] = [
     Tool::Rsyslog,
 ];
 
-/// The tests that need Docker, as a filterset of nextest.
-const CONTAINER_TESTS: &str = "test(containers::)";
 /// The tests in containers that cut links with iptables, in the network namespace of a node.
 const IPTABLES_TESTS: &str = "package(chaos) & test(/links_without_relays|isolating_the_container/)";
 /// The tests that mount a FUSE file system, to simulate disks.
@@ -90,17 +89,6 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
         list(sh, filter, &args.names)?.iter().for_each(|test| eprintln!("SKIPPED {test}: {reason}"));
     }
     Ok(results.into_iter().collect::<Result<(), _>>()?)
-}
-
-/// Runs the tests in containers with this image.
-pub(crate) fn containers(sh: &Shell, image: &str) -> Result<()> {
-    tools::install(sh, &[Tool::Nextest])?;
-    let gwnode = build::debug(sh)?.join("gwnode");
-    Ok(nextest(sh, "run", CONTAINER_TESTS).env("PHALANX_GWNODE", gwnode).env("PHALANX_IMAGE", image).run()?)
-}
-
-fn nextest<'a>(sh: &'a Shell, command: &str, filter: &str) -> Cmd<'a> {
-    cmd!(sh, "cargo nextest {command} --locked --workspace --run-ignored all --filterset {filter}")
 }
 
 /// Returns the names of the tests that match a filterset, and any of `names` unless that is empty.
