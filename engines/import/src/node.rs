@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use saphyr_parser::{Event, Parser, ScalarStyle};
+use granit_parser::{Event, Parser, ScalarStyle};
 
 use crate::{Error, SourcePosition};
 
@@ -184,13 +184,13 @@ impl Builder {
         let node = |content| Node { position: position.clone(), content };
         let open = |content, anchor| Open { node: node(content), key: None, anchor };
         match event {
-            Event::Scalar(text, style, anchor, _) => {
-                let is_plain = style == ScalarStyle::Plain;
+            Event::Scalar { value: text, style, anchor_id: anchor, .. } => {
+                let is_plain = matches!(style, ScalarStyle::Plain { .. });
                 let is_null = is_plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 let content = if is_null { Content::Null } else { Content::Scalar(text.into_owned()) };
                 self.close(node(content), anchor)
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let copy = self.anchors.get(&anchor).cloned().ok_or("the alias has no anchor")?;
                 self.values += copy.size();
                 if self.open.len() + copy.depth() > DEPTH_MAX {
@@ -198,9 +198,13 @@ impl Builder {
                 }
                 self.close(copy, 0)
             }
-            Event::SequenceStart(anchor, _) => self.begin(open(Content::List(Vec::new()), anchor)),
-            Event::MappingStart(anchor, _) => self.begin(open(Content::Map(Vec::new()), anchor)),
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceStart { anchor_id: anchor, .. } => {
+                self.begin(open(Content::List(Vec::new()), anchor))
+            }
+            Event::MappingStart { anchor_id: anchor, .. } => {
+                self.begin(open(Content::Map(Vec::new()), anchor))
+            }
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 let Some(Open { mut node, anchor, .. }) = self.open.pop() else { return Ok(()) };
                 if let Content::Map(fields) = &mut node.content {
                     merge(fields);
@@ -275,7 +279,7 @@ mod tests {
         assert_eq!((items[0].position.line, items[1].position.line), (3, 4));
         assert_eq!((items[0].flag("c"), nodes[0].number("a")), (Some(false), Some(1)));
         assert!(nodes[1].get("e").is_none() && nodes[1].position.line == 6);
-        assert_eq!(parse("a: 1\nb: [").unwrap_err().position.line, 3);
+        assert_eq!(parse("a: 1\nb: [").unwrap_err().position.line, 2);
         assert_eq!(parse("{\"a\": {\"b\": [1, true]}}").unwrap()[0].at(&["a"]).unwrap().list("b").len(), 2);
     }
 

@@ -193,6 +193,18 @@ mod tests {
     }
 
     #[test]
+    fn brackets_and_quotes_may_continue_at_the_indentation_of_their_key() {
+        for (text, expected) in [
+            ("x:\n  m: {\n    \"a\": \"b\"\n  }\n", json!({"a": "b"})),
+            ("x:\n  m: [\n    [1]\n  ]\n", json!([[1]])),
+            ("x:\n  m: [\n  1,\n  2]\n", json!([1, 2])),
+            ("x:\n  m: \"a\n  b\"\n", json!("a b")),
+        ] {
+            assert_eq!(from_str::<Value>(text), Ok(json!({"x": {"m": expected}})), "{text}");
+        }
+    }
+
+    #[test]
     fn a_type_error_has_a_path_and_a_position() {
         let error = from_str::<BTreeMap<String, Vec<u8>>>("a:\n  - 1\n  - x").unwrap_err();
         assert_eq!(error.to_string(), "a[1]: invalid type: string \"x\", expected u8 at line 3 column 5");

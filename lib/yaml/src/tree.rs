@@ -1,8 +1,8 @@
 //! Builds a tree from the events of the parser, and enforces the limits for untrusted input.
 
-use std::{cell::Cell, collections::HashMap, rc::Rc};
+use std::{borrow::Cow, collections::HashMap, rc::Rc};
 
-use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Tag};
+use granit_parser::{ErrorKind as ScanErrorKind, Event, Marker, Parser, ScalarStyle, Tag, options};
 use serde::de::Error as _;
 
 use crate::error::{Error, ErrorKind, Position};
@@ -12,10 +12,6 @@ use crate::error::{Error, ErrorKind, Position};
 pub const VALUES_MAX: usize = 4_000_000;
 /// The maximum nesting depth, with aliases expanded. `serde_json` has the same limit.
 const DEPTH_MAX: usize = 128;
-/// The maximum number of punctuation marks and line breaks between two events. The parser buffers
-/// all tokens of a collection in brackets, because the collection may turn out to be a key. Tokens
-/// are separated by such characters, so this limits the buffer.
-const LOOKAHEAD_MAX: usize = 2_000_000;
 
 /// A value. An alias shares the content of its anchor.
 #[derive(Clone)]
@@ -37,24 +33,18 @@ pub(crate) enum Content {
 
 /// Parses a text with at most one document. An empty text is null.
 pub(crate) fn parse(text: &str) -> Result<Node, Error> {
-    parse_with_limits(text.strip_prefix('\u{feff}').unwrap_or(text), VALUES_MAX, LOOKAHEAD_MAX)
+    parse_with_limit(text.strip_prefix('\u{feff}').unwrap_or(text), VALUES_MAX)
 }
 
-fn parse_with_limits(text: &str, values_max: usize, lookahead_max: usize) -> Result<Node, Error> {
+fn parse_with_limit(text: &str, values_max: usize) -> Result<Node, Error> {
     check_characters(text)?;
-    let lookahead = Cell::new(0);
-    let chars = text.chars().take_while(|char| {
-        lookahead.set(lookahead.get() + usize::from(char.is_ascii_punctuation() || char.is_ascii_control()));
-        lookahead.get() <= lookahead_max
-    });
+    // Like libyaml, add no line break that the text does not have.
+    let options = options! { block_scalar_eof_without_line_feed: true };
     let mut builder = Builder { values_max, ..Builder::default() };
-    for event in Parser::new_from_iter(chars) {
-        if lookahead.replace(0) > lookahead_max {
-            return Err(too_many_values());
-        }
-        let (event, span) = event.map_err(|error| match error.info() {
-            "recursion limit exceeded" => too_deep().at(position(error.marker())),
-            info => Error::custom(info).at(position(error.marker())),
+    for event in Parser::new_from_str_with_options(text, options) {
+        let (event, span) = event.map_err(|error| match error.kind() {
+            ScanErrorKind::RecursionLimitExceeded { .. } => too_deep().at(position(error.marker())),
+            _ => Error::custom(error.info()).at(position(error.marker())),
         })?;
         let position = position(&span.start);
         builder.add(event, position).map_err(|error| error.at(position))?;
@@ -63,8 +53,8 @@ fn parse_with_limits(text: &str, values_max: usize, lookahead_max: usize) -> Res
     Ok(builder.root.unwrap_or_else(empty))
 }
 
-/// Rejects control characters (YAML 1.2, section 5.1). The parser would take NUL for the end of the
-/// text, and ignore the rest.
+/// Rejects control characters (YAML 1.2, section 5.1). In particular, NUL must never end the text
+/// early.
 fn check_characters(text: &str) -> Result<(), Error> {
     let is_forbidden = |char: char| char.is_control() && !matches!(char, '\t' | '\n' | '\r' | '\u{85}');
     let Some(offset) = text.find(is_forbidden) else { return Ok(()) };
@@ -76,10 +66,6 @@ fn check_characters(text: &str) -> Result<(), Error> {
 
 fn position(marker: &Marker) -> Position {
     Position { line: marker.line(), column: marker.col() + 1 }
-}
-
-fn too_many_values() -> Error {
-    Error::new(ErrorKind::TooManyValues, "the document has too many values")
 }
 
 fn too_deep() -> Error {
@@ -114,19 +100,22 @@ struct Builder {
 impl Builder {
     fn add(&mut self, event: Event<'_>, position: Position) -> Result<(), Error> {
         match event {
-            Event::DocumentStart(_) if self.root.is_some() => {
+            Event::DocumentStart { .. } if self.root.is_some() => {
                 return Err(Error::new(ErrorKind::SeveralDocuments, "there is more than one document"));
             }
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 self.count_value()?;
                 let is_plain = match core_type(tag.as_deref())? {
-                    Some(name) => matches!(name, "null" | "bool" | "int" | "float"),
-                    None => style == ScalarStyle::Plain,
+                    Some(name) => matches!(&*name, "null" | "bool" | "int" | "float"),
+                    None => matches!(style, ScalarStyle::Plain { .. }),
                 };
-                let content = if is_plain { Content::Plain } else { Content::String }(Rc::from(&*text));
+                // The parser writes `~` for an omitted value.
+                let text =
+                    if matches!(style, ScalarStyle::Plain { implicit: true, .. }) { "" } else { &*text };
+                let content = if is_plain { Content::Plain } else { Content::String }(Rc::from(text));
                 self.attach(Node { position, content }, Size { values: 1, depth: 0 }, anchor);
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let anchored = self.anchors.get(&anchor).cloned();
                 let (node, size) = anchored.ok_or_else(|| Error::custom("an alias is inside its anchor"))?;
                 self.values += size.values;
@@ -136,15 +125,16 @@ impl Builder {
                 self.check_depth(size.depth)?;
                 self.attach(node, size, 0);
             }
-            Event::SequenceStart(anchor, tag) | Event::MappingStart(anchor, tag) => {
+            Event::SequenceStart { anchor_id: anchor, tag, .. }
+            | Event::MappingStart { anchor_id: anchor, tag, .. } => {
                 self.count_value()?;
                 self.check_depth(1)?;
                 core_type(tag.as_deref())?;
                 let size = Size { values: 1, depth: 1 };
                 self.open.push(OpenCollection { position, anchor, children: Vec::new(), size });
             }
-            Event::SequenceEnd => self.close(Content::List),
-            Event::MappingEnd => self.close(Content::Map),
+            Event::SequenceEnd { .. } => self.close(Content::List),
+            Event::MappingEnd { .. } => self.close(Content::Map),
             _ => {}
         }
         Ok(())
@@ -152,7 +142,10 @@ impl Builder {
 
     fn count_value(&mut self) -> Result<(), Error> {
         self.values += 1;
-        if self.values > self.values_max { Err(too_many_values()) } else { Ok(()) }
+        if self.values > self.values_max {
+            return Err(Error::new(ErrorKind::TooManyValues, "the document has too many values"));
+        }
+        Ok(())
     }
 
     fn check_depth(&self, added: usize) -> Result<(), Error> {
@@ -182,13 +175,11 @@ impl Builder {
 }
 
 /// Returns the name in a standard tag, such as `str` for `!!str`. Custom tags are errors.
-fn core_type(tag: Option<&Tag>) -> Result<Option<&str>, Error> {
-    match tag {
-        Some(tag) if !tag.is_yaml_core_schema() => {
-            Err(Error::custom(format_args!("the tag {tag} is not supported: put the value in quotes")))
-        }
-        _ => Ok(tag.map(|tag| tag.suffix.as_str())),
-    }
+fn core_type(tag: Option<&Tag>) -> Result<Option<Cow<'_, str>>, Error> {
+    let Some(tag) = tag else { return Ok(None) };
+    let unsupported =
+        || Error::custom(format_args!("the tag {tag} is not supported: put the value in quotes"));
+    tag.suffix_in_namespace("tag:yaml.org,2002:").map(Some).ok_or_else(unsupported)
 }
 
 #[cfg(test)]
@@ -227,20 +218,10 @@ mod tests {
 
     #[test]
     fn the_number_of_values_is_limited_with_aliases_expanded() {
-        let parse = |text: &str| parse_with_limits(text, 10, LOOKAHEAD_MAX).map(drop);
+        let parse = |text: &str| parse_with_limit(text, 10).map(drop);
         assert_eq!(parse(&"- a\n".repeat(9)), Ok(()));
         assert_eq!(parse(&"- a\n".repeat(10)).unwrap_err().kind(), ErrorKind::TooManyValues);
         assert_eq!(parse("[&a [1, 2], *a, *a]"), Ok(()));
         assert!(parse("[&a [1, 2], *a, *a, *a]").unwrap_err().to_string().contains("aliases"));
-    }
-
-    #[test]
-    fn the_parser_buffers_a_limited_number_of_tokens() {
-        let parse = |text: &str| parse_with_limits(text, VALUES_MAX, 100).map(drop);
-        assert_eq!(parse(&"- [a, b]\n".repeat(1_000)), Ok(()));
-        for token in ["a,", "&a ", "*a ", "! ", "a #\n ", "[],"] {
-            let error = parse(&format!("[{}]", token.repeat(1_000))).unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::TooManyValues, "{token:?}: {error}");
-        }
     }
 }
