@@ -43,7 +43,7 @@ fn parse_with_limit(text: &str, values_max: usize) -> Result<Node, Error> {
     let mut builder = Builder { values_max, ..Builder::default() };
     for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(|error| match error.kind() {
-            ScanErrorKind::RecursionLimitExceeded { .. } => too_deep().at(position(error.marker())),
+            ScanErrorKind::RecursionLimitExceeded => too_deep().at(position(error.marker())),
             _ => Error::custom(error.info()).at(position(error.marker())),
         })?;
         let position = position(&span.start);

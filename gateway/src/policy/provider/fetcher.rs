@@ -248,7 +248,7 @@ impl Fetcher {
         };
         let read = outcome.and_then(|documents| self.accept(provider, documents, known));
         self.metrics.count(issuer, read.is_ok());
-        provider.end_fetch(read.is_ok().then(|| clock::unix_s()));
+        provider.end_fetch(read.is_ok().then(clock::unix_s));
         match read {
             Ok(()) => {
                 if known.failures > 0 {
