@@ -36,6 +36,10 @@ fn a_context_learns_all_members_and_works_without_the_first_node() {
 
     // Without a quorum, gwctl shows the reason given by the node, even with a short timeout.
     cluster.nodes[2].kill();
+    // Until the node notices the loss, it accepts changes, and their outcome is unknown.
+    phalanx_tests::until("the node knows that it has no quorum", || {
+        (cluster.nodes[0].admin.status()["quorum"] == false).then_some(())
+    });
     gwctl.fails("consumer add acme --timeout 4s", 5, "no quorum");
 }
 
