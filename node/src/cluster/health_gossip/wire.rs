@@ -12,7 +12,7 @@ pub(super) const RESULTS_MAX: usize = 120;
 const RESULTS_TYPE: u8 = 1;
 const RESULT_BYTES: usize = 9;
 
-/// Encodes the first [`RESULTS_MAX`] of these results.
+/// Encodes the first `RESULTS_MAX` of these results.
 pub fn encode(results: &[CheckResult]) -> Vec<u8> {
     let results = &results[..results.len().min(RESULTS_MAX)];
     let mut bytes = Vec::with_capacity(1 + results.len() * RESULT_BYTES);
