@@ -18,7 +18,7 @@ mod text;
 mod transport;
 mod upstream;
 
-use std::fmt;
+use std::{fmt, ops::RangeBounds};
 
 pub(crate) use self::references::references_of;
 pub use self::text::{PROTECTED_HEADERS, REGEX_LEVELS_MAX, regex_error};
@@ -61,6 +61,40 @@ impl Violations {
         }
     }
 
+    /// Adds the error of a check, if there is one.
+    fn report<T>(&mut self, location: impl fmt::Display, result: Result<T, String>) {
+        if let Err(error) = result {
+            self.add(location, error);
+        }
+    }
+
+    /// Adds a violation if a list or map has more than `max` items.
+    fn check_length(&mut self, location: impl fmt::Display, count: usize, max: usize) {
+        if count > max {
+            self.add(location, format!("has {count} items, but at most {max} are allowed"));
+        }
+    }
+
+    /// Adds a violation if a number is larger than `max`.
+    fn check_max<T: PartialOrd + fmt::Display>(&mut self, location: impl fmt::Display, value: T, max: T) {
+        if value > max {
+            self.add(location, format!("is {value}, but must be at most {max}"));
+        }
+    }
+
+    /// Adds a violation if a value is outside its range. `rule` completes the message "must be".
+    fn check_range<T: PartialOrd>(
+        &mut self,
+        location: impl fmt::Display,
+        value: T,
+        range: impl RangeBounds<T>,
+        rule: &str,
+    ) {
+        if !range.contains(&value) {
+            self.add(location, format!("must be {rule}"));
+        }
+    }
+
     /// True if further violations are not reported.
     fn is_full(&self) -> bool {
         self.list.len() >= VIOLATIONS_MAX
@@ -88,40 +122,7 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
             violations.add("", unreadable.error.clone());
             continue;
         }
-        match kind {
-            Kind::Upstream => {
-                after.upstreams.get(name).into_iter().for_each(|e| upstream::check(&e.spec, &mut violations))
-            }
-            Kind::Route => {
-                after.routes.get(name).into_iter().for_each(|e| route::check(&e.spec, &mut violations))
-            }
-            Kind::Certificate => after
-                .certificates
-                .get(name)
-                .into_iter()
-                .for_each(|e| certificate::check(&e.spec, &mut violations)),
-            Kind::TcpRoute => after
-                .tcp_routes
-                .get(name)
-                .into_iter()
-                .for_each(|e| tcp_route::check(&e.spec, &mut violations)),
-            Kind::Secret => {
-                after.secrets.get(name).into_iter().for_each(|e| check_secret(&e.spec, &mut violations))
-            }
-            Kind::Revocation => after
-                .revocations
-                .get(name)
-                .into_iter()
-                .for_each(|e| check_revocation(&e.spec, &mut violations)),
-            Kind::Policy
-            | Kind::Group
-            | Kind::Consumer
-            | Kind::Key
-            | Kind::RotatingKey
-            | Kind::Schema
-            | Kind::RuleSet
-            | Kind::Sink => {}
-        }
+        check_object(&after, *kind, name, &mut violations);
     }
     references::check(&after, change, catalog, &mut violations);
     tcp_route::check_upstreams(&after, change, &mut violations);
@@ -136,6 +137,21 @@ pub fn check(config: &Config, change: &Change, catalog: &dyn PolicyCatalog) -> V
         }
     }
     violations.list
+}
+
+/// Checks the rules that concern only one object.
+fn check_object(config: &Config, kind: Kind, name: &Name, violations: &mut Violations) -> Option<()> {
+    match kind {
+        Kind::Upstream => upstream::check(&config.upstreams.get(name)?.spec, violations),
+        Kind::Route => route::check(&config.routes.get(name)?.spec, violations),
+        Kind::Certificate => certificate::check(&config.certificates.get(name)?.spec, violations),
+        Kind::TcpRoute => tcp_route::check(&config.tcp_routes.get(name)?.spec, violations),
+        Kind::Secret => check_secret(&config.secrets.get(name)?.spec, violations),
+        Kind::Revocation => check_revocation(&config.revocations.get(name)?.spec, violations),
+        Kind::Policy | Kind::Group | Kind::Consumer | Kind::Key | Kind::RotatingKey | Kind::Sink => {}
+        Kind::Schema | Kind::RuleSet => {}
+    }
+    Some(())
 }
 
 fn check_secret(secret: &NamedSecret, violations: &mut Violations) {

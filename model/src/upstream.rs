@@ -109,6 +109,17 @@ pub struct Upstream {
     pub limits: Limits,
 }
 
+impl Upstream {
+    /// True if connections to the targets can use HTTP/2.
+    pub(crate) fn can_use_http2(&self) -> bool {
+        match self.protocol {
+            Protocol::Http1 => false,
+            Protocol::Http2 => true,
+            Protocol::Auto => self.tls.is_some(),
+        }
+    }
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -10,19 +10,19 @@ use crate::{
 pub(super) fn check(after: &Config, change: &Change, violations: &mut Violations) {
     for op in &change.ops {
         let Op::Put { kind, name, .. } = op else { continue };
+        let (aliases, known) = match kind {
+            Kind::Consumer if let Some(entry) = after.consumers.get(name) => {
+                (&entry.spec.aliases, &after.consumer_aliases)
+            }
+            Kind::Group if let Some(entry) = after.groups.get(name) => {
+                (&entry.spec.aliases, &after.group_aliases)
+            }
+            _ => continue,
+        };
         let is_name = |text: &str| match kind {
             Kind::Consumer => after.consumers.contains_key(text),
             _ => after.groups.contains_key(text),
         };
-        let (spec, known) = match kind {
-            Kind::Consumer => {
-                let entry = after.consumers.get(name);
-                (entry.map(|entry| &entry.spec.aliases), &after.consumer_aliases)
-            }
-            Kind::Group => (after.groups.get(name).map(|entry| &entry.spec.aliases), &after.group_aliases),
-            _ => continue,
-        };
-        let Some(aliases) = spec else { continue };
         violations.set_object(*kind, name);
         if let Some(holder) = other_holder(known, name.as_str(), name) {
             violations.add("", format!("the name is an alias of the {kind} {holder}"));

@@ -16,7 +16,7 @@ const TTL_MAX: Duration = Duration::from_secs(400 * 86_400);
 
 pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     if let Balance::Maglev(hashing) = &upstream.balance {
-        let (location, report_error) = match &hashing.by {
+        let (location, result) = match &hashing.by {
             HashKey::Address => ("address", Ok(())),
             HashKey::Header(name) => ("header", text::parse_header_name(name).map(drop)),
             HashKey::Cookie(name) => ("cookie", check_cookie_name(name)),
@@ -25,24 +25,15 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
             }
             HashKey::Query(_) => ("query", Ok(())),
         };
-        if let Err(error) = report_error {
-            violations.add(format!("balance.maglev.by.{location}"), error);
-        }
+        violations.report(format!("balance.maglev.by.{location}"), result);
     }
     if let Some(sticky) = &upstream.sticky {
         check_sticky(sticky, violations);
     }
-    if upstream.slow_start > SLOW_START_MAX {
-        violations.add("slow_start", "must be from 0s (off) to 1h");
-    }
-    if upstream.panic_percent > 100 {
-        violations.add("panic_percent", format!("is {}, but must be at most 100", upstream.panic_percent));
-    }
+    violations.check_range("slow_start", upstream.slow_start, ..=SLOW_START_MAX, "from 0s (off) to 1h");
+    violations.check_max("panic_percent", upstream.panic_percent, 100);
     for (at, target) in upstream.targets.iter().enumerate() {
-        if target.priority > PRIORITY_MAX {
-            let message = format!("is {}, but must be at most {PRIORITY_MAX}", target.priority);
-            violations.add(format!("targets[{at}].priority"), message);
-        }
+        violations.check_max(format_args!("targets[{at}].priority"), target.priority, PRIORITY_MAX);
         if let Some(zone) = &target.zone
             && (zone.is_empty()
                 || zone.len() > ZONE_BYTES_MAX
@@ -56,9 +47,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 }
 
 fn check_sticky(sticky: &Sticky, violations: &mut Violations) {
-    if let Err(error) = check_cookie_name(&sticky.cookie) {
-        violations.add("sticky.cookie", error);
-    }
+    violations.report("sticky.cookie", check_cookie_name(&sticky.cookie));
     if sticky.ttl.is_some_and(|ttl| ttl < Duration::from_secs(1) || ttl > TTL_MAX) {
         violations.add("sticky.ttl", "must be from 1s to 400d");
     }

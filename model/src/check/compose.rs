@@ -3,12 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{
-    Violations,
-    route::{check_length, check_policies, report_error},
-    text,
-    upstream::TOTAL_MAX,
-};
+use super::{Violations, route::check_policies, text, upstream::TOTAL_MAX};
 use crate::{
     Route,
     compose::{
@@ -58,17 +53,15 @@ pub(super) fn check(compose: &Compose, route: &Route, violations: &mut Violation
     }
     if steps.len() > STEPS_MAX {
         // The checks below compare each step with the others.
-        return check_length("compose.steps", steps.len(), STEPS_MAX, violations);
+        return violations.check_length("compose.steps", steps.len(), STEPS_MAX);
     }
-    if !(1..=BYTES_MAX).contains(&compose.bytes_max) {
-        violations.add("compose.max", "must be from 1B to 64MiB");
-    }
+    violations.check_range("compose.max", compose.bytes_max, 1..=BYTES_MAX, "from 1B to 64MiB");
     check_names(compose, route, violations);
     let known: Vec<&str> = steps.keys().map(String::as_str).collect();
     for (name, step) in steps {
         let location = format!("compose.steps.{name}");
         check_step(&location, step, violations);
-        check_length(&format!("{location}.after"), step.after.len(), STEPS_MAX, violations);
+        violations.check_length(format!("{location}.after"), step.after.len(), STEPS_MAX);
         for (at, other) in step.after.iter().enumerate().take(STEPS_MAX) {
             let location = format!("{location}.after[{at}]");
             if other == name {
@@ -129,13 +122,13 @@ fn check_names(compose: &Compose, route: &Route, violations: &mut Violations) {
         }
     }
     for name in compose.steps.keys() {
-        report_error(format!("compose.steps.{name}"), check_name(name, &taken), violations);
+        violations.report(format!("compose.steps.{name}"), check_name(name, &taken));
     }
     taken.extend(compose.steps.keys().map(|name| (name.as_str(), format!("the step {name}"))));
     for (name, step) in &compose.steps {
         if let Some(each) = &step.each {
             let location = format!("compose.steps.{name}.each.as");
-            report_error(location, check_name(&each.item, &taken), violations);
+            violations.report(location, check_name(&each.item, &taken));
         }
     }
 }
@@ -161,7 +154,7 @@ fn check_name(name: &str, taken: &BTreeMap<&str, String>) -> Result<(), String> 
 }
 
 fn check_step(location: &str, step: &Step, violations: &mut Violations) {
-    report_error(format!("{location}.method"), text::check_method(&step.method), violations);
+    violations.report(format!("{location}.method"), text::check_method(&step.method));
     // Few servers read the body of a GET request (RFC 9110, section 9.3.1).
     if step.body.is_some() && matches!(step.method.as_str(), "GET" | "HEAD") {
         let message = format!(
@@ -173,20 +166,16 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
     if !step.path.starts_with('/') {
         violations.add(format!("{location}.path"), format!("{:?} must begin with /", step.path));
     }
-    check_length(&format!("{location}.query"), step.query.len(), VALUES_MAX, violations);
-    check_length(&format!("{location}.headers"), step.headers.len(), VALUES_MAX, violations);
-    check_length(&format!("{location}.pick"), step.pick.len(), PICK_MAX, violations);
-    check_length(&format!("{location}.send"), step.send.len(), SEND_MAX, violations);
+    violations.check_length(format!("{location}.query"), step.query.len(), VALUES_MAX);
+    violations.check_length(format!("{location}.headers"), step.headers.len(), VALUES_MAX);
+    violations.check_length(format!("{location}.pick"), step.pick.len(), PICK_MAX);
+    violations.check_length(format!("{location}.send"), step.send.len(), SEND_MAX);
     check_policies(&format!("{location}.policies"), &step.policies, violations);
     for name in step.headers.keys().filter(|name| !name.eq_ignore_ascii_case("host")) {
-        report_error(
-            format!("{location}.headers.{name}"),
-            text::check_header_is_changeable(name),
-            violations,
-        );
+        violations.report(format!("{location}.headers.{name}"), text::check_header_is_changeable(name));
     }
     for (at, name) in step.pick.iter().enumerate() {
-        report_error(format!("{location}.pick[{at}]"), check_member(name), violations);
+        violations.report(format!("{location}.pick[{at}]"), check_member(name));
     }
     for (at, name) in step.send.iter().enumerate() {
         let location = format!("{location}.send[{at}]");
@@ -194,7 +183,7 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
             Err(_) if name.eq_ignore_ascii_case("host") => {
                 violations.add(location, "can't be host: write headers: {host: \"{request.host}\"}");
             }
-            checked => report_error(location, checked, violations),
+            checked => violations.report(location, checked),
         }
     }
     if let Some(each) = &step.each {
@@ -218,14 +207,13 @@ fn check_step(location: &str, step: &Step, violations: &mut Violations) {
 }
 
 fn check_each(location: &str, each: &Each, violations: &mut Violations) {
-    if !(1..=CALLS_MAX).contains(&each.max_calls) {
-        violations.add(format!("{location}.max_calls"), format!("must be from 1 to {CALLS_MAX}"));
-    }
-    if !(1..=PARALLEL_MAX).contains(&each.parallel) {
-        violations.add(format!("{location}.parallel"), format!("must be from 1 to {PARALLEL_MAX}"));
+    for (field, value, max) in
+        [("max_calls", each.max_calls, CALLS_MAX), ("parallel", each.parallel, PARALLEL_MAX)]
+    {
+        violations.check_range(format!("{location}.{field}"), value, 1..=max, &format!("from 1 to {max}"));
     }
     if let Some(name) = &each.add {
-        report_error(format!("{location}.add"), check_member(name), violations);
+        violations.report(format!("{location}.add"), check_member(name));
     }
 }
 
@@ -249,9 +237,9 @@ fn check_respond(respond: &ComposedResponse, violations: &mut Violations) {
             violations.add("compose.respond.body", format!("must be left out, since {status} has no body"));
         }
     }
-    check_length("compose.respond.headers", respond.headers.len(), VALUES_MAX, violations);
+    violations.check_length("compose.respond.headers", respond.headers.len(), VALUES_MAX);
     for name in respond.headers.keys() {
         let location = format!("compose.respond.headers.{name}");
-        report_error(location, text::check_header_is_changeable(name), violations);
+        violations.report(location, text::check_header_is_changeable(name));
     }
 }

@@ -1,20 +1,17 @@
 //! Validates the health settings of an upstream.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
-use super::{Violations, text};
+use super::{
+    Violations, text,
+    upstream::{TIMEOUT, TIMEOUT_MAX},
+};
 use crate::{
     Upstream,
-    upstream::{Active, HttpCheck, Passive, Protocol},
+    upstream::{Active, HttpCheck, Passive},
 };
 
-const EJECT_MAX: Duration = Duration::from_secs(3_600);
-const WINDOW_MAX: Duration = Duration::from_secs(3_600);
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
-const INTERVAL_MAX: Duration = Duration::from_secs(3_600);
-const REQUESTS_MAX: u32 = 10_000;
-const IN_A_ROW_MAX: u32 = 100;
-const CHECKERS_MAX: u32 = 64;
+const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
 const LIST_MAX: usize = 32;
 const SERVICE_BYTES_MAX: usize = 200;
 
@@ -26,31 +23,14 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 }
 
 fn check_passive(passive: &Passive, violations: &mut Violations) {
-    if passive.eject.is_zero() || passive.eject > EJECT_MAX {
-        violations.add("health.passive.eject", "must be from 1ms to 1h");
-    }
-    if passive.on.len() > LIST_MAX {
-        violations.add(
-            "health.passive.on",
-            format!("has {} items, but at most {LIST_MAX} are allowed", passive.on.len()),
-        );
-    }
-    if passive.slow > EJECT_MAX {
-        violations.add("health.passive.slow", "must be at most 1h; 0s means no limit");
-    }
-    if passive.max_ejected > 100 {
-        violations.add("health.passive.max_ejected", "must be a percentage from 0 to 100");
-    }
-    let rate = &passive.rate;
-    if rate.percent > 100 {
-        violations.add("health.passive.rate.percent", "must be from 0 to 100");
-    }
-    if !(1..=REQUESTS_MAX).contains(&rate.requests) {
-        violations.add("health.passive.rate.requests", "must be from 1 to 10,000");
-    }
-    if rate.window < INTERVAL_MIN || rate.window > WINDOW_MAX {
-        violations.add("health.passive.rate.window", "must be from 100ms to 1h");
-    }
+    let Passive { eject, on, slow, max_ejected, rate, .. } = passive;
+    violations.check_range("health.passive.eject", *eject, TIMEOUT, "from 1ms to 1h");
+    violations.check_length("health.passive.on", on.len(), LIST_MAX);
+    violations.check_range("health.passive.slow", *slow, ..=TIMEOUT_MAX, "at most 1h; 0s means no limit");
+    violations.check_range("health.passive.max_ejected", *max_ejected, 0..=100, "a percentage from 0 to 100");
+    violations.check_range("health.passive.rate.percent", rate.percent, 0..=100, "from 0 to 100");
+    violations.check_range("health.passive.rate.requests", rate.requests, 1..=10_000, "from 1 to 10,000");
+    violations.check_range("health.passive.rate.window", rate.window, INTERVAL, "from 100ms to 1h");
 }
 
 fn check_active(active: &Active, upstream: &Upstream, violations: &mut Violations) {
@@ -58,21 +38,14 @@ fn check_active(active: &Active, upstream: &Upstream, violations: &mut Violation
     if ways.iter().filter(|there| **there).count() != 1 {
         violations.add("health.active", "must have exactly one of http, tcp and grpc");
     }
-    if active.interval < INTERVAL_MIN || active.interval > INTERVAL_MAX {
-        violations.add("health.active.interval", "must be from 100ms to 1h");
-    }
+    violations.check_range("health.active.interval", active.interval, INTERVAL, "from 100ms to 1h");
     if active.timeout.is_zero() || active.timeout > active.interval {
         violations.add("health.active.timeout", "must be from 1ms to the interval");
     }
-    for (location, count) in [("healthy", active.healthy), ("unhealthy", active.unhealthy)] {
-        if !(1..=IN_A_ROW_MAX).contains(&count) {
-            violations.add(format!("health.active.{location}"), "must be from 1 to 100");
-        }
-    }
-    if active.checkers > CHECKERS_MAX {
-        violations
-            .add("health.active.checkers", "must be from 0 to 64; with 0, every node checks all targets");
-    }
+    violations.check_range("health.active.healthy", active.healthy, 1..=100, "from 1 to 100");
+    violations.check_range("health.active.unhealthy", active.unhealthy, 1..=100, "from 1 to 100");
+    let rule = "from 0 to 64; with 0, every node checks all targets";
+    violations.check_range("health.active.checkers", active.checkers, 0..=64, rule);
     if let Some(check) = &active.http {
         check_http(check, violations);
     }
@@ -82,12 +55,7 @@ fn check_active(active: &Active, upstream: &Upstream, violations: &mut Violation
             violations
                 .add("health.active.grpc.service", "is not a valid service name: write it as shop.v1.Orders");
         }
-        let speaks_http2 = match upstream.protocol {
-            Protocol::Http1 => false,
-            Protocol::Http2 => true,
-            Protocol::Auto => upstream.tls.is_some(),
-        };
-        if !speaks_http2 {
+        if !upstream.can_use_http2() {
             violations.add("health.active.grpc", "needs HTTP/2: set protocol: http2 for the upstream");
         }
     }

@@ -2,7 +2,7 @@
 
 use regex_syntax::hir::{Class, Hir, HirKind};
 
-use super::{Violations, route::report_error, text};
+use super::{Violations, text};
 use crate::{
     Route,
     route::{Match, PathMatch, PathRewrite},
@@ -41,7 +41,7 @@ pub(super) fn check_match(location: &str, path: &PathMatch, is_raw: bool, violat
         PathMatch::Regex(regex) => ("regex", check_regex(regex, is_raw)),
         PathMatch::Template(path) => ("template", check_template(path, is_raw)),
     };
-    report_error(format!("{location}.{field}"), result, violations);
+    violations.report(format!("{location}.{field}"), result);
 }
 
 fn check_template(path: &str, is_raw: bool) -> Result<(), String> {
@@ -66,7 +66,7 @@ pub(super) fn check_rewrite(
                 template::without_expressions(query.unwrap_or_default()),
             );
             let location = format!("{location}.full");
-            report_error(&location, check_path(&path, route.raw_path), violations);
+            violations.report(&location, check_path(&path, route.raw_path));
             let has_regex = route.matches.iter().any(|one| matches!(one.path, Some(PathMatch::Regex(_))));
             if let Some(digit) = numbered_group(&path).or(numbered_group(&query)).filter(|_| has_regex) {
                 let message = format!(
@@ -80,7 +80,7 @@ pub(super) fn check_rewrite(
             }
         }
         Some(PathRewrite::Prefix(path)) => {
-            report_error(format!("{location}.prefix"), check_path(path, route.raw_path), violations);
+            violations.report(format!("{location}.prefix"), check_path(path, route.raw_path));
             let prefix = |matching: &Match| matches!(matching.path, None | Some(PathMatch::Prefix(_)));
             if !route.matches.iter().all(prefix) {
                 violations.add(

@@ -17,11 +17,11 @@ const LABEL_BYTES_MAX: usize = 253;
 const CHANGES_MAX: usize = 64;
 
 pub(super) fn check(route: &Route, violations: &mut Violations) {
-    check_length("hosts", route.hosts.len(), HOSTS_MAX, violations);
-    check_length("match", route.matches.len(), MATCHES_MAX, violations);
-    check_length("upstreams", route.upstreams.len(), UPSTREAMS_MAX, violations);
+    violations.check_length("hosts", route.hosts.len(), HOSTS_MAX);
+    violations.check_length("match", route.matches.len(), MATCHES_MAX);
+    violations.check_length("upstreams", route.upstreams.len(), UPSTREAMS_MAX);
     for (at, host) in route.hosts.iter().enumerate() {
-        report_error(format!("hosts[{at}]"), text::check_host_pattern(host), violations);
+        violations.report(format!("hosts[{at}]"), text::check_host_pattern(host));
         if route.hosts[..at].contains(host) {
             violations.add(format!("hosts[{at}]"), format!("{host:?} occurs twice"));
         }
@@ -29,7 +29,7 @@ pub(super) fn check(route: &Route, violations: &mut Violations) {
     for (at, matching) in route.matches.iter().enumerate() {
         check_match(at, matching, route.raw_path, violations);
     }
-    check_length("labels", route.labels.len(), LABELS_MAX, violations);
+    violations.check_length("labels", route.labels.len(), LABELS_MAX);
     for (name, value) in &*route.labels {
         if value.is_empty() || value.len() > LABEL_BYTES_MAX || value.chars().any(char::is_control) {
             violations
@@ -74,29 +74,13 @@ fn check_changes(
             .rsplit_once(':')
             .filter(|(_, port)| port.parse::<u16>().is_ok())
             .map_or(&host[..], |(name, _)| name);
-        report_error(format!("{location}request.host"), text::check_host(name), violations);
+        violations.report(format!("{location}request.host"), text::check_host(name));
     }
     path::check_rewrite(&format!("{location}request.path"), request.path.as_ref(), route, violations);
 }
 
-pub(super) fn report_error(
-    location: impl std::fmt::Display,
-    result: Result<(), String>,
-    violations: &mut Violations,
-) {
-    if let Err(error) = result {
-        violations.add(location, error);
-    }
-}
-
-pub(super) fn check_length(location: &str, count: usize, max: usize, violations: &mut Violations) {
-    if count > max {
-        violations.add(location, format!("has {count} items, but at most {max} are allowed"));
-    }
-}
-
 pub(super) fn check_policies(location: &str, policies: &[Name], violations: &mut Violations) {
-    check_length(location, policies.len(), POLICIES_MAX, violations);
+    violations.check_length(location, policies.len(), POLICIES_MAX);
     for (at, policy) in policies.iter().enumerate() {
         if policies[..at].contains(policy) {
             violations.add(format!("{location}[{at}]"), format!("{policy} occurs twice"));
@@ -113,9 +97,9 @@ fn check_match(at: usize, matching: &Match, is_raw: bool, violations: &mut Viola
         violations.add(location("port"), "must be 1 to 65535");
     }
     for (n, method) in matching.methods.iter().enumerate() {
-        report_error(location(&format!("methods[{n}]")), text::check_method(method), violations);
+        violations.report(location(&format!("methods[{n}]")), text::check_method(method));
     }
-    check_length(&location("methods"), matching.methods.len(), PREDICATES_MAX, violations);
+    violations.check_length(location("methods"), matching.methods.len(), PREDICATES_MAX);
     check_values(&location("headers"), &matching.headers, true, violations);
     check_values(&location("query"), &matching.query, false, violations);
 }
@@ -126,12 +110,12 @@ fn check_values(
     headers: bool,
     violations: &mut Violations,
 ) {
-    check_length(location, values.len(), PREDICATES_MAX, violations);
+    violations.check_length(location, values.len(), PREDICATES_MAX);
     let mut seen = std::collections::BTreeSet::new();
     for (name, value) in values {
         let location = format!("{location}.{name}");
         if headers {
-            report_error(&location, text::parse_header_name(name).map(drop), violations);
+            violations.report(&location, text::parse_header_name(name));
             if !seen.insert(name.to_ascii_lowercase()) {
                 violations.add(&location, "occurs twice, with different upper and lower case");
             }
@@ -148,7 +132,7 @@ fn check_values(
             violations.add(&location, "the name of a query parameter must not be empty");
         }
         if let ValueMatch::Regex(regex) = value {
-            report_error(format!("{location}.regex"), text::check_regex(regex), violations);
+            violations.report(format!("{location}.regex"), text::check_regex(regex));
         }
     }
 }
@@ -184,14 +168,13 @@ fn check_action(route: &Route, violations: &mut Violations) {
 }
 
 fn check_mirrors(route: &Route, violations: &mut Violations) {
-    check_length("mirror", route.mirror.len(), MIRRORS_MAX, violations);
+    violations.check_length("mirror", route.mirror.len(), MIRRORS_MAX);
     if !route.mirror.is_empty() && route.upstream.is_none() && route.upstreams.is_empty() {
         violations.add("mirror", "only works for forwarded requests: also set upstream or upstreams");
     }
     for (at, mirror) in route.mirror.iter().enumerate() {
-        if !(1..=100).contains(&mirror.percent) {
-            violations.add(format!("mirror[{at}].percent"), "must be a percentage from 1 to 100");
-        }
+        let location = format!("mirror[{at}].percent");
+        violations.check_range(location, mirror.percent, 1..=100, "a percentage from 1 to 100");
     }
 }
 
@@ -204,7 +187,7 @@ fn check_redirect(redirect: &Redirect, route: &Route, violations: &mut Violation
         violations.add("redirect.scheme", "must be http or https");
     }
     if let Some(host) = &redirect.host {
-        report_error("redirect.host", text::check_host(host), violations);
+        violations.report("redirect.host", text::check_host(host));
     }
     if redirect.port == Some(0) {
         violations.add("redirect.port", "must be 1 to 65535");
@@ -229,31 +212,23 @@ fn check_respond(respond: &Respond, violations: &mut Violations) {
     if !respond.body.is_empty() && matches!(respond.status, 204 | 205 | 304) {
         violations.add("respond.body", format!("must be empty for status {}", respond.status));
     }
-    check_length("respond.headers", respond.headers.len(), CHANGES_MAX, violations);
-    for (name, value) in &respond.headers {
-        report_error(format!("respond.headers.{name}"), text::check_header_is_changeable(name), violations);
-        report_error(format!("respond.headers.{name}"), text::check_header_value(value), violations);
-    }
+    violations.check_length("respond.headers", respond.headers.len(), CHANGES_MAX);
+    check_headers("respond.headers", &respond.headers, violations);
 }
 
 fn check_header_changes(location: &str, changes: &HeaderChanges, violations: &mut Violations) {
-    check_length(
-        location,
-        changes.remove.len() + changes.set.len() + changes.add.len(),
-        CHANGES_MAX,
-        violations,
-    );
+    let count = changes.remove.len() + changes.set.len() + changes.add.len();
+    violations.check_length(location, count, CHANGES_MAX);
     for (at, name) in changes.remove.iter().enumerate() {
-        report_error(format!("{location}.remove[{at}]"), text::check_header_is_changeable(name), violations);
+        violations.report(format!("{location}.remove[{at}]"), text::check_header_is_changeable(name));
     }
-    for (verb, values) in [("set", &changes.set), ("add", &changes.add)] {
-        for (name, value) in values {
-            report_error(
-                format!("{location}.{verb}.{name}"),
-                text::check_header_is_changeable(name),
-                violations,
-            );
-            report_error(format!("{location}.{verb}.{name}"), text::check_header_value(value), violations);
-        }
+    check_headers(&format!("{location}.set"), &changes.set, violations);
+    check_headers(&format!("{location}.add"), &changes.add, violations);
+}
+
+fn check_headers(location: &str, headers: &BTreeMap<String, String>, violations: &mut Violations) {
+    for (name, value) in headers {
+        violations.report(format!("{location}.{name}"), text::check_header_is_changeable(name));
+        violations.report(format!("{location}.{name}"), text::check_header_value(value));
     }
 }

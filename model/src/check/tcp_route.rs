@@ -9,14 +9,9 @@ use crate::{
 };
 
 pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
-    let lengths = [
-        ("listeners", route.listeners.len(), LISTENERS_MAX),
-        ("hosts", route.hosts.len(), HOSTS_MAX),
-        ("upstreams", route.upstreams.len(), UPSTREAMS_MAX),
-    ];
-    for (location, count, max) in lengths.into_iter().filter(|(_, count, max)| count > max) {
-        violations.add(location, format!("has {count} items, but at most {max} are allowed"));
-    }
+    violations.check_length("listeners", route.listeners.len(), LISTENERS_MAX);
+    violations.check_length("hosts", route.hosts.len(), HOSTS_MAX);
+    violations.check_length("upstreams", route.upstreams.len(), UPSTREAMS_MAX);
     if route.listeners.is_empty() && route.hosts.is_empty() {
         violations.add("", "matches no connections: set listeners, hosts or both");
     }
@@ -45,13 +40,8 @@ pub(super) fn check(route: &TcpRoute, violations: &mut Violations) {
         }
         (None, _) => {}
     }
-    if route.idle_timeout > TOTAL_MAX {
-        violations.add("idle_timeout", "must be at most 1d; 0s means no limit");
-    }
-    if route.connections_max > CONNECTIONS_MAX {
-        let count = route.connections_max;
-        violations.add("connections_max", format!("is {count}, but must be at most {CONNECTIONS_MAX}"));
-    }
+    violations.check_range("idle_timeout", route.idle_timeout, ..=TOTAL_MAX, "at most 1d; 0s means no limit");
+    violations.check_max("connections_max", route.connections_max, CONNECTIONS_MAX);
 }
 
 /// Adds a violation for each TCP route whose upstream has TLS settings. The client's TLS connection

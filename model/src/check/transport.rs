@@ -1,11 +1,11 @@
 //! Validates the HTTP/2 and TLS settings of an upstream.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::{net::IpAddr, ops::RangeInclusive, time::Duration};
 
 use super::{Violations, text};
 use crate::{
     Upstream,
-    upstream::{CA_BYTES_MAX, Http2, NAMES_MAX, Protocol, STREAMS},
+    upstream::{CA_BYTES_MAX, Http2, NAMES_MAX, STREAMS},
 };
 
 const STREAM_WINDOW: RangeInclusive<u64> = 16 << 10..=16 << 20;
@@ -21,26 +21,17 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     }
     let Some(tls) = &upstream.tls else { return };
     if let Some(sni) = &tls.sni
-        && (text::check_host(sni).is_err() || sni.parse::<std::net::IpAddr>().is_ok() || sni.starts_with('['))
+        && (!is_name_or_address(sni) || sni.parse::<IpAddr>().is_ok())
     {
-        violations.add(
-            "tls.sni",
-            format!("{sni:?} is not a valid DNS name: write it in lower case, without a port"),
-        );
+        let message = format!("{sni:?} is not a valid DNS name: write it in lower case, without a port");
+        violations.add("tls.sni", message);
     }
     if tls.sni.is_some() && tls.sni_from != Default::default() {
         violations.add("tls.sni_from", "has no effect if sni is set: remove one of them");
     }
-    if let Some(name) = &tls.name
-        && name.parse::<std::net::IpAddr>().is_err()
-        && (text::check_host(name).is_err() || name.starts_with('['))
-    {
-        violations.add(
-            "tls.name",
-            format!(
-                "{name:?} is neither a DNS name nor an IP address: write it in lower case, without a port"
-            ),
-        );
+    if let Some(name) = tls.name.as_ref().filter(|name| !is_name_or_address(name)) {
+        let rule = "write it in lower case, without a port";
+        violations.add("tls.name", format!("{name:?} is neither a DNS name nor an IP address: {rule}"));
     }
     check_names(&tls.names, violations);
     if tls.name.is_some() && !tls.names.is_empty() {
@@ -61,12 +52,14 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     }
 }
 
+/// True for a DNS name in lower case, or an IP address without brackets.
+fn is_name_or_address(name: &str) -> bool {
+    name.parse::<IpAddr>().is_ok() || (text::check_host(name).is_ok() && !name.starts_with('['))
+}
+
 /// Checks the names and URIs that certificates of targets may have.
 fn check_names(names: &[String], violations: &mut Violations) {
-    if names.len() > NAMES_MAX {
-        violations
-            .add("tls.names", format!("has {} items, but at most {NAMES_MAX} are allowed", names.len()));
-    }
+    violations.check_length("tls.names", names.len(), NAMES_MAX);
     for (at, name) in names.iter().enumerate() {
         let is_uri = name.split_once("://").is_some_and(|(scheme, rest)| {
             let is_scheme = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
@@ -75,8 +68,7 @@ fn check_names(names: &[String], violations: &mut Violations) {
                 && !rest.is_empty()
                 && rest.bytes().all(|byte| byte.is_ascii_graphic())
         });
-        let is_address = name.parse::<std::net::IpAddr>().is_ok();
-        if !is_uri && !is_address && (text::check_host(name).is_err() || name.starts_with('[')) {
+        if !is_uri && !is_name_or_address(name) {
             violations.add(
                 format!("tls.names[{at}]"),
                 format!("{name:?} is neither a DNS name, an IP address nor a URI, as spiffe://example/shop"),
@@ -86,12 +78,7 @@ fn check_names(names: &[String], violations: &mut Violations) {
 }
 
 fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) {
-    let is_spoken = match upstream.protocol {
-        Protocol::Http1 => false,
-        Protocol::Http2 => true,
-        Protocol::Auto => upstream.tls.is_some(),
-    };
-    if !is_spoken {
+    if !upstream.can_use_http2() {
         violations.add("http2", "has no effect, because the targets are not used with HTTP/2: set protocol: http2, or protocol: auto with tls");
     }
     if !STREAMS.contains(&http2.streams_max) {
@@ -117,7 +104,5 @@ fn check_http2(http2: &Http2, upstream: &Upstream, violations: &mut Violations) 
     if !http2.ping_interval.is_zero() && !PING.contains(&http2.ping_interval) {
         violations.add("http2.ping_interval", "must be from 1s to 1h; 0s means never");
     }
-    if !PING.contains(&http2.ping_timeout) {
-        violations.add("http2.ping_timeout", "must be from 1s to 1h");
-    }
+    violations.check_range("http2.ping_timeout", http2.ping_timeout, PING, "from 1s to 1h");
 }

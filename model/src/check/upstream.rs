@@ -1,6 +1,6 @@
 //! Validates upstreams.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use super::{Violations, health, text, transport};
 use crate::{
@@ -12,9 +12,10 @@ use crate::{
 };
 
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-const PERCENTS: std::ops::RangeInclusive<u8> = 50..=99;
-const FLOOR_MAX: Duration = Duration::from_secs(60);
-const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+const PERCENTS: RangeInclusive<u8> = 50..=99;
+const FLOOR: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(60);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
+pub(super) const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(1)..=TIMEOUT_MAX;
 /// One day: the limit for the duration of an exchange, and for silence on a stream.
 pub(super) const TOTAL_MAX: Duration = Duration::from_secs(86_400);
 
@@ -33,9 +34,7 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
     }
     let mut seen = std::collections::BTreeSet::new();
     for (at, target) in targets.iter().enumerate() {
-        if let Err(error) = text::check_address(&target.address) {
-            violations.add(format!("targets[{at}].address"), error);
-        }
+        violations.report(format_args!("targets[{at}].address"), text::check_address(&target.address));
         if !seen.insert(&target.address) {
             violations.add(format!("targets[{at}].address"), format!("{:?} occurs twice", target.address));
         }
@@ -51,39 +50,18 @@ pub(super) fn check(upstream: &Upstream, violations: &mut Violations) {
 }
 
 fn check_retry(retry: &Retry, violations: &mut Violations) {
-    let mut check_max = |location: &str, have: u32, most: u32| {
-        if have > most {
-            violations.add(format!("retry.{location}"), format!("is {have}, but must be at most {most}"));
-        }
-    };
-    check_max("attempts", retry.attempts, ATTEMPTS_MAX);
-    check_max("budget.percent", retry.budget.percent, 100);
-    check_max("budget.min_per_s", retry.budget.min_per_s, MIN_PER_S_MAX);
-    if retry.body_bytes_max > BODY_BYTES_MAX {
-        violations.add("retry.body_bytes_max", "must be at most 1MiB");
-    }
-    if retry.on.len() > LIST_MAX {
-        violations
-            .add("retry.on", format!("has {} items, but at most {LIST_MAX} are allowed", retry.on.len()));
-    }
-    if retry.methods.len() > LIST_MAX {
-        violations.add(
-            "retry.methods",
-            format!("has {} items, but at most {LIST_MAX} are allowed", retry.methods.len()),
-        );
-    }
+    violations.check_max("retry.attempts", retry.attempts, ATTEMPTS_MAX);
+    violations.check_max("retry.budget.percent", retry.budget.percent, 100);
+    violations.check_max("retry.budget.min_per_s", retry.budget.min_per_s, MIN_PER_S_MAX);
+    violations.check_range("retry.body_bytes_max", retry.body_bytes_max, ..=BODY_BYTES_MAX, "at most 1MiB");
+    violations.check_length("retry.on", retry.on.len(), LIST_MAX);
+    violations.check_length("retry.methods", retry.methods.len(), LIST_MAX);
     for (at, method) in retry.methods.iter().enumerate() {
-        if let Err(error) = text::check_method(method) {
-            violations.add(format!("retry.methods[{at}]"), error);
-        }
+        violations.report(format!("retry.methods[{at}]"), text::check_method(method));
     }
     let Backoff { base, max } = retry.backoff;
-    if max > BACKOFF_MAX {
-        violations.add("retry.backoff.max", "must be at most 1m");
-    }
-    if base > max {
-        violations.add("retry.backoff.base", "must be at most max");
-    }
+    violations.check_range("retry.backoff.max", max, ..=BACKOFF_MAX, "at most 1m");
+    violations.check_range("retry.backoff.base", base, ..=max, "at most max");
 }
 
 fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) {
@@ -101,9 +79,7 @@ fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) 
         }
         After::Time(_) | After::Percentile(_) => {}
     }
-    if hedge.floor.is_zero() || hedge.floor > FLOOR_MAX {
-        violations.add("hedge.floor", "must be from 1ms to 1m");
-    }
+    violations.check_range("hedge.floor", hedge.floor, FLOOR, "from 1ms to 1m");
     if !(1..=HEDGES_MAX).contains(&hedge.max) {
         violations.add("hedge.max", format!("is {}, but must be from 1 to {HEDGES_MAX}", hedge.max));
     } else if hedge.max > upstream.retry.attempts {
@@ -113,34 +89,18 @@ fn check_hedge(hedge: &Hedge, upstream: &Upstream, violations: &mut Violations) 
 }
 
 fn check_timeout(timeout: &Timeout, violations: &mut Violations) {
-    for (location, timeout) in [("connect", timeout.connect), ("response", timeout.response)] {
-        if timeout.is_zero() || timeout > TIMEOUT_MAX {
-            violations.add(format!("timeout.{location}"), "must be from 1ms to 1h");
-        }
-    }
-    if timeout.keep_alive > TIMEOUT_MAX {
-        violations.add("timeout.keep_alive", "must be at most 1h; 0s means that connections are used once");
-    }
-    for (location, timeout, most) in [
-        ("attempt", timeout.attempt, TIMEOUT_MAX),
-        ("idle", timeout.idle, TOTAL_MAX),
-        ("request", timeout.request, TOTAL_MAX),
-    ] {
-        if timeout > most {
-            let most = crate::duration::format(most);
-            violations
-                .add(format!("timeout.{location}"), format!("must be at most {most}; 0s means no limit"));
-        }
-    }
+    violations.check_range("timeout.connect", timeout.connect, TIMEOUT, "from 1ms to 1h");
+    violations.check_range("timeout.response", timeout.response, TIMEOUT, "from 1ms to 1h");
+    let rule = "at most 1h; 0s means that connections are used once";
+    violations.check_range("timeout.keep_alive", timeout.keep_alive, ..=TIMEOUT_MAX, rule);
+    let (hour, day) = ("at most 1h; 0s means no limit", "at most 1d; 0s means no limit");
+    violations.check_range("timeout.attempt", timeout.attempt, ..=TIMEOUT_MAX, hour);
+    violations.check_range("timeout.idle", timeout.idle, ..=TOTAL_MAX, day);
+    violations.check_range("timeout.request", timeout.request, ..=TOTAL_MAX, day);
 }
 
 fn check_limits(limits: &Limits, violations: &mut Violations) {
-    for (location, limit) in
-        [("requests", limits.requests), ("connections", limits.connections), ("pending", limits.pending)]
-    {
-        if limit > LIMIT_MAX {
-            violations
-                .add(format!("limits.{location}"), format!("is {limit}, but must be at most {LIMIT_MAX}"));
-        }
-    }
+    violations.check_max("limits.requests", limits.requests, LIMIT_MAX);
+    violations.check_max("limits.connections", limits.connections, LIMIT_MAX);
+    violations.check_max("limits.pending", limits.pending, LIMIT_MAX);
 }
