@@ -1,6 +1,6 @@
 //! Finds references to objects that do not exist.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use super::Violations;
 use crate::{
@@ -8,105 +8,72 @@ use crate::{
     Sink, TcpRoute, Upstream, key::StoredKey, policy::Reference, sink::SinkHeader,
 };
 
-/// The references of an object: the path of the field, the kind and the name.
-type References<'a> = Vec<(String, Kind, Cow<'a, Name>)>;
-
-fn route_references(route: &Route) -> References<'_> {
-    let policies = route
-        .policies
-        .iter()
-        .enumerate()
-        .map(|(at, name)| (format!("policies[{at}]"), Kind::Policy, Cow::Borrowed(name)));
-    let one = route.upstream.iter().map(|name| ("upstream".to_owned(), Kind::Upstream, Cow::Borrowed(name)));
-    let several = route.upstreams.iter().enumerate();
-    let several = several.map(|(at, weighted)| {
-        (format!("upstreams[{at}].upstream"), Kind::Upstream, Cow::Borrowed(&weighted.upstream))
-    });
-    let copies = route.mirror.iter().enumerate();
-    let copies = copies.map(|(at, mirror)| {
-        (format!("mirror[{at}].upstream"), Kind::Upstream, Cow::Borrowed(&mirror.upstream))
-    });
-    let steps = route.compose.iter().flat_map(|compose| &compose.steps);
-    let steps = steps.flat_map(|(name, step)| {
-        let place = format!("compose.steps.{name}");
-        let policies = step.policies.iter().enumerate();
-        let upstream = (format!("{place}.upstream"), Kind::Upstream, Cow::Borrowed(&step.upstream));
-        policies
-            .map(move |(at, name)| (format!("{place}.policies[{at}]"), Kind::Policy, Cow::Borrowed(name)))
-            .chain([upstream])
-    });
-    policies.chain(one).chain(several).chain(copies).chain(steps).collect()
+fn route_references(route: &Route) -> Vec<Reference> {
+    let mut references = Reference::list("policies", Kind::Policy, &route.policies);
+    references.extend(route.upstream.iter().map(|name| Reference::new("upstream", Kind::Upstream, name)));
+    references.extend(upstream_list("upstreams", route.upstreams.iter().map(|split| &split.upstream)));
+    references.extend(upstream_list("mirror", route.mirror.iter().map(|mirror| &mirror.upstream)));
+    for (name, step) in route.compose.iter().flat_map(|compose| &compose.steps) {
+        let location = format!("compose.steps.{name}");
+        references.extend(Reference::list(&format!("{location}.policies"), Kind::Policy, &step.policies));
+        references.push(Reference::new(format!("{location}.upstream"), Kind::Upstream, &step.upstream));
+    }
+    references
 }
 
-fn tcp_route_references(route: &TcpRoute) -> References<'_> {
-    let one = route.upstream.iter().map(|name| ("upstream".to_owned(), Kind::Upstream, Cow::Borrowed(name)));
-    let several = route.upstreams.iter().enumerate();
-    let several = several.map(|(at, weighted)| {
-        (format!("upstreams[{at}].upstream"), Kind::Upstream, Cow::Borrowed(&weighted.upstream))
-    });
-    one.chain(several).collect()
+fn tcp_route_references(route: &TcpRoute) -> Vec<Reference> {
+    let one = route.upstream.iter().map(|name| Reference::new("upstream", Kind::Upstream, name));
+    one.chain(upstream_list("upstreams", route.upstreams.iter().map(|split| &split.upstream))).collect()
 }
 
-fn upstream_references(upstream: &Upstream) -> References<'_> {
+/// Returns the references of a list whose items have the field `upstream`.
+fn upstream_list<'a>(list: &str, names: impl Iterator<Item = &'a Name>) -> Vec<Reference> {
+    let reference = |(at, name)| Reference::new(format!("{list}[{at}].upstream"), Kind::Upstream, name);
+    names.enumerate().map(reference).collect()
+}
+
+fn upstream_references(upstream: &Upstream) -> Vec<Reference> {
     let certificate = upstream.tls.iter().filter_map(|tls| tls.certificate.as_ref());
-    let certificate =
-        certificate.map(|name| ("tls.certificate".to_owned(), Kind::Certificate, Cow::Borrowed(name)));
+    let certificate = certificate.map(|name| Reference::new("tls.certificate", Kind::Certificate, name));
     let secret = upstream.token.iter().map(|token| &token.client.secret);
-    let secret = secret.map(|name| ("token.client.secret".to_owned(), Kind::Secret, Cow::Borrowed(name)));
-    certificate.chain(secret).collect()
+    certificate.chain(secret.map(|name| Reference::new("token.client.secret", Kind::Secret, name))).collect()
 }
 
-fn certificate_references(certificate: &Certificate) -> References<'_> {
+fn certificate_references(certificate: &Certificate) -> Vec<Reference> {
     let accounts = certificate.acme.iter().flat_map(|acme| &acme.external_account);
-    let place = "acme.external_account.secret";
-    accounts.map(|account| (place.to_owned(), Kind::Secret, Cow::Borrowed(&account.secret))).collect()
+    let field = "acme.external_account.secret";
+    accounts.map(|account| Reference::new(field, Kind::Secret, &account.secret)).collect()
 }
 
-fn consumer_references(consumer: &Consumer) -> References<'_> {
-    consumer
-        .groups
-        .iter()
-        .enumerate()
-        .map(|(at, name)| (format!("groups[{at}]"), Kind::Group, Cow::Borrowed(name)))
-        .collect()
+fn consumer_references(consumer: &Consumer) -> Vec<Reference> {
+    Reference::list("groups", Kind::Group, &consumer.groups)
 }
 
-fn group_references(group: &Group) -> References<'_> {
-    group
-        .policies
-        .keys()
-        .map(|name| (format!("policies.{name}"), Kind::Policy, Cow::Borrowed(name)))
-        .collect()
+fn group_references(group: &Group) -> Vec<Reference> {
+    group.policies.keys().map(|name| Reference::new(format!("policies.{name}"), Kind::Policy, name)).collect()
 }
 
-fn sink_references(sink: &Sink) -> References<'_> {
-    let secrets = sink.headers.iter().filter_map(|(header, value)| match value {
-        SinkHeader::Secret { secret } => {
-            Some((format!("headers.{header}.secret"), Kind::Secret, Cow::Borrowed(secret)))
-        }
-        SinkHeader::Text(_) => None,
+fn sink_references(sink: &Sink) -> Vec<Reference> {
+    let secrets = sink.headers.iter().filter_map(|(header, value)| {
+        let SinkHeader::Secret { secret } = value else { return None };
+        Some(Reference::new(format!("headers.{header}.secret"), Kind::Secret, secret))
     });
-    secrets.chain([("upstream".to_owned(), Kind::Upstream, Cow::Borrowed(&sink.upstream))]).collect()
-}
-
-fn key_references(key: &StoredKey) -> References<'_> {
-    vec![("consumer".to_owned(), Kind::Consumer, Cow::Borrowed(&key.consumer))]
+    secrets.chain([Reference::new("upstream", Kind::Upstream, &sink.upstream)]).collect()
 }
 
 /// Returns the references of a policy. If its settings can't be parsed, any text in them may be a
 /// name, so each of the `suspects` counts whose name occurs there.
-fn policy_references<'a>(
+fn policy_references(
     policy: &Policy,
     catalog: &dyn PolicyCatalog,
     suspects: &BTreeSet<(Kind, Name)>,
-) -> References<'a> {
-    let references = catalog.references(policy).unwrap_or_else(|| {
+) -> Vec<Reference> {
+    catalog.references(policy).unwrap_or_else(|| {
         let find = |(kind, name): &(Kind, Name)| {
             Some(Reference::new(policy.field_with(name.as_str())?, *kind, name))
         };
         suspects.iter().filter_map(find).collect()
-    });
-    references.into_iter().map(|Reference { field, kind, name }| (field, kind, Cow::Owned(name))).collect()
+    })
 }
 
 /// Returns the kinds of objects that can refer to objects of this kind.
@@ -124,24 +91,21 @@ fn referring_kinds(kind: Kind) -> &'static [Kind] {
 }
 
 /// Calls `each` with the references of all objects of a kind, or of the object with this name.
-fn each_reference<'a>(
-    config: &'a Config,
+fn each_reference(
+    config: &Config,
     kind: Kind,
     name: Option<&Name>,
-    of_policy: &dyn Fn(&'a Policy) -> References<'a>,
-    mut each: impl FnMut(&Name, References<'a>),
+    of_policy: &dyn Fn(&Policy) -> Vec<Reference>,
+    mut each: impl FnMut(&Name, Vec<Reference>),
 ) {
-    fn of<'a, T: 'static>(
-        map: &'a Objects<T>,
+    fn of<T: 'static>(
+        map: &Objects<T>,
         name: Option<&Name>,
-        references: impl Fn(&'a T) -> References<'a>,
-        each: &mut dyn FnMut(&Name, References<'a>),
+        references: impl Fn(&T) -> Vec<Reference>,
+        each: &mut dyn FnMut(&Name, Vec<Reference>),
     ) {
         match name {
-            Some(name) => {
-                let entry = map.get_key_value(name);
-                entry.into_iter().for_each(|(name, entry)| each(name, references(&entry.spec)));
-            }
+            Some(name) => map.get(name).into_iter().for_each(|entry| each(name, references(&entry.spec))),
             None => map.iter().for_each(|(name, entry)| each(name, references(&entry.spec))),
         }
     }
@@ -151,7 +115,9 @@ fn each_reference<'a>(
         Kind::Consumer => of(&config.consumers, name, consumer_references, &mut each),
         Kind::Group => of(&config.groups, name, group_references, &mut each),
         Kind::Key => {
-            let visit = |key: &'a StoredKey| each(&key.name(), key_references(key));
+            let visit = |key: &StoredKey| {
+                each(&key.name(), vec![Reference::new("consumer", Kind::Consumer, &key.consumer)])
+            };
             match name {
                 Some(name) => config.keys.get(name.as_str()).into_iter().for_each(visit),
                 None => config.keys.iter().for_each(visit),
@@ -175,7 +141,7 @@ pub(crate) fn references_of(
     let mut targets = Vec::new();
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &BTreeSet::new());
     each_reference(config, kind, Some(name), &of_policy, |_, references| {
-        targets.extend(references.into_iter().map(|(_, kind, name)| (kind, name.into_owned())));
+        targets.extend(references.into_iter().map(|target| (target.kind, target.name)));
     });
     targets
 }
@@ -211,10 +177,10 @@ pub(super) fn check(
     let of_policy = |policy: &Policy| policy_references(policy, catalog, &deleted);
     for (kind, name) in &put {
         each_reference(after, *kind, Some(name), &of_policy, |name, references| {
-            for (place, of, target) in references {
+            for Reference { field, kind: of, name: target } in references {
                 if after.get(of, &target).is_none() {
                     violations.set_object(*kind, name);
-                    violations.add(place, missing(of, &target));
+                    violations.add(field, missing(of, &target));
                 }
             }
         });
@@ -228,16 +194,12 @@ pub(super) fn check(
             if put.contains(&(kind, name)) {
                 return;
             }
-            for (place, of, target) in references {
-                if deleted.contains(&(of, target.clone().into_owned())) {
+            for Reference { field, kind: of, name: target } in references {
+                if deleted.contains(&(of, target.clone())) {
                     violations.set_object(of, &target);
-                    violations.add(
-                        "",
-                        format!(
-                            "is still used by {}.{name}.{place}: remove the reference first, or in the same change",
-                            kind.plural()
-                        ),
-                    );
+                    let user = format!("{}.{name}.{field}", kind.plural());
+                    let advice = "remove the reference first, or in the same change";
+                    violations.add("", format!("is still used by {user}: {advice}"));
                 }
             }
         });
