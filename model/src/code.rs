@@ -1,7 +1,8 @@
 //! The result codes that all interfaces share, with the corresponding HTTP and gRPC status codes.
 
 /// Why a request was refused, or [`Code::Ok`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::IntoStaticStr, strum::EnumString)]
+#[strum(serialize_all = "snake_case")]
 pub enum Code {
     /// The request succeeded.
     Ok,
@@ -60,28 +61,11 @@ impl Code {
 
     /// Returns the code as it appears in logs, metrics and problem documents.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Invalid => "invalid",
-            Self::Unauthenticated => "unauthenticated",
-            Self::Denied => "denied",
-            Self::NotFound => "not_found",
-            Self::Conflict => "conflict",
-            Self::Exhausted => "exhausted",
-            Self::Unavailable => "unavailable",
-            Self::Timeout => "timeout",
-            Self::Internal => "internal",
-        }
+        self.into()
     }
 
     /// Parses a code as it appears in logs, metrics and problem documents.
     pub fn parse(word: &str) -> Option<Self> {
-        use Code::{
-            Conflict, Denied, Exhausted, Internal, Invalid, NotFound, Ok, Timeout, Unauthenticated,
-            Unavailable,
-        };
-        [Ok, Invalid, Unauthenticated, Denied, NotFound, Conflict, Exhausted, Unavailable, Timeout, Internal]
-            .into_iter()
-            .find(|code| code.as_str() == word)
+        word.parse().ok()
     }
 }

@@ -17,27 +17,12 @@ use crate::{
 };
 
 /// An object whose document this version cannot parse. The document is kept unchanged.
-#[derive(Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct UnreadableObject {
-    /// See [`Entry::created`].
-    pub created: Revision,
-    /// See [`Entry::changed`].
-    pub changed: Revision,
-    /// See [`Entry::doc`].
-    pub doc: Arc<[u8]>,
+    /// The object as it was stored.
+    pub stored: StoredObject,
     /// The parser error.
     pub error: String,
-}
-
-impl fmt::Debug for UnreadableObject {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut unreadable = f.debug_struct("UnreadableObject");
-        unreadable
-            .field("created", &self.created)
-            .field("changed", &self.changed)
-            .field("error", &self.error);
-        unreadable.finish_non_exhaustive()
-    }
 }
 
 /// The cluster's secrets that the data plane uses. They are never shown.
@@ -149,11 +134,7 @@ impl Config {
             changed: entry.changed,
             doc: entry.doc.clone(),
         }), keys => self.keys.get(name.as_str()).map(StoredKey::object));
-        readable.or_else(|| {
-            let UnreadableObject { created, changed, doc, .. } =
-                self.unreadable.get(&(kind, name.clone()))?;
-            Some(StoredObject { created: *created, changed: *changed, doc: doc.clone() })
-        })
+        readable.or_else(|| Some(self.unreadable.get(&(kind, name.clone()))?.stored.clone()))
     }
 
     /// Inserts an object in its stored form. Used by [`Config::apply`], and to load the
@@ -168,10 +149,7 @@ impl Config {
         };
         match unreadable {
             Ok(()) => self.change_aliases(kind, &name, Aliases::insert),
-            Err(error) => {
-                let StoredObject { created, changed, doc } = stored;
-                self.unreadable.insert((kind, name), UnreadableObject { created, changed, doc, error });
-            }
+            Err(error) => drop(self.unreadable.insert((kind, name), UnreadableObject { stored, error })),
         }
     }
 

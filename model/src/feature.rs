@@ -4,7 +4,7 @@
 //! A member that cannot read a log entry cannot apply any further entries. So the leader refuses to
 //! use a level until all members support it. Everything in the first release has level 1.
 
-use std::{fmt, sync::LazyLock};
+use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
@@ -31,21 +31,12 @@ pub struct FeatureLevel {
 }
 
 /// This version is too old to read a record or message of a newer version.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster uses features of level {}, and this build of gwnode supports {}: install version {} or newer",
+    .0.level, supported_level(), .0.version
+)]
 pub struct TooOld(FeatureLevel);
-
-impl fmt::Display for TooOld {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (FeatureLevel { level, version }, supported) = (&self.0, supported_level());
-        write!(
-            f,
-            "the cluster uses features of level {level}, and this build of gwnode supports {supported}: install \
-             version {version} or newer"
-        )
-    }
-}
-
-impl std::error::Error for TooOld {}
 
 impl FeatureLevel {
     /// Returns the level of everything in the first release.

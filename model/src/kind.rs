@@ -1,7 +1,5 @@
 //! The kinds of config objects.
 
-use std::fmt;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +13,23 @@ pub(crate) const DOCUMENT_KINDS: [Kind; 7] =
     [Kind::Upstream, Kind::Policy, Kind::Group, Kind::Consumer, Kind::Route, Kind::TcpRoute, Kind::Sink];
 
 /// The kinds of objects in a [`Config`](crate::Config).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Hash,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    strum::Display,
+    strum::IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum Kind {
     /// [`Upstream`](crate::Upstream).
     Upstream,
@@ -71,22 +84,7 @@ impl Kind {
 
     /// Returns the singular, for messages and commands.
     pub fn singular(self) -> &'static str {
-        match self {
-            Self::Upstream => "upstream",
-            Self::Policy => "policy",
-            Self::Group => "group",
-            Self::Consumer => "consumer",
-            Self::Route => "route",
-            Self::Key => "key",
-            Self::Certificate => "certificate",
-            Self::TcpRoute => "tcp_route",
-            Self::Secret => "secret",
-            Self::Revocation => "revocation",
-            Self::RotatingKey => "rotating_key",
-            Self::Schema => "schema",
-            Self::RuleSet => "rule_set",
-            Self::Sink => "sink",
-        }
+        self.into()
     }
 
     /// Returns the plural, for documents and URLs.
@@ -141,11 +139,5 @@ impl Kind {
     /// Returns the maximum size of an object of this kind, in bytes of canonical JSON.
     pub fn bytes_max(self) -> usize {
         if self.has_files() { file_set::PACKED_BYTES_MAX } else { OBJECT_BYTES_MAX }
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.singular())
     }
 }

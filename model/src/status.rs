@@ -1,17 +1,18 @@
 //! Patterns for HTTP status codes.
 
-use std::{borrow::Cow, fmt, ops::RangeInclusive};
+use std::{borrow::Cow, ops::RangeInclusive};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::Value;
 
 /// A final status such as `404`, or a class of statuses such as `4xx` (RFC 9110, section 15).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, derive_more::Display, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StatusPattern {
     /// One status, from 200 to 599.
     Exact(u16),
     /// All statuses with this first digit, from 2 to 5.
+    #[display("{_0}xx")]
     Class(u16),
 }
 
@@ -29,15 +30,6 @@ impl StatusPattern {
         match self {
             Self::Exact(status) => status..=status,
             Self::Class(digit) => digit * 100..=digit * 100 + 99,
-        }
-    }
-}
-
-impl fmt::Display for StatusPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Exact(status) => write!(f, "{status}"),
-            Self::Class(digit) => write!(f, "{digit}xx"),
         }
     }
 }

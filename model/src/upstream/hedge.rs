@@ -1,6 +1,6 @@
 //! Hedging: a request without a response is also sent to a second target.
 
-use std::{borrow::Cow, fmt, time::Duration};
+use std::{borrow::Cow, time::Duration};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -37,21 +37,14 @@ impl Hedge {
 }
 
 /// The time after which a request is hedged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, derive_more::Display, Clone, Copy, PartialEq, Eq)]
 pub enum After {
     /// A fixed time, for example `50ms`.
+    #[display("{}", crate::duration::format(*_0))]
     Time(Duration),
     /// A percentile of the upstream's recent response times, for example `p95`.
+    #[display("p{_0}")]
     Percentile(u8),
-}
-
-impl fmt::Display for After {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Time(time) => f.write_str(&crate::duration::format(*time)),
-            Self::Percentile(percent) => write!(f, "p{percent}"),
-        }
-    }
 }
 
 impl Serialize for After {

@@ -9,7 +9,8 @@ use serde_json::Value;
 const QUOTED_MAX: usize = 60;
 
 /// An error, which ends one attempt to deserialize the value.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub(super) struct ReadError<'v> {
     pub(super) message: String,
     /// The name of the missing field, if the error is a missing field.
@@ -48,14 +49,6 @@ impl ReadError<'_> {
     /// The word has content, but must be written alone.
     pub(super) fn unexpected_content(word: &str) -> Self {
         Self::new(format!("must have no value: write only {word}"))
-    }
-}
-
-impl std::error::Error for ReadError<'_> {}
-
-impl fmt::Display for ReadError<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 
