@@ -1,10 +1,11 @@
 //! Parses and formats durations such as `250ms`, `1m30s`, `1h` and `7d`. For serde, use
 //! `with = "model::duration::Text"`.
 
-use std::{borrow::Cow, time::Duration};
+use std::time::Duration;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserializer, Serializer, de};
+
+use crate::inline_schema::inline_schema;
 
 /// The units with their lengths in milliseconds, longest first.
 const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
@@ -80,19 +81,9 @@ impl Text {
     }
 }
 
-impl JsonSchema for Text {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "Duration".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"]})
-    }
-}
+inline_schema!(Text, "Duration", {
+    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"],
+});
 
 /// A duration that may be missing, for `#[serde(default, with = "model::duration::OptionalText")]`.
 #[derive(Debug)]
@@ -113,19 +104,9 @@ impl OptionalText {
     }
 }
 
-impl JsonSchema for OptionalText {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        Text::schema_name()
-    }
-
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        Text::json_schema(generator)
-    }
-}
+inline_schema!(OptionalText, "Duration", {
+    "type": "string", "pattern": format!("^{PATTERN}$"), "examples": ["250ms", "5m"],
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,11 @@
 //! Identifiers: numbers for nodes, names for objects, and revisions for configurations.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, fmt, sync::Arc};
 
-use derive_more::Display;
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::inline_schema::inline_schema;
 
 /// The maximum length of a [`Name`] in bytes, the same as for a DNS name (RFC 1035, section
 /// 2.3.4).
@@ -12,39 +13,21 @@ pub const NAME_BYTES_MAX: usize = 253;
 
 /// The id of a node: the index of the log entry that admitted the node. So an id is never reused.
 #[derive(
-    Debug,
-    Display,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Hash,
-    PartialOrd,
-    Ord,
-    Default,
-    Serialize,
-    Deserialize,
-    JsonSchema,
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(transparent)]
 pub struct NodeId(pub u64);
 
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// The number of a version of the [`crate::Config`]. Revision 0 is the empty configuration. Each
 /// [`crate::Change`] that has an effect increases the revision by 1.
 #[derive(
-    Debug,
-    Display,
-    Clone,
-    Copy,
-    PartialEq,
-    Eq,
-    Hash,
-    PartialOrd,
-    Ord,
-    Default,
-    Serialize,
-    Deserialize,
-    JsonSchema,
+    Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(transparent)]
 pub struct Revision(pub u64);
@@ -57,9 +40,15 @@ impl Revision {
     }
 }
 
+impl fmt::Display for Revision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// The name of an object. It has 1 to [`NAME_BYTES_MAX`] characters of `a-z`, `0-9`, `-`, `_` and
 /// `.`, and begins and ends with a letter or digit. Cheap to clone.
-#[derive(Debug, Display, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
+#[derive(Debug, derive_more::Display, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(transparent)]
 pub struct Name(Arc<str>);
 
@@ -106,23 +95,11 @@ impl std::str::FromStr for Name {
     }
 }
 
-impl JsonSchema for Name {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "Name".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "type": "string",
-            "pattern": "^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$",
-            "maxLength": NAME_BYTES_MAX,
-        })
-    }
-}
+inline_schema!(Name, "Name", {
+    "type": "string",
+    "pattern": "^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$",
+    "maxLength": NAME_BYTES_MAX,
+});
 
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {

@@ -24,6 +24,7 @@ pub mod feature;
 pub mod file_set;
 mod hexadecimal;
 pub mod id;
+mod inline_schema;
 pub mod key;
 mod kind;
 pub mod named_secret;

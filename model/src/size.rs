@@ -1,10 +1,9 @@
 //! Parses and formats sizes such as `512`, `512B`, `64KiB` and `2GiB`. For serde, use
 //! `with = "model::size::Text"`.
 
-use std::borrow::Cow;
-
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserializer, Serializer, de};
+
+use crate::inline_schema::inline_schema;
 
 /// The units with their sizes in bytes, largest first (IEC 80000-13).
 const UNITS: [(&str, u64); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
@@ -68,24 +67,12 @@ impl Text {
     }
 }
 
-impl JsonSchema for Text {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "Size".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "type": ["string", "integer"],
-            "pattern": "^[0-9]+(B|KiB|MiB|GiB)?$",
-            "minimum": 0,
-            "examples": ["64KiB", "1MiB"],
-        })
-    }
-}
+inline_schema!(Text, "Size", {
+    "type": ["string", "integer"],
+    "pattern": "^[0-9]+(B|KiB|MiB|GiB)?$",
+    "minimum": 0,
+    "examples": ["64KiB", "1MiB"],
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,11 @@
 //! Patterns for HTTP status codes.
 
-use std::{borrow::Cow, ops::RangeInclusive};
+use std::ops::RangeInclusive;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::Value;
+
+use crate::inline_schema::inline_schema;
 
 /// A final status such as `404`, or a class of statuses such as `4xx` (RFC 9110, section 15).
 #[derive(Debug, derive_more::Display, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,25 +55,13 @@ impl<'de> Deserialize<'de> for StatusPattern {
     }
 }
 
-impl JsonSchema for StatusPattern {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "StatusPattern".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "type": ["string", "integer"],
-            "pattern": "^[2-5]([0-9][0-9]|xx)$",
-            "minimum": 200,
-            "maximum": 599,
-            "examples": [200, "2xx"],
-        })
-    }
-}
+inline_schema!(StatusPattern, "StatusPattern", {
+    "type": ["string", "integer"],
+    "pattern": "^[2-5]([0-9][0-9]|xx)$",
+    "minimum": 200,
+    "maximum": 599,
+    "examples": [200, "2xx"],
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,10 @@
 //! Texts by name that people may also write as integers, `true` or `false`.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::collections::BTreeMap;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::inline_schema::inline_schema;
 
 /// Texts with expressions by name, for `#[serde(with = "model::texts::Texts")]`. YAML reads `page:
 /// 1` as a number, but its text is unambiguous. Numbers such as `1.10` would lose digits, so they
@@ -68,19 +69,9 @@ impl<'de> de::Visitor<'de> for Visitor {
     }
 }
 
-impl JsonSchema for Texts {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "Texts".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({"type": "object", "additionalProperties": {"type": ["string", "integer", "boolean"]}})
-    }
-}
+inline_schema!(Texts, "Texts", {
+    "type": "object", "additionalProperties": {"type": ["string", "integer", "boolean"]},
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,11 +1,10 @@
 //! Failure conditions of an attempt to forward a request.
 
-use std::{borrow::Cow, fmt};
+use std::fmt;
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use crate::status::StatusPattern;
+use crate::{inline_schema::inline_schema, status::StatusPattern};
 
 /// A failure condition of an attempt to forward a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,26 +88,13 @@ impl<'de> Deserialize<'de> for Condition {
     }
 }
 
-impl JsonSchema for Condition {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "Condition".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let words = Self::WORDS.map(|(word, _)| word);
-        json_schema!({
-            "type": ["string", "integer"],
-            "pattern": format!("^({}|[45]([0-9][0-9]|xx))$", words.join("|")),
-            "minimum": 400,
-            "maximum": 599,
-            "examples": words,
-        })
-    }
-}
+inline_schema!(Condition, "Condition", {
+    "type": ["string", "integer"],
+    "pattern": format!("^({}|[45]([0-9][0-9]|xx))$", Self::WORDS.map(|(word, _)| word).join("|")),
+    "minimum": 400,
+    "maximum": 599,
+    "examples": Self::WORDS.map(|(word, _)| word),
+});
 
 #[cfg(test)]
 mod tests {

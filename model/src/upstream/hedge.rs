@@ -2,10 +2,11 @@
 
 use std::{borrow::Cow, time::Duration};
 
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::HEDGES_MAX;
+use crate::inline_schema::inline_schema;
 
 /// Sends a slow request to further targets, and uses the response that arrives first (J. Dean, L.
 /// A. Barroso, "The Tail at Scale", Communications of the ACM 56, 2013).
@@ -64,20 +65,11 @@ impl<'de> Deserialize<'de> for After {
     }
 }
 
-impl JsonSchema for After {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "After".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        let pattern = format!("^(p[0-9]+|{})$", crate::duration::PATTERN);
-        json_schema!({"type": "string", "pattern": pattern, "examples": ["50ms", "p95"]})
-    }
-}
+inline_schema!(After, "After", {
+    "type": "string",
+    "pattern": format!("^(p[0-9]+|{})$", crate::duration::PATTERN),
+    "examples": ["50ms", "p95"],
+});
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,23 @@
+//! JSON Schemas for types that have their own notation, such as durations and names.
+
+/// Implements `JsonSchema` for a type. The schema is repeated wherever the type is used, so that
+/// editors show its examples next to the description of the field.
+macro_rules! inline_schema {
+    ($type:ty, $name:literal, $schema:tt) => {
+        impl schemars::JsonSchema for $type {
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                $name.into()
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!($schema)
+            }
+        }
+    };
+}
+
+pub(crate) use inline_schema;
