@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, cluster::Secret, upstream::TlsVersion};
+use crate::{Name, cluster::Secret, defaults::is_default, upstream::TlsVersion};
 
 /// A certificate chain with its private key. The private key is a secret: it is replicated and
 /// stored, but never shown.
@@ -23,7 +23,7 @@ pub struct Certificate {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub default: bool,
     /// The oldest allowed TLS version. The default is 1.2.
-    #[serde(default, skip_serializing_if = "is_oldest")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub min_version: TlsVersion,
     /// Settings for client certificates. Without them, clients are not asked for a certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -66,10 +66,6 @@ pub struct ExternalAccount {
 
 fn lets_encrypt() -> String {
     "https://acme-v02.api.letsencrypt.org/directory".to_owned()
-}
-
-fn is_oldest(version: &TlsVersion) -> bool {
-    *version == TlsVersion::default()
 }
 
 /// Settings for client certificates (mutual TLS).

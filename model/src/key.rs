@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::stored::{KeyChange, Keys, StoredKey};
-use crate::Name;
+use crate::{Name, defaults::is_default};
 
 /// The prefix of every key that the gateway issues.
 pub const PREFIX: &str = "gw_live_";
@@ -23,7 +23,7 @@ pub struct Key {
     #[schemars(with = "String", pattern("^[0-9a-f]{64}$"))]
     pub digest: [u8; 32],
     /// The number of the pepper that the digest uses.
-    #[serde(default, skip_serializing_if = "is_first")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub pepper: u32,
     /// The last four characters of the credential, to help people to tell keys apart.
     #[schemars(with = "String")]
@@ -37,12 +37,6 @@ pub struct Key {
     /// When the key expires, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_s: Option<u64>,
-}
-
-/// True for the number of the cluster's first pepper.
-#[allow(clippy::trivially_copy_pass_by_ref)] // serde passes a reference
-fn is_first(pepper: &u32) -> bool {
-    *pepper == 0
 }
 
 /// The number of random digits between [`PREFIX`] and the checksum. They contain 178 bits of

@@ -16,6 +16,7 @@ pub mod compose;
 pub mod config;
 pub mod consumer;
 pub mod credential;
+mod defaults;
 pub mod document;
 pub mod duration;
 mod entry;

@@ -9,7 +9,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
-    Compose, Name, pattern,
+    Compose, Name,
+    defaults::is_default,
+    pattern,
     policy::POLICIES_MAX,
     rare::{Blank, Rare},
 };
@@ -115,10 +117,6 @@ pub type Labels = BTreeMap<Name, Box<str>>;
 
 impl Blank for Labels {
     const BLANK: &'static Self = &BTreeMap::new();
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }
 
 /// Reads a list without spare capacity: most lists have one element, and a growing `Vec` has room

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use crate::route::PROXY_TLS;
-use crate::{Name, pattern, route::WeightedUpstream};
+use crate::{Name, defaults::is_default, pattern, route::WeightedUpstream};
 
 pub(crate) const LISTENERS_MAX: usize = 64;
 pub(crate) const HOSTS_MAX: usize = 1_000;
@@ -46,14 +46,9 @@ pub struct TcpRoute {
     pub idle_timeout: Duration,
     /// The maximum number of concurrent connections on each node. Further connections are closed. 0
     /// means no limit.
-    #[serde(skip_serializing_if = "is_zero")]
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(range(max = CONNECTIONS_MAX))]
     pub connections_max: u32,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
-fn is_zero(number: &u32) -> bool {
-    *number == 0
 }
 
 impl Default for TcpRoute {

@@ -19,7 +19,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::pattern;
+use crate::{defaults::is_default, pattern};
 
 pub use balance::{Balance, HashKey, Hashing};
 pub use condition::Condition;
@@ -69,7 +69,7 @@ pub struct Upstream {
     pub slow_start: Duration,
     /// If less than this percentage of the targets (by weight) is healthy, requests are sent to all
     /// targets. From 0 to 100. 0, the default, means: only if none is healthy.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = 100))]
     pub panic_percent: u32,
     /// The targets. At least one.
@@ -88,7 +88,7 @@ pub struct Upstream {
     #[serde(default)]
     pub timeout: Timeout,
     /// The protocol that the targets speak.
-    #[serde(default, skip_serializing_if = "Protocol::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: Protocol,
     /// Settings for HTTP/2 connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,10 +120,6 @@ impl Upstream {
     }
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 /// A target of an upstream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(expecting = "a target, as {address: \"10.0.1.11:8080\"}")]
@@ -139,17 +135,13 @@ pub struct Target {
     pub weight: u16,
     /// Targets with a higher number only get requests that the targets with lower numbers cannot
     /// handle. From 0 (the default) to 127.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = PRIORITY_MAX))]
     pub priority: u16,
     /// The zone of the target. A node prefers targets in its own zone (setting `zone`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = ZONE_BYTES_MAX))]
     pub zone: Option<String>,
-}
-
-fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
-    *number == T::default()
 }
 
 impl Target {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{Name, NodeId, Revision, duration::OptionalText};
+use crate::{Name, NodeId, Revision, defaults::is_default, duration::OptionalText};
 
 crate::operations! {
     /// Show requests and errors by route, consumer or target.
@@ -82,7 +82,7 @@ pub struct TrafficReport {
     /// The busiest rows.
     pub rows: Vec<TrafficRow>,
     /// How many further rows there are.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub more: usize,
     /// The nodes that have answered.
     pub nodes: Vec<NodeId>,
@@ -93,11 +93,6 @@ pub struct TrafficReport {
     /// of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<NodeId>,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
-fn is_zero(number: &usize) -> bool {
-    *number == 0
 }
 
 /// Sums over requests.

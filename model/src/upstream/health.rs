@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Condition;
-use crate::status::StatusPattern;
+use crate::{defaults::is_default, status::StatusPattern};
 
 /// Health checks, which decide when a failing target is ejected.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -39,7 +39,7 @@ pub struct Passive {
     #[serde(with = "crate::duration::Text", skip_serializing_if = "Duration::is_zero")]
     pub slow: Duration,
     /// Ejects a target if a percentage of its requests fails.
-    #[serde(skip_serializing_if = "FailureRate::is_off")]
+    #[serde(skip_serializing_if = "is_default")]
     pub rate: FailureRate,
     /// The maximum percentage of targets that can be ejected at the same time, from 0 to 100. The
     /// number of targets is rounded up.
@@ -75,12 +75,6 @@ pub struct FailureRate {
     /// The length of the window.
     #[serde(with = "crate::duration::Text")]
     pub window: Duration,
-}
-
-impl FailureRate {
-    fn is_off(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 impl Default for FailureRate {

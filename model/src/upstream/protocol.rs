@@ -15,9 +15,3 @@ pub enum Protocol {
     /// With TLS, the protocol that the target prefers (ALPN, RFC 7301). Without TLS, HTTP/1.1.
     Auto,
 }
-
-impl Protocol {
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}

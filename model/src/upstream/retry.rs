@@ -5,10 +5,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{ATTEMPTS_MAX, BODY_BYTES_MAX, LIST_MAX, MIN_PER_S_MAX};
-use crate::pattern;
-
-use super::Condition;
+use super::{ATTEMPTS_MAX, BODY_BYTES_MAX, Condition, LIST_MAX, MIN_PER_S_MAX};
+use crate::{defaults::is_default, pattern};
 
 /// When a failed request is sent again. The next attempt uses another target, if there is one.
 ///
@@ -31,18 +29,13 @@ pub struct Retry {
     pub methods: Vec<String>,
     /// The maximum size of a request body that is buffered for retries, at most 1MiB. With 0, the
     /// default, bodies are not buffered.
-    #[serde(with = "crate::size::Text", skip_serializing_if = "is_zero")]
+    #[serde(with = "crate::size::Text", skip_serializing_if = "is_default")]
     #[schemars(range(max = BODY_BYTES_MAX))]
     pub body_bytes_max: u64,
     /// Limits the number of retries compared with normal requests.
     pub budget: Budget,
     /// The delay before a retry.
     pub backoff: Backoff,
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 impl Default for Retry {

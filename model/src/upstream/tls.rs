@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{CA_BYTES_MAX, NAMES_MAX};
-use crate::Name;
+use crate::{Name, defaults::is_default};
 
 /// TLS settings for connections to targets. The versions 1.2 and 1.3 are supported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -18,7 +18,7 @@ pub struct UpstreamTls {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sni: Option<String>,
     /// The source of the server name if `sni` is not set.
-    #[serde(skip_serializing_if = "SniFrom::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub sni_from: SniFrom,
     /// The DNS name or IP address that the target's certificate must be valid for, if it differs
     /// from the server name.
@@ -69,12 +69,6 @@ pub enum SniFrom {
     /// The host of the request, as the target receives it. Each connection is then used for only
     /// one host.
     Host,
-}
-
-impl SniFrom {
-    fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
 }
 
 /// A TLS version.

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::CA_BYTES_MAX;
-use crate::Name;
+use crate::{Name, defaults::is_default};
 
 /// An access token that the gateway gets from an identity provider for itself, and sends to the targets
 /// (OAuth 2.0, client credentials).
@@ -27,7 +27,7 @@ pub struct UpstreamToken {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
     /// TLS settings for connections to the provider.
-    #[serde(default, skip_serializing_if = "ProviderTls::is_default")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub tls: ProviderTls,
 }
 
@@ -40,12 +40,6 @@ pub struct ProviderTls {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = CA_BYTES_MAX))]
     pub ca: Option<String>,
-}
-
-impl ProviderTls {
-    fn is_default(&self) -> bool {
-        self.ca.is_none()
-    }
 }
 
 /// The gateway as a client of an identity provider.
