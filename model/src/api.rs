@@ -189,7 +189,6 @@ pub struct KeyRequest {
     #[serde(default)]
     pub label: String,
     /// How long the key is valid, for example `30d`. By default, the key never expires.
-    #[serde(default)]
     pub ttl: Option<String>,
     /// An API key of another gateway to import. By default, a new key is generated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -200,7 +199,6 @@ pub struct KeyRequest {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RotateKeyRequest {
     /// How long the old key stays valid, for example `7d`, which is the default.
-    #[serde(default)]
     pub overlap: Option<String>,
 }
 
@@ -212,7 +210,6 @@ pub struct RevocationRequest {
     /// Which tokens of the issuer are refused.
     pub tokens: RevokedTokens,
     /// How long the revocation lasts, for example `12h`. By default, 30 days.
-    #[serde(default)]
     pub ttl: Option<String>,
 }
 

@@ -30,40 +30,31 @@ impl<T> fmt::Debug for Secret<T> {
 
 /// The replicated state of a cluster besides the configuration. Empty until the cluster is formed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Cluster {
     /// The identity and long-lived secrets of the cluster.
-    #[serde(default)]
     pub founding: Option<Founding>,
     /// The members by id, including learners.
-    #[serde(default)]
     pub nodes: BTreeMap<NodeId, Node>,
     /// Tokens that let nodes join, by id.
-    #[serde(default)]
     pub join_tokens: BTreeMap<String, JoinToken>,
     /// Tokens for the admin API, by id.
-    #[serde(default)]
     pub admin_tokens: BTreeMap<String, AdminToken>,
     /// The keys that encrypt gossip, newest first. Each of them can decrypt it.
-    #[serde(default)]
     pub gossip_keys: Vec<GossipKey>,
     /// TLS session tickets are encrypted under keys derived from this secret (64 hexadecimal
     /// digits). `None` until the cluster's secrets were replaced for the first time: until then,
     /// the pepper is used.
-    #[serde(default)]
     pub ticket_secret: Option<Secret<String>>,
     /// The public keys of removed nodes that are still part of the Raft group. These nodes may only
     /// make the calls that the group still needs, such as transferring the leadership.
-    #[serde(default)]
     pub leaving: BTreeMap<NodeId, String>,
     /// Earlier peppers by their numbers. API keys that were issued with them are still valid.
-    #[serde(default)]
     pub old_peppers: BTreeMap<u32, Secret<String>>,
     /// The highest level of all log entries so far. It never decreases, because logs and snapshots
     /// may still contain these entries.
-    #[serde(default)]
     pub feature_level: FeatureLevel,
     /// If set, the configuration cannot be changed.
-    #[serde(default)]
     pub freeze: Option<ConfigFreeze>,
 }
 
@@ -157,7 +148,6 @@ pub struct AdminToken {
     /// The name of the owner, for the audit log.
     pub label: String,
     /// When the token expires, in milliseconds since the Unix epoch.
-    #[serde(default)]
     pub expires_at_ms: Option<u64>,
 }
 

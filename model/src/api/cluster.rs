@@ -75,7 +75,6 @@ crate::operations! {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct InitRequest {
     /// `host:port` at which other nodes can reach this node. Overrides the node's setting.
-    #[serde(default)]
     pub advertise: Option<String>,
 }
 
@@ -106,7 +105,6 @@ pub struct JoinRequest {
     /// A join token.
     pub token: String,
     /// `host:port` at which other nodes can reach this node. Overrides the node's setting.
-    #[serde(default)]
     pub advertise: Option<String>,
 }
 
@@ -126,10 +124,8 @@ pub struct JoinResult {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinTokenRequest {
     /// How long the token is valid, for example `1h`.
-    #[serde(default)]
     pub ttl: Option<String>,
     /// How many nodes can join with the token.
-    #[serde(default)]
     pub uses: Option<u32>,
 }
 
@@ -156,7 +152,6 @@ pub struct AdminTokenRequest {
     /// The name of the owner, for the audit log.
     pub label: String,
     /// How long the token is valid, for example `30d`. By default, the token never expires.
-    #[serde(default)]
     pub ttl: Option<String>,
 }
 
@@ -192,7 +187,6 @@ pub struct TokenInfo {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TransferRequest {
     /// The new leader. By default, the voter with the most recent log.
-    #[serde(default)]
     pub to: Option<NodeId>,
 }
 
@@ -248,7 +242,6 @@ pub struct ReconnectResult {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// The id of the cluster: 32 hexadecimal digits. Missing if the node is not in a cluster.
-    #[serde(default)]
     pub cluster_id: Option<String>,
     /// The epoch of the cluster, which increases with each restore from a backup.
     #[serde(default)]
@@ -256,7 +249,6 @@ pub struct ClusterStatus {
     /// The id of the responding node.
     pub node_id: Option<NodeId>,
     /// The current leader. Missing if this node knows none.
-    #[serde(default)]
     pub leader: Option<NodeId>,
     /// The current Raft term.
     #[serde(default)]
@@ -276,11 +268,9 @@ pub struct ClusterStatus {
     /// The latest revision of the configuration on this node.
     pub revision: Revision,
     /// Milliseconds since this node last heard from a leader. Missing if it never did.
-    #[serde(default)]
     pub leader_contact_ms: Option<u64>,
     /// Milliseconds since a majority last confirmed that this node has the latest configuration.
     /// Missing if that never happened.
-    #[serde(default)]
     pub confirmed_ms: Option<u64>,
     /// The feature level that the cluster uses. Older builds can't be members.
     #[serde(default)]
@@ -334,24 +324,18 @@ pub struct MemberStatus {
     pub phase: String,
     /// Milliseconds since the responding node last heard from the member. 0 for the responding node
     /// itself.
-    #[serde(default)]
     pub last_contact_ms: Option<u64>,
     /// The latest revision of the configuration that the member has received.
-    #[serde(default)]
     pub applied: Option<Revision>,
     /// The revision of the configuration that the member is using.
-    #[serde(default)]
     pub installed: Option<Revision>,
     /// By how many revisions `installed` is behind the latest revision.
-    #[serde(default)]
     pub lag: Option<u64>,
     /// The version of the binary.
     #[serde(default)]
     pub version: String,
     /// The feature level that the member supports; missing while unknown.
-    #[serde(default)]
     pub feature_level: Option<u32>,
     /// When the node's certificate expires, in milliseconds since the Unix epoch.
-    #[serde(default)]
     pub certificate_expires_at_ms: Option<u64>,
 }

@@ -23,7 +23,6 @@ pub struct ExplainRequest {
     /// The absolute URL, or a path that begins with `/`. With a path, `host` is required.
     pub url: String,
     /// The Host header, if the URL has no host.
-    #[serde(default)]
     pub host: Option<String>,
     /// The headers of the request, in order.
     #[serde(default)]
@@ -184,11 +183,9 @@ pub struct Candidate {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TcpExplainRequest {
     /// The listener that accepts the connection. The default is `proxy-tls`.
-    #[serde(default)]
     pub listener: Option<String>,
     /// The server name in the TLS handshake (SNI). Missing for clients that send no server name or
     /// do not use TLS.
-    #[serde(default)]
     pub host: Option<String>,
 }
 

@@ -141,7 +141,6 @@ pub struct ConcurrencyReportItem {
     /// The digest of the key: 16 hexadecimal digits.
     pub key: String,
     /// The name of the policy. Missing if this node does not know it yet.
-    #[serde(default)]
     pub policy: Option<Name>,
     /// The client or group that is counted, for example `consumer acme`. Empty if all requests are
     /// counted together.
@@ -166,10 +165,8 @@ pub struct LimitReportItem {
     /// The digest of the key: 16 hexadecimal digits.
     pub key: String,
     /// The name of the policy. Missing if this node does not know it yet.
-    #[serde(default)]
     pub policy: Option<Name>,
     /// The name of the limit, if the policy has several.
-    #[serde(default)]
     pub limit: Option<Name>,
     /// The client or group that is counted, for example `consumer acme`. Empty if all requests are
     /// counted together.

@@ -36,7 +36,6 @@ pub struct TrialRequest {
     #[serde(default)]
     pub write: bool,
     /// A document, as for `POST /v1/apply`. The trial runs as if it were applied.
-    #[serde(default)]
     pub document: Option<String>,
 }
 
