@@ -11,6 +11,7 @@ mod text;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
 pub use self::{
@@ -96,40 +97,23 @@ pub fn read_object(kind: Kind, path: &str, value: &Value) -> Result<Arc<[u8]>, I
 
 /// Serializes a JSON value in the only canonical form: with sorted keys and without white space.
 pub fn canonical(value: &Value) -> Arc<[u8]> {
-    let mut text = Vec::with_capacity(256);
-    write(value, &mut text);
-    text.into()
+    serde_json::to_vec(&SortedKeys(value)).expect("a value is plain JSON").into()
 }
 
-/// Sorts the keys itself. The order in a `Map` depends on features of `serde_json` that any crate
-/// can turn on.
-fn write(value: &Value, to: &mut Vec<u8>) {
-    match value {
-        Value::Object(fields) => {
-            let mut fields: Vec<_> = fields.iter().collect();
-            fields.sort_unstable_by_key(|(name, _)| *name);
-            to.push(b'{');
-            for (at, (name, value)) in fields.into_iter().enumerate() {
-                if at > 0 {
-                    to.push(b',');
-                }
-                to.extend_from_slice(Value::from(name.as_str()).to_string().as_bytes());
-                to.push(b':');
-                write(value, to);
+/// Serializes a value with sorted keys. The order in a `Map` depends on features of `serde_json`
+/// that any crate can turn on.
+struct SortedKeys<'v>(&'v Value);
+
+impl Serialize for SortedKeys<'_> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::Object(fields) => {
+                let fields = fields.iter().map(|(name, value)| (name, SortedKeys(value)));
+                fields.collect::<BTreeMap<_, _>>().serialize(to)
             }
-            to.push(b'}');
+            Value::Array(items) => to.collect_seq(items.iter().map(SortedKeys)),
+            plain => plain.serialize(to),
         }
-        Value::Array(items) => {
-            to.push(b'[');
-            for (at, item) in items.iter().enumerate() {
-                if at > 0 {
-                    to.push(b',');
-                }
-                write(item, to);
-            }
-            to.push(b']');
-        }
-        plain => to.extend_from_slice(plain.to_string().as_bytes()),
     }
 }
 
