@@ -1,7 +1,5 @@
 //! Errors of a run.
 
-use std::fmt;
-
 use crate::Name;
 
 /// The kind of a [`Failure`], for metrics.
@@ -31,7 +29,8 @@ impl Reason {
 
 /// Why a run failed. The text quotes the expression, but never contains values of the request or
 /// response, so that it can be logged.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .0.message)]
 pub struct Failure(Box<Detail>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,11 +133,3 @@ impl Failure {
         self
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.message)
-    }
-}
-
-impl std::error::Error for Failure {}

@@ -3,8 +3,6 @@
 mod document;
 mod text;
 
-use std::fmt;
-
 pub(crate) use document::{Children, Document, View};
 pub use text::write_json_text;
 pub(crate) use text::{RawText, decode, text_size, write_text};
@@ -12,21 +10,14 @@ pub(crate) use text::{RawText, decode, text_size, write_text};
 use crate::JSON_LEVELS_MAX;
 
 /// Why bytes are not a JSON document. It never contains parts of the document.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{message} at byte {offset}")]
 pub struct InvalidJson {
     /// The position of the first wrong byte.
     pub offset: usize,
     /// The error message.
     pub message: &'static str,
 }
-
-impl fmt::Display for InvalidJson {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} at byte {}", self.message, self.offset)
-    }
-}
-
-impl std::error::Error for InvalidJson {}
 
 /// The maximum size of a document: offsets have 30 bits.
 const SIZE_MAX: usize = 1 << 30;

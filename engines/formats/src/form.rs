@@ -1,6 +1,6 @@
 //! Converts forms (`application/x-www-form-urlencoded`) to JSON, and back.
 
-use std::{convert::Infallible, fmt};
+use std::convert::Infallible;
 
 use expression::{Problem, Value};
 
@@ -18,27 +18,18 @@ pub struct Form {
 }
 
 /// Why a value can't be a form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
     /// The value is no object.
+    #[error("only an object can become a form")]
     NoObject,
     /// A field has an object, or a list with other lists or objects.
+    #[error("a form can't have objects in its fields")]
     Nested,
     /// The form would have more bytes than allowed.
+    #[error("{}", TooLarge)]
     TooLarge,
 }
-
-impl fmt::Display for FormError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoObject => f.write_str("only an object can become a form"),
-            Self::Nested => f.write_str("a form can't have objects in its fields"),
-            Self::TooLarge => TooLarge.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for FormError {}
 
 impl Form {
     /// Names a field that is a list, even if it occurs only once.

@@ -27,19 +27,10 @@ mod members;
 mod shape;
 mod xml;
 
-use std::fmt;
-
 pub use form::{Form, FormError};
 pub use xml::{Envelope, Fault, InvalidXml, SoapVersion, Xml, declared_encoding};
 
 /// The written document would have more bytes than allowed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the converted document is too large")]
 pub struct TooLarge;
-
-impl fmt::Display for TooLarge {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the converted document is too large")
-    }
-}
-
-impl std::error::Error for TooLarge {}

@@ -1,6 +1,6 @@
 //! The limits of a conversion, and the buffer that enforces them.
 
-use std::{fmt, io, ops::Deref};
+use std::{io, ops::Deref};
 
 use serde::Serialize;
 
@@ -24,30 +24,21 @@ pub struct Budget<'b> {
 }
 
 /// The limit that has ended a conversion.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Exceeded {
     /// Messages are nested more than 100 levels deep.
+    #[error("it has more than {DEPTH_MAX} levels of nested messages")]
     Depth,
     /// The result has more than [`Budget::bytes`].
+    #[error("the result is too large")]
     Size,
     /// The conversion needs more than [`Budget::work`].
+    #[error("it has too many values")]
     Work,
     /// [`Budget::meter`] has returned false.
+    #[error("the conversion was stopped")]
     Meter,
 }
-
-impl fmt::Display for Exceeded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Depth => write!(f, "it has more than {DEPTH_MAX} levels of nested messages"),
-            Self::Size => f.write_str("the result is too large"),
-            Self::Work => f.write_str("it has too many values"),
-            Self::Meter => f.write_str("the conversion was stopped"),
-        }
-    }
-}
-
-impl std::error::Error for Exceeded {}
 
 /// The result of a conversion so far.
 pub(crate) struct Output<'b> {
