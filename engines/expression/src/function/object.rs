@@ -15,7 +15,7 @@ pub(super) const FUNCTIONS: [Function; 5] = [
 
 fn merge(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let [left, right] = values else { return Err(Failure::missing()) };
-    if let Some(merged) = left.merge_within(right, cost)? {
+    if let Some(merged) = left.merge(right, cost)? {
         return Ok(merged);
     }
     Err(wrong_type(if left.is_object() { right } else { left }, "an object"))

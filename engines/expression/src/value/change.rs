@@ -7,30 +7,8 @@ use crate::{Failure, cost::Cost};
 const MEMBER_SIZE: usize = 2 * size_of::<Value>();
 
 impl Value {
-    /// Returns an object with only these members, in their original order. Of a list, it returns
-    /// the list of its elements with only these members. Other values are returned unchanged.
-    ///
-    /// The time grows with the size of the value.
-    #[must_use]
-    pub fn pick(&self, names: &[impl AsRef<str>]) -> Self {
-        self.filter(names, true)
-    }
-
-    /// Returns an object without these members. Of a list, it returns the list of its elements
-    /// without these members. Other values are returned unchanged.
-    ///
-    /// The time grows with the size of the value.
-    #[must_use]
-    pub fn omit(&self, names: &[impl AsRef<str>]) -> Self {
-        self.filter(names, false)
-    }
-
-    fn filter(&self, names: &[impl AsRef<str>], is_kept: bool) -> Self {
-        let names = names.iter().map(|name| name.as_ref().into());
-        self.filter_members(names, is_kept, &mut Cost::unlimited()).unwrap_or_else(|_| self.clone())
-    }
-
-    /// Returns the objects with only the named members, or without them.
+    /// Returns an object with only the named members, or without them. For a list, this applies to
+    /// each element. Other values are returned unchanged.
     pub(crate) fn filter_members(
         &self,
         names: impl Iterator<Item = Self>,
@@ -68,15 +46,7 @@ impl Value {
 
     /// Returns an object with the members of both objects. Members of `other` replace members with
     /// the same name, keeping their position. Returns `None` unless both values are objects.
-    ///
-    /// The time grows with the size of both values.
-    #[must_use]
-    pub fn merge(&self, other: &Self) -> Option<Self> {
-        self.merge_within(other, &mut Cost::unlimited()).ok().flatten()
-    }
-
-    /// Merges two objects as a part of a run.
-    pub(crate) fn merge_within(&self, other: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
+    pub(crate) fn merge(&self, other: &Self, cost: &mut Cost<'_>) -> Result<Option<Self>, Failure> {
         let (Some(own), Some(others)) = (self.object_members(), other.object_members()) else {
             return Ok(None);
         };
