@@ -23,9 +23,6 @@ enum Part {
     Value(Program),
 }
 
-/// Appends the encoded form of a value to a text.
-type Encode<'e> = dyn FnMut(&str, &mut String) -> Result<(), Failure> + 'e;
-
 impl Template {
     /// Compiles a template.
     ///
@@ -37,7 +34,7 @@ impl Template {
         if text.len() > TEXT_MAX {
             return Err(problem(0, "a text with expressions may have at most 4 KiB"));
         }
-        let (mut parts, mut problems) = (Vec::new(), Vec::new());
+        let (mut parts, mut names, mut problems) = (Vec::new(), Vec::new(), Vec::new());
         let mut literal = String::new();
         let mut at = 0;
         while let Some(brace) = text[at..].find(['{', '}']).map(|found| at + found) {
@@ -58,7 +55,10 @@ impl Template {
                 parts.push(Part::Literal(std::mem::take(&mut literal).into()));
             }
             match Program::compile_at(Embedding::Braces, &text[at..at + end], scope) {
-                Ok(program) => parts.push(Part::Value(program)),
+                Ok(program) => {
+                    add_names(&mut names, &program);
+                    parts.push(Part::Value(program));
+                }
                 Err(inner) => {
                     let before = text[..at].chars().count();
                     problems.extend(
@@ -74,12 +74,6 @@ impl Template {
         literal.push_str(&text[at..]);
         if !literal.is_empty() {
             parts.push(Part::Literal(literal.into()));
-        }
-        let mut names = Vec::new();
-        for part in &parts {
-            if let Part::Value(program) = part {
-                add_names(&mut names, program);
-            }
         }
         Ok(Self { parts, names })
     }
@@ -117,11 +111,7 @@ impl Template {
     ///
     /// If an expression fails, or its value is null, a list or an object.
     pub fn render(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
-        let mut encode = |value: &str, text: &mut String| {
-            text.push_str(value);
-            Ok(())
-        };
-        self.fill(facts, cost_max, &mut encode, &mut |_, _| {}, &|_| None)
+        self.fill(facts, cost_max, |text, value| text.push_str(value), &mut |_, _| {}, &|_| None)
     }
 
     /// Returns the query of a URL. Each value is percent-encoded, so that it stays within its name or
@@ -131,7 +121,7 @@ impl Template {
     ///
     /// As for [`render`](Self::render).
     pub fn render_query(&self, facts: &dyn Facts, cost_max: impl CostLimit) -> Result<String, Failure> {
-        self.fill(facts, cost_max, &mut encode_segment, &mut |_, _| {}, &|_| None)
+        self.fill(facts, cost_max, push_encoded, &mut |_, _| {}, &|_| None)
     }
 
     /// Returns the path of a URL. Each value is percent-encoded, so that it stays within its
@@ -157,16 +147,15 @@ impl Template {
         cost_max: impl CostLimit,
         part: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
-        let mut places = Vec::new();
-        let mut report = |embedding, program| places.push((embedding, program));
-        let path = self.fill(facts, cost_max, &mut encode_segment, &mut report, part)?;
+        let mut values = Vec::new();
+        let mut report = |range, program| values.push((range, program));
+        let path = self.fill(facts, cost_max, push_encoded, &mut report, part)?;
         let bytes = path.as_bytes();
-        for (embedding, program) in places {
+        for (range, program) in values {
             // Only the nearest bytes count, because longer segments are never `.` or `..`.
-            let before =
-                bytes[..embedding.start].iter().rev().take(3).take_while(|byte| **byte != b'/').count();
-            let after = bytes[embedding.end..].iter().take(3).take_while(|byte| **byte != b'/').count();
-            if matches!(&bytes[embedding.start - before..embedding.end + after], b"" | b"." | b"..") {
+            let before = bytes[..range.start].iter().rev().take(3).take_while(|byte| **byte != b'/').count();
+            let after = bytes[range.end..].iter().take(3).take_while(|byte| **byte != b'/').count();
+            if matches!(&bytes[range.start - before..range.end + after], b"" | b"." | b"..") {
                 let message = "an expression makes a segment of the path empty, `.` or `..`";
                 return Err(program.explain(Failure::invalid(message)));
             }
@@ -191,13 +180,13 @@ impl Template {
         }
     }
 
-    /// Returns the text, and reports the range of each value in it. `part` can replace values by
-    /// parts of a path, which are not reported.
+    /// Returns the text, and reports the range of each value in it. `push` appends a value. `part`
+    /// can replace values by parts of a path, which are not reported.
     fn fill<'t>(
         &'t self,
         facts: &dyn Facts,
         cost_max: impl CostLimit,
-        encode: &mut Encode<'_>,
+        push: fn(&mut String, &str),
         report: &mut dyn FnMut(Range<usize>, &'t Program),
         part: &dyn Fn(&Program) -> Option<String>,
     ) -> Result<String, Failure> {
@@ -213,8 +202,7 @@ impl Template {
                         }
                         let start = text.len();
                         let value = program.run_within(facts, cost)?;
-                        encode(&to_text(&value, program)?, &mut text)
-                            .map_err(|failure| program.explain(failure))?;
+                        push(&mut text, &to_text(&value, program)?);
                         report(start..text.len(), program);
                     }
                 }
@@ -240,11 +228,9 @@ fn to_text(value: &Value, program: &Program) -> Result<String, Failure> {
     })
 }
 
-/// Percent-encodes all characters except the unreserved ones (RFC 3986, section 2.3).
-#[expect(clippy::unnecessary_wraps, reason = "the form of all encoders")]
-fn encode_segment(value: &str, text: &mut String) -> Result<(), Failure> {
+/// Appends a value, and percent-encodes all but its unreserved characters (RFC 3986, section 2.3).
+fn push_encoded(text: &mut String, value: &str) {
     text.extend(base::percent::encode_component(value));
-    Ok(())
 }
 
 #[cfg(test)]
