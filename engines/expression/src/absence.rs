@@ -67,7 +67,7 @@ struct Check<'c> {
     variables: Vec<Presence>,
     /// True if an earlier part has tested for the presence of a value.
     asks: bool,
-    /// True in code that only runs after such a question. Its author has thought of absent values.
+    /// True in code that only runs after such a test. Its author has thought of absent values.
     knows: bool,
 }
 
@@ -103,13 +103,8 @@ impl Check<'_> {
                     found => found,
                 }
             }
-            Code::Optional(member) => {
-                if self.ask(member)? {
-                    Presence::Nothing
-                } else {
-                    Presence::Value
-                }
-            }
+            Code::Optional(member) if self.ask(member)? => Presence::Nothing,
+            Code::Optional(_) => Presence::Value,
             Code::Has(member) => {
                 self.asks |= self.ask(member)?;
                 Presence::Value
@@ -268,26 +263,18 @@ impl Check<'_> {
             }
             let before = check.knows;
             check.knows |= asks;
-            let (result, asked) = match repeat.purpose {
-                LoopKind::Map | LoopKind::Values | LoopKind::Entries => (check.value(&repeat.result), false),
-                _ => match check.check_condition(&repeat.result) {
-                    Ok(asked) => (Ok(Presence::Value), asked),
-                    Err(fails) => (Err(fails), false),
-                },
+            let has_nulls = match repeat.purpose {
+                LoopKind::Map => check.value(&repeat.result).map(|result| result == Presence::Null),
+                LoopKind::Values | LoopKind::Entries => check.value(&repeat.result).map(|_| false),
+                LoopKind::Filter | LoopKind::SortBy => {
+                    check.check_condition(&repeat.result).map(|asks| element == Presence::Null && !asks)
+                }
+                LoopKind::All | LoopKind::Exists | LoopKind::ExistsOne => {
+                    check.check_condition(&repeat.result).map(|_| false)
+                }
             };
             check.knows = before;
-            let has_nulls = match repeat.purpose {
-                LoopKind::Map => result? == Presence::Null,
-                LoopKind::Filter | LoopKind::SortBy => {
-                    result?;
-                    element == Presence::Null && !asked
-                }
-                _ => {
-                    result?;
-                    false
-                }
-            };
-            Ok(if has_nulls { Presence::NullElements } else { Presence::Value })
+            Ok(if has_nulls? { Presence::NullElements } else { Presence::Value })
         })
     }
 

@@ -123,7 +123,7 @@ impl Failure {
     /// Quotes the start of the part that failed.
     #[cold]
     pub(crate) fn quote(mut self, part: &str) -> Self {
-        let end = (0..=part.len().min(QUOTE_MAX)).rev().find(|end| part.is_char_boundary(*end)).unwrap_or(0);
+        let end = part.floor_char_boundary(QUOTE_MAX);
         let more = if end < part.len() { "…" } else { "" };
         self.0.message = match self.0.reason {
             Reason::Cost | Reason::Cancelled => return self,

@@ -20,23 +20,18 @@ use crate::{
 };
 
 /// A function. It adds to the cost before it does any long work.
+#[derive(Debug)]
 pub(crate) struct Function {
     /// The name, with its namespace: `size`, `math.ceil`.
     pub(crate) name: &'static str,
     style: Style,
-    /// The smallest and the largest number of arguments, without the value before the dot.
+    /// The minimum and maximum number of arguments, without the value before the dot.
     pub(crate) counts: (usize, usize),
     /// The value before the dot is the first argument.
-    pub(crate) run: fn(&[Value], &mut Cost<'_>) -> Result<Value, Failure>,
+    pub(crate) run: Run,
 }
 
-impl std::fmt::Debug for Function {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.name)
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Style {
     /// `value.name()`
     Method,

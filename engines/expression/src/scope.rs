@@ -67,12 +67,9 @@ impl Scope {
     /// `headers` and `params`.
     #[must_use]
     pub fn request(self) -> Self {
-        let scope = ["method", "scheme", "host", "path"]
-            .iter()
-            .fold(self, |scope, member| scope.value(&format!("request.{member}")));
-        ["query", "headers", "params"]
-            .iter()
-            .fold(scope, |scope, member| scope.lookup(&format!("request.{member}")))
+        let values = ["request.method", "request.scheme", "request.host", "request.path"];
+        let lookups = ["request.query", "request.headers", "request.params"];
+        lookups.into_iter().fold(values.into_iter().fold(self, Self::value), Self::lookup)
     }
 
     /// Adds `response.status`, and a lookup for `response.headers`.

@@ -66,14 +66,15 @@ impl Value {
     }
 
     /// Returns the value of a JSON document. The whole syntax is checked, but members are only read
-    /// when an expression needs them. Unchanged parts keep their bytes: `19.90` stays `19.90`. The value needs 8 bytes for each element and member, in addition to the document.
+    /// when an expression needs them. Unchanged parts keep their bytes: `19.90` stays `19.90`. The
+    /// value needs 8 bytes for each element and member, in addition to the document.
     ///
     /// # Errors
     ///
     /// If the bytes are not JSON (RFC 8259) in UTF-8, have more than 1 GiB, or more than
     /// [`JSON_LEVELS_MAX`](crate::JSON_LEVELS_MAX) levels.
     pub fn from_json(json: impl Into<Bytes>) -> Result<Self, InvalidJson> {
-        Document::parse(json.into()).map(|document| View::root(&document).to_value())
+        Document::parse(json.into()).map(|document| View::new(&document, 0).to_value())
     }
 
     /// Returns the memory that [`from_json`](Self::from_json) needs in addition to the document: at most

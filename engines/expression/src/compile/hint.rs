@@ -8,10 +8,8 @@ impl Compiler<'_> {
     pub(super) fn unknown_name(&self, name: &str, at: Span) -> String {
         let before = &self.text[..at.start.into()];
         let after = &self.text[at.end.into()..];
-        let start = before.len()
-            - before.chars().rev().take_while(|own| is_in_word(*own)).map(char::len_utf8).sum::<usize>();
-        let end = at.end as usize
-            + after.chars().take_while(|own| is_in_word(*own)).map(char::len_utf8).sum::<usize>();
+        let start = before.trim_end_matches(is_in_word).len();
+        let end = self.text.len() - after.trim_start_matches(is_in_word).len();
         // All of `first-name`, which is a subtraction for the parser.
         let word = &self.text[start..end];
         if let Some(object) = before[..start].strip_suffix('.')

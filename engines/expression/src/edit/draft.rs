@@ -165,12 +165,11 @@ impl<'d> Part<'d> {
     /// Splits a list or an object into its entries. Returns `None` for other values.
     fn open(&mut self, cost: &mut Cost<'_>) -> Result<Option<&mut Container<'d>>, Failure> {
         let opened = match self {
-            Self::Opened(_) => None,
             Self::Old(view) if matches!(view.first_byte(), b'[' | b'{') => {
                 Some(Container::from_document(*view, cost)?)
             }
             Self::New(value) => Container::from_value(value, cost)?,
-            Self::Old(_) => None,
+            Self::Old(_) | Self::Opened(_) => None,
         };
         if let Some(opened) = opened {
             cost.spend_fixed_memory(size_of::<Container<'_>>())?;
@@ -216,7 +215,8 @@ impl<'d> Container<'d> {
         while let Some(child) = children.next() {
             let (from, to) = child.range();
             // In an object, each name is followed by its value.
-            let (name, value) = match children.next_if(start == b'{') {
+            let value = if start == b'{' { children.next() } else { None };
+            let (name, value) = match value {
                 Some(value) => ((position(from - last), position(to - last)), value),
                 None => ((0, 0), child),
             };
@@ -268,8 +268,8 @@ impl<'d> Container<'d> {
 impl<'d> Entry<'d> {
     /// Returns a new member with the white space of another one.
     fn new(name: &str, value: Part<'d>, like: Option<&Self>) -> Self {
-        let (before, place) = like.map_or((&b":"[..], (0, 0)), |other| (other.before, other.name));
-        Self { before, name: place, new_name: Some(name.into()), value }
+        let (before, range) = like.map_or((&b":"[..], (0, 0)), |other| (other.before, other.name));
+        Self { before, name: range, new_name: Some(name.into()), value }
     }
 
     fn is_named(&self, name: &str) -> bool {

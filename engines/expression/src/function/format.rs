@@ -53,29 +53,17 @@ fn precision(rest: &mut &str) -> Result<usize, Failure> {
 }
 
 fn format_value(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>) -> Result<String, Failure> {
-    let integer = |cost: &mut Cost<'_>| match number(value, cost)? {
-        Number::Int(value) => Ok((value < 0, value.unsigned_abs())),
-        Number::Uint(value) => Ok((false, value)),
-        number @ Number::Double(_) => match number.to_int() {
-            Some(value) => Ok((value < 0, value.unsigned_abs())),
-            None => Err(Failure::invalid("this verb needs a whole number")),
-        },
-    };
-    let signed =
-        |(is_negative, digits): (bool, String)| if is_negative { format!("-{digits}") } else { digits };
     Ok(match verb {
         's' => format_as_string(value, cost)?,
-        'd' => signed(integer(cost).map(|(sign, size)| (sign, size.to_string()))?),
-        'b' if value.as_bool().is_some() => {
-            String::from(if value.as_bool() == Some(true) { "1" } else { "0" })
-        }
-        'b' => signed(integer(cost).map(|(sign, size)| (sign, format!("{size:b}")))?),
-        'o' => signed(integer(cost).map(|(sign, size)| (sign, format!("{size:o}")))?),
+        'd' => format_integer(value, cost, |size| size.to_string())?,
+        'b' if value.as_bool().is_some() => u8::from(value.as_bool() == Some(true)).to_string(),
+        'b' => format_integer(value, cost, |size| format!("{size:b}"))?,
+        'o' => format_integer(value, cost, |size| format!("{size:o}"))?,
         'x' | 'X' => {
             let digits = match (value.read_text(cost)?, &value.0) {
                 (Some(text), _) => hex(text.as_bytes(), cost)?,
                 (None, Kind::Bytes(bytes)) => hex(bytes, cost)?,
-                _ => signed(integer(cost).map(|(sign, size)| (sign, format!("{size:x}")))?),
+                _ => format_integer(value, cost, |size| format!("{size:x}"))?,
             };
             if verb == 'X' { digits.to_ascii_uppercase() } else { digits }
         }
@@ -89,6 +77,17 @@ fn format_value(verb: char, precision: usize, value: &Value, cost: &mut Cost<'_>
         }
         _ => return Err(Failure::invalid("unknown verb; use %s, %d, %f, %e, %b, %o, %x or %X")),
     })
+}
+
+/// Returns the sign of an integer and the `digits` of its absolute value.
+fn format_integer(value: &Value, cost: &mut Cost<'_>, digits: fn(u64) -> String) -> Result<String, Failure> {
+    let number = number(value, cost)?;
+    if let Number::Uint(size) = number {
+        return Ok(digits(size));
+    }
+    let integer = number.to_int().ok_or_else(|| Failure::invalid("this verb needs a whole number"))?;
+    let digits = digits(integer.unsigned_abs());
+    Ok(if integer < 0 { format!("-{digits}") } else { digits })
 }
 
 /// Returns the text for `%s`. Lists and objects are written as JSON.

@@ -23,15 +23,9 @@ pub(super) const FUNCTIONS: [Function; 19] = [
     free_function("math.ceil", 1, 1, |values, cost| round(values, cost, f64::ceil)),
     free_function("math.floor", 1, 1, |values, cost| round(values, cost, f64::floor)),
     free_function("math.greatest", 1, usize::MAX, |values, cost| min_or_max(values, Ordering::Greater, cost)),
-    free_function("math.isFinite", 1, 1, |values, cost| {
-        Ok(number(&values[0], cost)?.to_double().is_finite().into())
-    }),
-    free_function("math.isInf", 1, 1, |values, cost| {
-        Ok(number(&values[0], cost)?.to_double().is_infinite().into())
-    }),
-    free_function("math.isNaN", 1, 1, |values, cost| {
-        Ok(number(&values[0], cost)?.to_double().is_nan().into())
-    }),
+    free_function("math.isFinite", 1, 1, |values, cost| classify(values, cost, f64::is_finite)),
+    free_function("math.isInf", 1, 1, |values, cost| classify(values, cost, f64::is_infinite)),
+    free_function("math.isNaN", 1, 1, |values, cost| classify(values, cost, f64::is_nan)),
     free_function("math.least", 1, usize::MAX, |values, cost| min_or_max(values, Ordering::Less, cost)),
     free_function("math.round", 1, 1, |values, cost| round(values, cost, f64::round)),
     free_function("math.sign", 1, 1, sign),
@@ -60,6 +54,10 @@ fn sign(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
         Number::Uint(_) => Number::Uint(u64::from(sign == 1)).into(),
         Number::Double(_) => f64::from(sign).into(),
     })
+}
+
+fn classify(values: &[Value], cost: &mut Cost<'_>, test: fn(f64) -> bool) -> Result<Value, Failure> {
+    Ok(test(number(&values[0], cost)?.to_double()).into())
 }
 
 /// Rounds a double. Integers are returned unchanged.

@@ -68,9 +68,7 @@ fn index_of(values: &[Value], cost: &mut Cost<'_>, is_last: bool) -> Result<Valu
             let from = byte_position(&own, position(from, own.chars().count(), cost)?);
             if is_last {
                 // A match may begin at `from`, and end after it.
-                let end = (from + part.len()).min(own.len());
-                let end = (0..=end).rev().find(|end| own.is_char_boundary(*end)).unwrap_or(0);
-                own[..end].rfind(&*part)
+                own[..own.floor_char_boundary(from + part.len())].rfind(&*part)
             } else {
                 own[from..].find(&*part).map(|at| at + from)
             }

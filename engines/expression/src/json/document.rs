@@ -35,11 +35,6 @@ pub(crate) struct View<'d> {
 }
 
 impl<'d> View<'d> {
-    /// Returns the outermost value of a document.
-    pub(crate) fn root(document: &'d Arc<Document>) -> Self {
-        Self { document, index: 0 }
-    }
-
     /// Returns the value whose first token has this index.
     #[inline]
     pub(crate) fn new(document: &'d Arc<Document>, index: u32) -> Self {
@@ -157,13 +152,6 @@ impl<'d> View<'d> {
 pub(crate) struct Children<'d> {
     next: View<'d>,
     end: u32,
-}
-
-impl<'d> Children<'d> {
-    /// Returns the next child if the condition is true.
-    pub(crate) fn next_if(&mut self, condition: bool) -> Option<View<'d>> {
-        if condition { self.next() } else { None }
-    }
 }
 
 impl<'d> Iterator for Children<'d> {

@@ -176,7 +176,8 @@ impl<'t> Parser<'t> {
         let start = self.token.start;
         let is_not = self.token.kind == Kind::Symbol("!");
         if !is_not && self.token.kind != Kind::Symbol("-") {
-            return self.postfix();
+            let first = self.primary()?;
+            return self.selectors(start, first);
         }
         self.advance()?;
         if !is_not && let Kind::Whole(size) = self.token.kind {
@@ -195,12 +196,6 @@ impl<'t> Parser<'t> {
         let below = operand.levels;
         let operand = Box::new(operand);
         self.tree(start, below, if is_not { Form::Not(operand) } else { Form::Negative(operand) })
-    }
-
-    fn postfix(&mut self) -> Result<Tree, SourceError> {
-        let start = self.token.start;
-        let first = self.primary()?;
-        self.selectors(start, first)
     }
 
     /// Parses `.name`, `.name(…)` and `[key]` after a value.
@@ -237,38 +232,28 @@ impl<'t> Parser<'t> {
 
     fn primary(&mut self) -> Result<Tree, SourceError> {
         let start = self.token.start;
-        let (below, form) = match &self.token.kind {
+        let (below, form) = match self.token.kind.clone() {
             Kind::Literal(value) => {
-                let value = value.clone();
                 self.advance()?;
                 (0, Form::Literal(value))
             }
             Kind::Whole(value) => {
                 let value =
-                    i64::try_from(*value).map_err(|_| SourceError::new(start, "this number is too large"))?;
+                    i64::try_from(value).map_err(|_| SourceError::new(start, "this number is too large"))?;
                 self.advance()?;
                 (0, Form::Literal(value.into()))
             }
-            Kind::Name("in") => return Err(self.unexpected("a value")),
-            Kind::Name(name) => {
-                let name = *name;
+            Kind::Name(name) if name != "in" => {
                 self.advance()?;
                 self.name(name)?
             }
-            Kind::Symbol("(") => {
-                self.advance()?;
+            _ if self.skip("(")? => {
                 let tree = self.expression()?;
                 self.expect(")")?;
                 return Ok(tree);
             }
-            Kind::Symbol("[") => {
-                self.advance()?;
-                self.list()?
-            }
-            Kind::Symbol("{") => {
-                self.advance()?;
-                self.object()?
-            }
+            _ if self.skip("[")? => self.list()?,
+            _ if self.skip("{")? => self.object()?,
             _ => return Err(self.unexpected("a value")),
         };
         self.tree(start, below, form)

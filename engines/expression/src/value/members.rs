@@ -84,10 +84,7 @@ impl Value {
     pub(crate) fn list(&self) -> Option<Elements<'_>> {
         match &self.0 {
             Kind::List(elements) => Some(Elements::Values(elements.iter())),
-            _ => self
-                .view()
-                .filter(|view| view.first_byte() == b'[')
-                .map(|view| Elements::Json(view.children())),
+            _ => Some(Elements::Json(self.view().filter(|view| view.first_byte() == b'[')?.children())),
         }
     }
 
@@ -95,10 +92,7 @@ impl Value {
     pub(crate) fn object_members(&self) -> Option<Members<'_>> {
         match &self.0 {
             Kind::Object(members) => Some(Members::Values(members.iter())),
-            _ => self
-                .view()
-                .filter(|view| view.first_byte() == b'{')
-                .map(|view| Members::Json(view.children())),
+            _ => Some(Members::Json(self.view().filter(|view| view.first_byte() == b'{')?.children())),
         }
     }
 

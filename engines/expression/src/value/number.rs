@@ -63,9 +63,7 @@ impl Number {
         match self {
             Self::Int(value) => Some(value),
             Self::Uint(value) => value.try_into().ok(),
-            Self::Double(value) => to_exact_integer(value)
-                .filter(|_| value.fract() == 0.0)
-                .and_then(|whole| whole.try_into().ok()),
+            Self::Double(value) => to_exact_integer(value).filter(|_| value.fract() == 0.0)?.try_into().ok(),
         }
     }
 
