@@ -35,7 +35,7 @@ pub(super) struct Actions {
 }
 
 impl Actions {
-    /// Parses a list of actions. An action that is not supported is noted in `unsupported`.
+    /// Parses a list of actions. An action that is not supported is recorded in `unsupported`.
     pub(super) fn parse(text: &str, names: &mut Names) -> Result<Self, Problem> {
         let mut actions = Self::default();
         for (name, value) in split(text)? {
@@ -88,12 +88,7 @@ impl Actions {
             // They only describe the rule, or ask for logs that the gateway doesn't write.
             "accuracy" | "auditlog" | "logdata" | "maturity" | "noauditlog" | "rev" | "severity"
             | "status" | "ver" => {}
-            _ => {
-                let message = format!(
-                    "the action {name} is not supported; remove the rule, or import with --skip-unsupported"
-                );
-                return Err(Problem::unsupported(message));
-            }
+            _ => return Err(Problem::unsupported(&format!("the action {name} is not supported"))),
         }
         Ok(())
     }

@@ -93,15 +93,10 @@ impl Effect {
     pub(super) fn parse_variable(text: &str, names: &mut Names) -> Result<Self, Problem> {
         let (unset, text) = text.strip_prefix('!').map_or((false, text), |rest| (true, rest));
         let (name, value) = text.split_once('=').unwrap_or((text, "1"));
-        let name = match name.split_once(['.', ':']) {
-            Some((collection, name)) if collection.eq_ignore_ascii_case("tx") => name,
-            _ => {
-                let message = format!(
-                    "setvar can only set variables of TX, which last for one request, and not {name}; \
-                                       remove the rule, or import with --skip-unsupported"
-                );
-                return Err(Problem::unsupported(message));
-            }
+        let is_tx = |(collection, _): &(&str, &str)| collection.eq_ignore_ascii_case("tx");
+        let Some((_, name)) = name.split_once(['.', ':']).filter(is_tx) else {
+            let reason = "setvar can only set variables of TX, which last for one request";
+            return Err(Problem::unsupported(&format!("{reason}, and not {name}")));
         };
         let template = Template::parse(name, names)?;
         let name = match template.constant() {
@@ -144,12 +139,7 @@ impl Effect {
             | "forcerequestbodyvariable"
             | "requestbodyaccess"
             | "responsebodyaccess" => Ok(None),
-            _ => {
-                let message = format!(
-                    "ctl:{name} is not supported; remove the rule, or import with --skip-unsupported"
-                );
-                Err(Problem::unsupported(message))
-            }
+            _ => Err(Problem::unsupported(&format!("ctl:{name} is not supported"))),
         }
     }
 }

@@ -122,12 +122,7 @@ impl Operator {
             "validateutf8encoding" => Self::Utf8,
             "unconditionalmatch" => Self::Always,
             "nomatch" => Self::OnlyBytes(ByteSet::ALL),
-            _ => {
-                let message = format!(
-                    "the operator @{name} is not supported; remove the rule, or import with --skip-unsupported"
-                );
-                return Err(Problem::unsupported(message));
-            }
+            _ => return Err(Problem::unsupported(&format!("the operator @{name} is not supported"))),
         })
     }
 

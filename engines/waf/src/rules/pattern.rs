@@ -67,11 +67,8 @@ pub(super) fn is_word(byte: u8) -> bool {
 }
 
 fn unsupported(what: &str) -> Problem {
-    let message = format!(
-        "{what} in regular expressions is not supported, because such searches can take very long; \
-                           remove the rule, or import with --skip-unsupported"
-    );
-    Problem::unsupported(message)
+    let reason = "because such searches can take very long";
+    Problem::unsupported(&format!("{what} in regular expressions is not supported, {reason}"))
 }
 
 type Bytes<'a> = Peekable<std::str::Bytes<'a>>;

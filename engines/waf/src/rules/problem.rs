@@ -35,7 +35,9 @@ impl Problem {
         Self { location: None, rule: None, message: message.into(), is_unsupported: false }
     }
 
-    pub(super) fn unsupported(message: impl Into<String>) -> Self {
+    /// Returns the problem of a rule that is not supported, with advice after the reason.
+    pub(super) fn unsupported(reason: &str) -> Self {
+        let message = format!("{reason}; remove the rule, or import with --skip-unsupported");
         Self { is_unsupported: true, ..Self::new(message) }
     }
 

@@ -148,10 +148,7 @@ impl Target {
         }
         let (name, selector) = text.split_once(':').unwrap_or((text, ""));
         let Some((variable, source)) = known(name).filter(|_| !selector.is_empty()) else {
-            let message = format!(
-                "the variable {text} is not supported; remove the rule, or import with --skip-unsupported"
-            );
-            return Err(Problem::unsupported(message));
+            return Err(Problem::unsupported(&format!("the variable {text} is not supported")));
         };
         let selector = selector.trim_matches('\'');
         let pattern = selector.strip_prefix('/').and_then(|rest| rest.strip_suffix('/'));

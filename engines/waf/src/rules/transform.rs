@@ -94,10 +94,8 @@ transforms! {
 
 impl Transform {
     pub(super) fn parse(name: &str) -> Result<Self, Problem> {
-        Self::find(&name.to_ascii_lowercase()).ok_or_else(|| {
-            let message = format!("the transformation t:{name} is not supported; remove the rule, or import with --skip-unsupported");
-            Problem::unsupported(message)
-        })
+        Self::find(&name.to_ascii_lowercase())
+            .ok_or_else(|| Problem::unsupported(&format!("the transformation t:{name} is not supported")))
     }
 
     /// Returns the changed value.
