@@ -76,58 +76,41 @@ type Bytes<'a> = Peekable<std::str::Bytes<'a>>;
 fn translate(text: &str) -> Result<String, Problem> {
     let mut output = String::with_capacity(text.len() + text.len() / 4);
     let mut bytes = text.bytes().peekable();
-    let mut after_repetition = false;
+    let mut is_repetition = false;
     while let Some(byte) = bytes.next() {
-        let is_repetition = match byte {
-            b'\\' => {
-                escape(&mut bytes, &mut output)?;
-                false
-            }
-            b'[' => {
-                class(&mut bytes, &mut output)?;
-                false
-            }
+        let after_repetition = std::mem::take(&mut is_repetition);
+        match byte {
+            b'\\' => escape(&mut bytes, &mut output)?,
+            b'[' => class(&mut bytes, &mut output)?,
             b'(' => {
                 output.push('(');
                 check_group(&bytes)?;
-                false
             }
             b'+' if after_repetition => return Err(unsupported("`*+`, `++` or `?+`")),
             b'*' | b'+' | b'?' => {
                 output.push(char::from(byte));
                 // `?` after a repetition makes it lazy.
-                !(byte == b'?' && after_repetition)
+                is_repetition = !(byte == b'?' && after_repetition);
             }
             b'{' => {
                 let rest: Vec<u8> =
                     bytes.clone().take_while(|byte| byte.is_ascii_digit() || *byte == b',').collect();
-                let is_count = rest.first().is_some_and(u8::is_ascii_digit)
+                is_repetition = rest.first().is_some_and(u8::is_ascii_digit)
                     && bytes.clone().nth(rest.len()).is_none_or(|byte| byte == b'}');
-                if is_count {
+                if is_repetition {
                     output.push('{');
                     output.extend(bytes.by_ref().take(rest.len() + 1).map(char::from));
                 } else {
                     output.push_str("\\{");
                 }
-                is_count
             }
-            b'}' => {
-                output.push_str("\\}");
-                false
-            }
-            _ => {
-                literal(byte, &mut output);
-                false
-            }
-        };
-        after_repetition = is_repetition;
+            b'}' => output.push_str("\\}"),
+            // This includes operators such as `|`.
+            _ if byte.is_ascii() => output.push(char::from(byte)),
+            _ => output.push_str(&format!("\\x{byte:02x}")),
+        }
     }
     Ok(output)
-}
-
-/// Adds a byte of the pattern that may be an operator such as `|`.
-fn literal(byte: u8, output: &mut String) {
-    if byte.is_ascii() { output.push(char::from(byte)) } else { output.push_str(&format!("\\x{byte:02x}")) }
 }
 
 fn check_group(bytes: &Bytes<'_>) -> Result<(), Problem> {
@@ -205,21 +188,10 @@ fn class(bytes: &mut Bytes<'_>, output: &mut String) -> Result<(), Problem> {
             b'-' if is_first || after_class || output.ends_with('-') => output.push_str("\\x2d"),
             // Between two characters, it makes a range. The parser reads a last `-` as a character.
             b'-' => output.push('-'),
-            b'\\' => match bytes.peek() {
-                Some(b'b') => {
-                    bytes.next();
-                    output.push_str("\\x08");
-                }
-                Some(b'h') => {
-                    bytes.next();
-                    output.push_str(" \\t");
-                }
-                Some(b'v') => {
-                    bytes.next();
-                    output.push_str("\\n-\\r");
-                }
-                _ => escape(bytes, output)?,
-            },
+            b'\\' if bytes.next_if_eq(&b'b').is_some() => output.push_str("\\x08"),
+            b'\\' if bytes.next_if_eq(&b'h').is_some() => output.push_str(" \\t"),
+            b'\\' if bytes.next_if_eq(&b'v').is_some() => output.push_str("\\n-\\r"),
+            b'\\' => escape(bytes, output)?,
             _ if is_word(byte) => output.push(char::from(byte)),
             _ => output.push_str(&format!("\\x{byte:02x}")),
         }
