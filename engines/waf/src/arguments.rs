@@ -5,9 +5,9 @@ use crate::{escapes::decode_text, request::Fields, unclear::Unclear};
 /// The maximum number of fields of the query and of a form together. Many frameworks ignore further
 /// ones.
 pub const ARGUMENTS_MAX: usize = 1000;
-/// The maximum number of values of a JSON document, without lists of numbers.
-const JSON_VALUES_MAX: usize = 20_000;
-const TOO_MANY: Unclear = Unclear::Malformed("its body has more than 20,000 values");
+/// The maximum number of values of a JSON or XML document. Lists of numbers in JSON do not count.
+pub(crate) const VALUES_MAX: usize = 20_000;
+pub(crate) const TOO_MANY: Unclear = Unclear::Malformed("its body has more than 20,000 values");
 /// The maximum number of bytes that all names have together. Without it, a long member at the top
 /// of a JSON document would be repeated in the name of each value below.
 const NAME_BYTES_MAX: usize = 1 << 20;
@@ -30,7 +30,7 @@ impl Arguments {
 
     /// A collection for the values of a JSON document. Bulk requests have many.
     pub(crate) fn for_json() -> Self {
-        Self { fields: Fields::default(), left: JSON_VALUES_MAX, too_many: TOO_MANY, name_bytes: 0 }
+        Self { fields: Fields::default(), left: VALUES_MAX, too_many: TOO_MANY, name_bytes: 0 }
     }
 
     /// Adds an argument, and a second one if applications may decode the value again.

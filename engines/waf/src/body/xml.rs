@@ -16,13 +16,12 @@ use quick_xml::{
 
 use super::{DEPTH_MAX, TOO_DEEP, media_type};
 use crate::{
+    arguments::{TOO_MANY, VALUES_MAX},
     request::Body,
     unclear::Unclear,
     yielding::{YieldPoints, YieldingInput, yield_now},
 };
 
-/// The maximum number of texts and attributes of a document.
-const VALUES_MAX: usize = 20_000;
 /// The length from which a text is decoded and normalised in chunks, in bytes.
 const CHUNK_BYTES: usize = 2 << 10;
 /// In UTF-8, a document can be longer by this number of bytes, or by a quarter. Some steps can't
@@ -229,10 +228,6 @@ impl Document<'_> {
 
     fn count(&self) -> Result<(), Unclear> {
         let count = self.body.xml_texts.len() + self.body.xml_attributes.len();
-        if count < VALUES_MAX {
-            Ok(())
-        } else {
-            Err(Unclear::Malformed("its body has more than 20,000 values"))
-        }
+        if count < VALUES_MAX { Ok(()) } else { Err(TOO_MANY) }
     }
 }

@@ -155,11 +155,8 @@ impl Constants {
             match (self.get(target), target.is_count) {
                 (TxValue::No, _) | (TxValue::Present, false) => return None,
                 (TxValue::Absent, false) => {}
-                (known, true) => values.push(if *known == TxValue::Absent {
-                    Cow::from(&b"0"[..])
-                } else {
-                    b"1"[..].into()
-                }),
+                (TxValue::Absent, true) => values.push(Cow::from(&b"0"[..])),
+                (_, true) => values.push(Cow::from(&b"1"[..])),
                 (TxValue::Value(value), false) => values.push(Cow::from(value)),
             }
         }

@@ -23,7 +23,7 @@ use crate::{
 /// The cost of the tables that each list of phrases has.
 const PHRASES_COST: usize = 64 << 10;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) enum Operator {
     Regex(Arc<Pattern>),
     Phrases(Arc<Phrases>),
@@ -38,6 +38,7 @@ pub(super) enum Operator {
     OnlyBytes(ByteSet),
     UrlEncoding,
     Utf8,
+    #[default]
     Always,
 }
 

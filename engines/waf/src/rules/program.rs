@@ -228,7 +228,7 @@ impl Compiler<'_> {
                         links.push(Link {
                             effects: link.effects,
                             unsupported: link.unsupported,
-                            ..Link::always()
+                            ..Link::default()
                         });
                     }
                 }
@@ -247,34 +247,31 @@ impl Compiler<'_> {
             );
             return Match::Never;
         }
-        if (!rule.links.is_empty() || !is_always)
-            && let Err(problem) = self.add_step(rule)
-        {
-            return problem;
+        if (!rule.links.is_empty() || !is_always) && !self.add_step(rule) {
+            return Match::Never;
         }
         if is_always { Match::Always } else { Match::Sometimes }
     }
 
-    fn add_step(&mut self, mut rule: Rule) -> Result<(), Match> {
+    /// Adds a step, or records a problem and returns `false`.
+    fn add_step(&mut self, mut rule: Rule) -> bool {
         if let Some(problem) = rule.links.iter().find_map(|link| link.unsupported.clone()) {
             let message = format!("rule {}: {}", rule.id, problem.message);
             let problem = Problem { rule: Some(rule.id), message, ..problem }.at(&rule.location);
             let list = if self.settings.skips_unsupported { &mut self.skipped } else { &mut self.problems };
             list.push(problem);
-            return Err(Match::Never);
+            return false;
         }
         if rule.links.is_empty() {
-            rule.links.push(Link::always());
+            rule.links.push(Link::default());
         }
         // Most rules of CRS capture only for the log of ModSecurity.
         let needs_groups = self.shares_groups || rule.reads_groups();
         let regexes = rule.links.iter().map(|link| self.regex(link, needs_groups)).collect::<Result<_, _>>();
-        let regexes = regexes.map_err(|problem| {
-            self.problems.push(problem.at(&rule.location));
-            Match::Never
-        })?;
+        let regexes = regexes.map_err(|problem| self.problems.push(problem.at(&rule.location)));
+        let Ok(regexes) = regexes else { return false };
         self.steps.push(Step { rule, bit: None, regexes, next: None });
-        Ok(())
+        true
     }
 
     /// Compiles the regex of a link, if it has one.

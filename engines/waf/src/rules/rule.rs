@@ -5,8 +5,7 @@ use std::sync::Arc;
 use super::{
     effect::Effect,
     operator::Operator,
-    problem::Problem,
-    problem::SourceLocation,
+    problem::{Problem, SourceLocation},
     target::{Source, Target},
     template::Template,
     transform::{Transform, TransformSet},
@@ -57,8 +56,8 @@ pub(super) struct Rule {
     pub links: Vec<Link>,
 }
 
-/// One condition of a rule.
-#[derive(Debug, Clone)]
+/// One condition of a rule. The default always matches, as the only link of a `SecAction` does.
+#[derive(Debug, Clone, Default)]
 pub(super) struct Link {
     pub targets: Vec<Target>,
     pub excluded: Vec<Target>,
@@ -99,6 +98,11 @@ impl Rule {
 }
 
 impl Link {
+    /// True if the link matches without looking at a value.
+    pub(super) fn is_always(&self) -> bool {
+        self.targets.is_empty() && self.unsupported.is_none()
+    }
+
     fn compares_groups(&self) -> bool {
         let macros = self.operator.parameter().into_iter().flat_map(Template::targets);
         self.targets.iter().chain(macros).any(Target::reads_groups)

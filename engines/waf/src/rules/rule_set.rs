@@ -30,10 +30,6 @@ pub(super) enum Item {
     Marker(String),
 }
 
-/// The default actions, for rules that set none.
-#[derive(Debug, Clone, Default)]
-struct Defaults([Actions; Phase::ALL.len()]);
-
 /// An action `skip` whose rules have not all been read. It becomes `skipAfter` with a marker of its own.
 struct Skip {
     phase: Phase,
@@ -42,12 +38,13 @@ struct Skip {
     marker: String,
 }
 
-struct Parser<'a> {
-    files: &'a Files,
+#[derive(Default)]
+struct Parser {
     folder: String,
     budget: Budget,
     names: Names,
-    defaults: Defaults,
+    /// For each phase, the actions of rules that set none.
+    defaults: [Actions; Phase::ALL.len()],
     items: Vec<Item>,
     /// A rule whose last link ends with `chain`.
     chain: Option<Rule>,
@@ -64,18 +61,7 @@ impl RuleSet {
     /// All errors in the files, each with its file and line. Unsupported rules are not errors yet,
     /// since the config may disable them.
     pub fn parse(files: &Files) -> Result<Self, Vec<Problem>> {
-        let mut parser = Parser {
-            files,
-            folder: String::new(),
-            budget: Budget::default(),
-            names: Names::default(),
-            defaults: Defaults::default(),
-            items: Vec::new(),
-            chain: None,
-            skips: Vec::new(),
-            removed: Vec::new(),
-            updated: Vec::new(),
-        };
+        let mut parser = Parser::default();
         let mut problems = Vec::new();
         for (name, text) in files.rule_files() {
             parser.folder = name.rsplit_once('/').map_or(String::new(), |(folder, _)| format!("{folder}/"));
@@ -83,13 +69,13 @@ impl RuleSet {
                 problems.push(Problem::new(format!("the file {name} must be text in UTF-8")));
                 continue;
             };
-            let directives = directives(name, text, &parser.budget).unwrap_or_else(|mistakes| {
-                problems.extend(mistakes);
+            let directives = directives(name, text, &parser.budget).unwrap_or_else(|errors| {
+                problems.extend(errors);
                 Vec::new()
             });
             for directive in directives {
                 let location = directive.location.clone();
-                problems.extend(parser.add(directive).err().map(|problem| problem.at(&location)));
+                problems.extend(parser.add(directive, files).err().map(|problem| problem.at(&location)));
                 parser.budget.check().map_err(|problem| vec![problem.at(&location)])?;
             }
             if parser.budget.check().is_err() {
@@ -104,8 +90,8 @@ impl RuleSet {
     }
 }
 
-impl Parser<'_> {
-    fn add(&mut self, directive: Directive) -> Result<(), Problem> {
+impl Parser {
+    fn add(&mut self, directive: Directive, files: &Files) -> Result<(), Problem> {
         let Directive { location, name, arguments } = directive;
         let mut arguments = arguments.iter().map(String::as_str);
         let mut next = || arguments.next().unwrap_or_default();
@@ -113,18 +99,18 @@ impl Parser<'_> {
             "secrule" => {
                 let (targets, operator, actions) = (next(), next(), next());
                 let actions = Actions::parse(actions, &mut self.names)?;
-                let link = self.link(targets, operator)?;
+                let link = self.link(targets, operator, files)?;
                 self.add_link(location, link, actions)?;
             }
             "secaction" => {
                 let actions = Actions::parse(next(), &mut self.names)?;
-                self.add_link(location, Link::always(), actions)?;
+                self.add_link(location, Link::default(), actions)?;
             }
             "secmarker" => self.items.push(Item::Marker(next().to_owned())),
             "secdefaultaction" => {
                 let actions = Actions::parse(next(), &mut self.names)?;
                 let phase = actions.phase.unwrap_or(Phase::Body);
-                if let Some(default) = self.defaults.0.get_mut(phase as usize) {
+                if let Some(default) = self.defaults.get_mut(phase as usize) {
                     *default = actions;
                 }
             }
@@ -162,14 +148,13 @@ impl Parser<'_> {
     }
 
     /// Parses the targets and the operator of a link.
-    fn link(&mut self, targets: &str, operator: &str) -> Result<Link, Problem> {
-        let mut link = Link::always();
+    fn link(&mut self, targets: &str, operator: &str, files: &Files) -> Result<Link, Problem> {
         let (is_negated, operator) =
             operator.strip_prefix('!').map_or((false, operator), |rest| (true, rest));
-        link.is_negated = is_negated;
+        let mut link = Link { is_negated, ..Link::default() };
         let parsed = parse_targets(targets, &mut self.names).and_then(|(targets, excluded)| {
             (link.targets, link.excluded) = (targets, excluded);
-            Operator::parse(operator, &self.folder, self.files, &mut self.names, &self.budget)
+            Operator::parse(operator, &self.folder, files, &mut self.names, &self.budget)
         });
         match parsed {
             Ok(operator) => link.operator = operator,
@@ -189,7 +174,7 @@ impl Parser<'_> {
         let phase = self.chain.as_ref().map_or(actions.phase.unwrap_or(Phase::Body), |rule| rule.phase);
         self.budget.spend(self.skips.len())?;
         let none = Actions::default();
-        let default = self.defaults.0.get(phase as usize).unwrap_or(&none);
+        let default = self.defaults.get(phase as usize).unwrap_or(&none);
         link.transforms = if actions.is_reset { Vec::new() } else { default.transforms.clone() };
         link.transforms.extend(actions.transforms);
         link.transform_set = TransformSet::from_transforms(&link.transforms);
@@ -262,28 +247,5 @@ impl Parser<'_> {
             }
         }
         Ok(RuleSet { items: self.items, names: self.names })
-    }
-}
-
-impl Link {
-    /// The only condition of a `SecAction`.
-    pub(super) fn always() -> Self {
-        Self {
-            targets: Vec::new(),
-            excluded: Vec::new(),
-            operator: Operator::Always,
-            is_negated: false,
-            transforms: Vec::new(),
-            transform_set: TransformSet::default(),
-            is_multi_match: false,
-            captures: false,
-            effects: Vec::new(),
-            unsupported: None,
-        }
-    }
-
-    /// True if the link matches without looking at a value.
-    pub(super) fn is_always(&self) -> bool {
-        self.targets.is_empty() && self.unsupported.is_none()
     }
 }
