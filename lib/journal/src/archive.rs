@@ -21,17 +21,8 @@ use crate::{
     Error,
     files::Files,
     frame,
-    segment::{self, Head, Segment, Stop},
+    segment::{self, Head, OVERHEAD_BYTES, RECORD, Segment, Stop},
 };
-
-/// The largest segment, in bytes.
-const SEGMENT_BYTES_MAX: u64 = 4 << 20;
-/// An archive has at least this many segments when it is full, so that little is deleted at a time.
-const SEGMENTS_MIN: u64 = 16;
-/// More than the bytes that a segment needs for its header and for the frame of a record.
-const OVERHEAD_BYTES: u64 = 64;
-/// The kind of records.
-const RECORD: u8 = 1;
 
 /// Records of one kind, such as the summaries of minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +109,7 @@ impl Archive {
     /// can still be stored.
     pub fn append(&mut self, series: usize, time_s: u64, record: &[u8]) -> Result<(), Error> {
         let bytes = record.len() as u64 + OVERHEAD_BYTES;
-        let segment_bytes = (self.bytes_max / SEGMENTS_MIN).min(SEGMENT_BYTES_MAX);
+        let segment_bytes = segment::bytes_max(self.bytes_max);
         let Some(shelf) = self.shelves.get_mut(series) else { return Ok(()) };
         if bytes > segment_bytes {
             let (file, max) = (shelf.folder.clone(), segment_bytes.saturating_sub(OVERHEAD_BYTES));
@@ -155,29 +146,23 @@ impl Archive {
 
 impl Shelf {
     fn open(files: &dyn Files, folder: PathBuf, series: Series) -> Result<Self, Error> {
-        let there = files.list(&folder).map_err(|error| Error::io(&folder, &error))?;
-        let mut numbers: Vec<u64> = there.iter().filter_map(|path| segment::number(path)).collect();
-        numbers.sort_unstable();
         let mut segments = Vec::new();
-        for number in numbers {
-            let path = segment::path(&folder, number);
-            let io = |error| Error::io(&path, &error);
-            let segment = Segment::open(files, &folder, number).map_err(io)?;
-            let head = segment.head().map_err(io)?.ok();
-            match head.and_then(|head| State::decode(&head.state[..]).ok()) {
+        for number in segment::list(files, &folder)? {
+            let segment = Segment::open(files, &folder, number)?;
+            match segment.head()?.ok().and_then(|head| State::decode(&head.state[..]).ok()) {
                 Some(State { first_s }) => {
-                    segments.push(Stored { number, bytes: segment.file.length().map_err(io)?, first_s });
+                    let bytes = segment.file.length().map_err(|error| Error::io(&segment.path, &error))?;
+                    segments.push(Stored { number, bytes, first_s });
                 }
                 // The process ended while it created this segment, or the file is damaged.
-                None => files.remove(&path).map_err(io)?,
+                None => segment::remove(files, &folder, number)?,
             }
         }
         Ok(Self { series, folder, segments, newest: None })
     }
 
     fn remove_oldest(&mut self, files: &dyn Files) -> Result<(), Error> {
-        let path = segment::path(&self.folder, self.segments[0].number);
-        files.remove(&path).map_err(|error| Error::io(&path, &error))?;
+        segment::remove(files, &self.folder, self.segments[0].number)?;
         self.segments.remove(0);
         if self.segments.is_empty() {
             self.newest = None;
@@ -204,7 +189,7 @@ impl Shelf {
         segment_bytes: u64,
     ) -> Result<(), Error> {
         // After a failed write, the next call reads the segment again to find its end.
-        let mut newest = match self.newest.take() {
+        let newest = match self.newest.take() {
             Some(newest) => Some(newest),
             None => self.resume(files)?,
         };
@@ -212,10 +197,8 @@ impl Shelf {
         // their first record. This happens when a wrong clock was corrected.
         let is_too_old =
             self.segments.last().is_some_and(|last| time_s.saturating_add(self.series.late_s) < last.first_s);
-        newest = newest.filter(|newest| {
-            !is_too_old && newest.end + record.len() as u64 + OVERHEAD_BYTES <= segment_bytes
-        });
-        let mut newest = match newest {
+        let has_room = |newest: &Segment| newest.end + record.len() as u64 + OVERHEAD_BYTES <= segment_bytes;
+        let mut newest = match newest.filter(|newest| !is_too_old && has_room(newest)) {
             Some(newest) => newest,
             None => self.next_segment(files, time_s)?,
         };
@@ -238,8 +221,7 @@ impl Shelf {
         let number =
             number.ok_or_else(|| Error::damaged(&self.folder, "the newest segment", "no number is left"))?;
         let head = Head { previous: None, state: State { first_s }.encode_to_vec() };
-        let segment = Segment::create(files, &self.folder, number, &head)
-            .map_err(|error| Error::io(segment::path(&self.folder, number), &error))?;
+        let segment = Segment::create(files, &self.folder, number, &head)?;
         self.segments.push(Stored { number, bytes: segment.end, first_s });
         Ok(segment)
     }
@@ -248,9 +230,8 @@ impl Shelf {
     /// that its bytes can't be read as part of later records.
     fn resume(&mut self, files: &dyn Files) -> Result<Option<Segment>, Error> {
         let Some(newest) = self.segments.last() else { return Ok(None) };
-        let io = |error| Error::io(segment::path(&self.folder, newest.number), &error);
-        let mut segment = Segment::open(files, &self.folder, newest.number).map_err(io)?;
-        let bytes = segment.bytes().map_err(io)?;
+        let mut segment = Segment::open(files, &self.folder, newest.number)?;
+        let bytes = segment.bytes()?;
         let stop = loop {
             match segment::next_frame(segment.number, &bytes, segment.end) {
                 Ok((_, position)) => segment.end += position.bytes as u64,
@@ -259,8 +240,8 @@ impl Shelf {
         };
         if stop != Stop::End {
             let rest = bytes.len() - usize::try_from(segment.end).unwrap_or(bytes.len());
-            segment.file.write_at(&vec![0; rest], segment.end).map_err(io)?;
-            segment.file.sync().map_err(io)?;
+            let cleared = segment.file.write_at(&vec![0; rest], segment.end);
+            cleared.and_then(|()| segment.file.sync()).map_err(|error| Error::io(&segment.path, &error))?;
         }
         Ok(Some(segment))
     }

@@ -107,10 +107,9 @@ impl Stored {
     /// If the file can't be read, or the record is damaged.
     pub fn read<T>(&self, decode: impl FnOnce(&[u8]) -> Result<T, String>) -> Result<T, Error> {
         let Position { segment, at, bytes } = self.position;
-        let mut frame = vec![0; bytes];
-        let read =
-            segment::read_all(&*self.file, &mut frame, at).map_err(|error| Error::io(&self.path, &error))?;
-        let payload = match frame::open(segment, at, &frame[..read]) {
+        let frame =
+            segment::read(&*self.file, at, bytes as u64).map_err(|error| Error::io(&self.path, &error))?;
+        let payload = match frame::open(segment, at, &frame) {
             Ok(Some((payload, _))) => Ok(payload),
             Ok(None) => Err("the record is not there any more".to_owned()),
             Err(error) => Err(error.to_string()),
@@ -163,27 +162,23 @@ impl Chain {
         if self.torn.take().is_some() || self.segments.is_empty() {
             let number = match highest {
                 None => 0,
-                Some(highest) => highest.checked_add(1).ok_or_else(|| {
-                    Error::damaged(
-                        &self.folder,
-                        format!("segment {highest}"),
-                        "no number is left for the next",
-                    )
-                })?,
+                Some(u64::MAX) => {
+                    let location = format!("segment {}", u64::MAX);
+                    return Err(Error::damaged(&self.folder, location, "no number is left for the next"));
+                }
+                Some(highest) => highest + 1,
             };
             self.next_segment(number, state())?;
         }
         for number in self.leftovers.drain(..) {
-            let path = segment::path(&self.folder, number);
-            self.files.remove(&path).map_err(|error| Error::io(&path, &error))?;
+            segment::remove(&*self.files, &self.folder, number)?;
         }
         Ok(())
     }
 
     fn next_segment(&mut self, number: u64, state: Vec<u8>) -> Result<(), Error> {
         let previous = self.segments.values().next_back().map(Segment::ends);
-        let segment = Segment::create(&*self.files, &self.folder, number, &Head { previous, state })
-            .map_err(|error| Error::io(segment::path(&self.folder, number), &error))?;
+        let segment = Segment::create(&*self.files, &self.folder, number, &Head { previous, state })?;
         self.segments.insert(number, segment);
         Ok(())
     }
@@ -273,7 +268,7 @@ impl Chain {
         Ok(newest.map(pending))
     }
 
-    /// Takes note of the result of [`PendingSync::sync`].
+    /// Records the result of [`PendingSync::sync`].
     ///
     /// # Errors
     /// If the sync failed. Then all further writes fail, too.
@@ -293,8 +288,7 @@ impl Chain {
             && let Some(oldest) = self.segments.first_entry()
             && is_unused(*oldest.key())
         {
-            let oldest = oldest.remove();
-            self.files.remove(&oldest.path).map_err(|error| Error::io(&oldest.path, &error))?;
+            segment::remove(&*self.files, &self.folder, oldest.remove().number)?;
         }
         Ok(())
     }

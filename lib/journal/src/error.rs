@@ -30,7 +30,7 @@ pub enum Error {
         file: PathBuf,
         /// The size of the record.
         bytes: usize,
-        /// The largest possible size.
+        /// The maximum size.
         max: u64,
     },
 }

@@ -8,7 +8,7 @@ use crate::record::{self, BadRecord};
 
 /// The size of the length field.
 pub(crate) const LENGTH_BYTES: usize = 4;
-/// The largest payload, in bytes. Entries of the Raft log have up to 72 MiB.
+/// The maximum size of a payload, in bytes. Entries of the Raft log have up to 72 MiB.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 80 << 20;
 
 /// The key under which the record is sealed. It makes a frame invalid in any other segment or
@@ -22,7 +22,7 @@ fn key(segment: u64, at: u64) -> [u8; 16] {
 
 /// Encodes a frame with this payload for byte `at` of a segment. Returns `None` if the payload is
 /// larger than [`PAYLOAD_BYTES_MAX`].
-pub(crate) fn seal(segment: u64, at: u64, payload: &[u8]) -> Option<Vec<u8>> {
+pub fn seal(segment: u64, at: u64, payload: &[u8]) -> Option<Vec<u8>> {
     if payload.len() > PAYLOAD_BYTES_MAX {
         return None;
     }

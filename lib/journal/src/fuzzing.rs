@@ -9,15 +9,12 @@ use std::{
 
 use crate::{
     files::{Files, OpenFile},
-    frame,
-    segment::{self, End, Head},
+    segment::{End, Head},
 };
-
-/// Returns the frame with this payload for byte `at` of a segment.
-#[must_use]
-pub fn frame(number: u64, at: u64, payload: &[u8]) -> Option<Vec<u8>> {
-    frame::seal(number, at, payload)
-}
+pub use crate::{
+    frame::seal as frame,
+    segment::{number, path},
+};
 
 /// Returns the payload of a header, with the number of the previous segment and the byte at which
 /// that ends.
@@ -25,18 +22,6 @@ pub fn frame(number: u64, at: u64, payload: &[u8]) -> Option<Vec<u8>> {
 pub fn head(previous: Option<(u64, u64)>) -> Vec<u8> {
     let previous = previous.map(|(segment, at)| End { segment, at });
     Head { previous, state: Vec::new() }.encode()
-}
-
-/// Returns the path of a segment.
-#[must_use]
-pub fn path(folder: &Path, number: u64) -> PathBuf {
-    segment::path(folder, number)
-}
-
-/// Returns the number of the segment with this path.
-#[must_use]
-pub fn number(path: &Path) -> Option<u64> {
-    segment::number(path)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

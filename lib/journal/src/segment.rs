@@ -12,14 +12,23 @@ use std::{
 use prost::Message;
 
 use crate::{
+    Error,
     files::{Files, OpenFile},
     frame,
 };
 
 /// The kind of headers.
 pub(crate) const HEAD: u8 = 0;
-/// The largest header, in bytes. Usually it has about 100.
-const HEAD_BYTES_MAX: usize = 1_024;
+/// The kind of records in archives and spools.
+pub(crate) const RECORD: u8 = 1;
+/// The maximum size of a header, in bytes. Usually it has about 100.
+const HEAD_BYTES_MAX: u64 = 1_024;
+/// More than the bytes that a segment needs for its header and for the frame of a record.
+pub(crate) const OVERHEAD_BYTES: u64 = 64;
+/// The maximum size of a segment of an archive or spool, in bytes.
+const BYTES_MAX: u64 = 4 << 20;
+/// A full archive or spool has at least this many segments, so that little is deleted at a time.
+const COUNT_MIN: u64 = 16;
 
 /// The header of a segment: a message with the end of the previous segment, and the state of the
 /// user at this point. The state is another message without field 1.
@@ -86,55 +95,72 @@ pub(crate) struct Segment {
 }
 
 /// The number in the file name of a segment. `None` if the file is not a segment.
-pub(crate) fn number(path: &Path) -> Option<u64> {
+pub fn number(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?;
     let digits = name.strip_suffix(".log")?;
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
 
 /// The path of the segment with this number.
-pub(crate) fn path(folder: &Path, number: u64) -> PathBuf {
+pub fn path(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("{number:020}.log"))
+}
+
+/// Returns the numbers of the segments in a folder, in ascending order.
+pub(crate) fn list(files: &dyn Files, folder: &Path) -> Result<Vec<u64>, Error> {
+    let paths = files.list(folder).map_err(|error| Error::io(folder, &error))?;
+    let mut numbers: Vec<u64> = paths.iter().filter_map(|path| number(path)).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Removes the file of a segment.
+pub(crate) fn remove(files: &dyn Files, folder: &Path, number: u64) -> Result<(), Error> {
+    let path = path(folder, number);
+    files.remove(&path).map_err(|error| Error::io(&path, &error))
+}
+
+/// Returns the size at which a segment is full, in an archive or spool of at most `total_bytes`.
+pub(crate) fn bytes_max(total_bytes: u64) -> u64 {
+    (total_bytes / COUNT_MIN).min(BYTES_MAX)
 }
 
 impl Segment {
     /// Creates a segment. The file and its name are durable when this returns.
-    pub(crate) fn create(files: &dyn Files, folder: &Path, number: u64, head: &Head) -> io::Result<Self> {
+    pub(crate) fn create(files: &dyn Files, folder: &Path, number: u64, head: &Head) -> Result<Self, Error> {
         let path = path(folder, number);
-        let file = files.create(&path)?;
-        let mut segment = Self { number, path, file, end: 0, reserved: 0 };
-        let head = frame::seal(number, 0, &head.encode()).ok_or(io::ErrorKind::FileTooLarge)?;
-        segment.append(&head, head.len() as u64)?;
-        segment.file.sync()?;
-        files.sync_folder(folder)?;
-        Ok(segment)
+        let created = files.create(&path).and_then(|file| {
+            let mut segment = Self { number, path: path.clone(), file, end: 0, reserved: 0 };
+            let head = frame::seal(number, 0, &head.encode()).ok_or(io::ErrorKind::FileTooLarge)?;
+            segment.append(&head, head.len() as u64)?;
+            segment.file.sync()?;
+            files.sync_folder(folder)?;
+            Ok(segment)
+        });
+        created.map_err(|error| Error::io(&path, &error))
     }
 
     /// Opens an existing segment without reading its records.
-    pub(crate) fn open(files: &dyn Files, folder: &Path, number: u64) -> io::Result<Self> {
+    pub(crate) fn open(files: &dyn Files, folder: &Path, number: u64) -> Result<Self, Error> {
         let path = path(folder, number);
-        let file = files.open(&path)?;
-        let reserved = file.length()?;
+        let file = files.open(&path).map_err(|error| Error::io(&path, &error))?;
+        let reserved = file.length().map_err(|error| Error::io(&path, &error))?;
         Ok(Self { number, path, file, end: 0, reserved })
     }
 
     /// Reads the header, or returns why it is invalid.
-    pub(crate) fn head(&self) -> io::Result<Result<Head, String>> {
-        let mut bytes = vec![0; HEAD_BYTES_MAX];
-        let length = read_all(&*self.file, &mut bytes, 0)?;
-        Ok(match frame::open(self.number, 0, &bytes[..length]) {
+    pub(crate) fn head(&self) -> Result<Result<Head, String>, Error> {
+        let bytes = read(&*self.file, 0, HEAD_BYTES_MAX).map_err(|error| Error::io(&self.path, &error))?;
+        Ok(match frame::open(self.number, 0, &bytes) {
             Ok(found) => Head::decode(found.map(|(payload, _)| payload).unwrap_or_default()),
             Err(error) => Err(error.to_string()),
         })
     }
 
     /// Reads the whole file.
-    pub(crate) fn bytes(&self) -> io::Result<Vec<u8>> {
-        let length = usize::try_from(self.file.length()?).map_err(io::Error::other)?;
-        let mut bytes = vec![0; length];
-        let read = read_all(&*self.file, &mut bytes, 0)?;
-        bytes.truncate(read);
-        Ok(bytes)
+    pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
+        let bytes = self.file.length().and_then(|length| read(&*self.file, 0, length));
+        bytes.map_err(|error| Error::io(&self.path, &error))
     }
 
     /// Appends frames. If the reserved space is used up, reserves more by writing zeros up to the
@@ -181,14 +207,14 @@ pub(crate) fn next_frame(segment: u64, bytes: &[u8], at: u64) -> Result<(&[u8], 
     }
 }
 
-/// Reads until the buffer is full or the file ends. Returns the number of bytes read.
-pub(crate) fn read_all(file: &dyn OpenFile, bytes: &mut [u8], at: u64) -> io::Result<usize> {
-    let mut read = 0;
+/// Reads `length` bytes from byte `at` on, or fewer if the file ends before.
+pub(crate) fn read(file: &dyn OpenFile, at: u64, length: u64) -> io::Result<Vec<u8>> {
+    let (mut bytes, mut read) = (vec![0; usize::try_from(length).map_err(io::Error::other)?], 0);
     while read < bytes.len() {
         match file.read_at(&mut bytes[read..], at + read as u64)? {
-            0 => break,
+            0 => bytes.truncate(read),
             more => read += more,
         }
     }
-    Ok(read)
+    Ok(bytes)
 }

@@ -17,17 +17,9 @@ use crate::{
     Error,
     files::{Files, OpenFile},
     frame, record,
-    segment::{self, Head, Segment},
+    segment::{self, Head, OVERHEAD_BYTES, RECORD, Segment},
 };
 
-/// A segment ends when it has this many bytes.
-const SEGMENT_BYTES_MAX: u64 = 4 << 20;
-/// A full spool has at least this many segments, so that confirmed records don't use much of it.
-const SEGMENTS_MIN: u64 = 16;
-/// More than the bytes that a segment needs for its header and for the frame of a record.
-const OVERHEAD_BYTES: u64 = 64;
-/// The kind of records.
-const RECORD: u8 = 1;
 /// The name of the file with the position after the last confirmed record.
 const CONFIRMED: &str = "confirmed";
 
@@ -104,7 +96,7 @@ impl Spool {
     /// # Errors
     /// If the disk fails. Then no record counts as stored, and later calls can succeed.
     pub fn append(&mut self, records: impl Iterator<Item = Vec<u8>>, bytes_max: u64) -> Result<usize, Error> {
-        let segment_bytes = (bytes_max / SEGMENTS_MIN).min(SEGMENT_BYTES_MAX);
+        let segment_bytes = segment::bytes_max(bytes_max);
         let mut room = bytes_max.saturating_sub(self.bytes());
         let mut fitting = records.map_while(|record| {
             room = room.checked_sub(record.len() as u64 + OVERHEAD_BYTES)?;
@@ -131,8 +123,7 @@ impl Spool {
 
     fn next_segment(&mut self) -> Result<Segment, Error> {
         let number = self.next_number;
-        let segment = Segment::create(&*self.files, &self.folder, number, &Head::default())
-            .map_err(|error| Error::io(segment::path(&self.folder, number), &error))?;
+        let segment = Segment::create(&*self.files, &self.folder, number, &Head::default())?;
         self.next_number = number.saturating_add(1);
         self.ends.push_back(Position { segment: number, at: segment.end });
         Ok(segment)
@@ -225,18 +216,17 @@ fn write(segment: &mut Segment, records: impl Iterator<Item = Vec<u8>>, bytes_ma
 
 /// Reads the frame at byte `at` by its length, but no bytes from `end` on.
 fn read_frame(file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
-    let mut length = [0; frame::LENGTH_BYTES];
-    segment::read_all(file, &mut length, at)?;
-    let length = (u64::from(u32::from_le_bytes(length)) + frame::LENGTH_BYTES as u64).min(end - at);
-    let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-    let read = segment::read_all(file, &mut bytes, at)?;
-    bytes.truncate(read);
-    Ok(bytes)
+    let start = segment::read(file, at, frame::LENGTH_BYTES as u64)?;
+    let Some(length) = start.first_chunk() else { return Ok(start) };
+    segment::read(
+        file,
+        at,
+        (u64::from(u32::from_le_bytes(*length)) + frame::LENGTH_BYTES as u64).min(end - at),
+    )
 }
 
 fn read_position(files: &dyn Files, path: &Path) -> Option<Position> {
-    let mut bytes = [0; 32];
-    let length = segment::read_all(&*files.open(path).ok()?, &mut bytes, 0).ok()?;
-    let (segment, at) = record::open(CONFIRMED.as_bytes(), &bytes[..length]).ok()?.split_first_chunk()?;
+    let bytes = segment::read(&*files.open(path).ok()?, 0, 32).ok()?;
+    let (segment, at) = record::open(CONFIRMED.as_bytes(), &bytes).ok()?.split_first_chunk()?;
     Some(Position { segment: u64::from_le_bytes(*segment), at: u64::from_le_bytes(at.try_into().ok()?) })
 }

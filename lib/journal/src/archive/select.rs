@@ -2,11 +2,11 @@
 
 use std::{io::Read, ops::Range, path::PathBuf, sync::Arc};
 
-use super::{RECORD, Shelf};
+use super::Shelf;
 use crate::{
     Error,
     files::{Files, OpenFile, Sequential},
-    segment::{self, Stop},
+    segment::{self, RECORD, Stop},
 };
 
 /// The segments that may contain the records of some time. Their files stay open, so they can be

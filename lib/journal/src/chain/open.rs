@@ -1,10 +1,6 @@
 //! Reads an existing chain.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use super::{Chain, Replay, Torn};
 use crate::{
@@ -26,59 +22,38 @@ impl Chain {
         segment_bytes: u64,
         replay: &mut impl Replay,
     ) -> Result<Self, Error> {
-        let there = files.list(&folder).map_err(|error| Error::io(&folder, &error))?;
-        let mut numbers: Vec<u64> = there.iter().filter_map(|path| segment::number(path)).collect();
-        numbers.sort_unstable();
-        let mut reader = Reader { files: &*files, folder: &folder, torn: None };
-        let chain = reader.chain(&numbers)?;
-        if let Some((first, head)) = chain.first() {
-            replay.begin(&head.state).map_err(|reason| damaged(first, &reason))?;
-        }
-        let mut segments = BTreeMap::new();
-        let ends: Vec<Option<u64>> =
-            chain.iter().skip(1).map(|(_, head)| Some(head.previous.as_ref()?.at)).collect();
-        for (index, (mut segment, _)) in chain.into_iter().enumerate() {
-            reader.read(&mut segment, replay, ends.get(index).copied().flatten())?;
-            segments.insert(segment.number, segment);
-        }
-        let torn = reader.torn;
-        let leftovers = numbers.into_iter().filter(|number| !segments.contains_key(number)).collect();
-        Ok(Self {
+        let numbers = segment::list(&*files, &folder)?;
+        let mut chain = Self {
             files,
             folder,
             segment_bytes,
-            segments,
-            leftovers,
-            torn,
+            segments: BTreeMap::new(),
+            leftovers: Vec::new(),
+            torn: None,
             written: 0,
             synced: 0,
             poisoned: false,
-        })
-    }
-}
-
-/// Reads the segments in the folder of a chain.
-struct Reader<'a> {
-    files: &'a dyn Files,
-    folder: &'a Path,
-    torn: Option<Torn>,
-}
-
-impl Reader<'_> {
-    fn open(&self, number: u64) -> Result<(Segment, Result<Head, String>), Error> {
-        let io = |error| Error::io(segment::path(self.folder, number), &error);
-        let segment = Segment::open(self.files, self.folder, number).map_err(io)?;
-        let head = segment.head().map_err(io)?;
-        Ok((segment, head))
+        };
+        let mut linked = chain.open_linked(&numbers)?.into_iter().peekable();
+        if let Some((first, head)) = linked.peek() {
+            replay.begin(&head.state).map_err(|reason| damaged(first, &reason))?;
+        }
+        while let Some((mut segment, _)) = linked.next() {
+            let end = linked.peek().and_then(|(_, next)| Some(next.previous.as_ref()?.at));
+            chain.replay_segment(&mut segment, replay, end)?;
+            chain.segments.insert(segment.number, segment);
+        }
+        chain.leftovers = numbers.into_iter().filter(|number| !chain.segments.contains_key(number)).collect();
+        Ok(chain)
     }
 
     /// Returns the newest segment with a valid header and the segments before it, the oldest first.
-    fn chain(&mut self, numbers: &[u64]) -> Result<Vec<(Segment, Head)>, Error> {
+    fn open_linked(&mut self, numbers: &[u64]) -> Result<Vec<(Segment, Head)>, Error> {
         let mut chain = Vec::new();
         let mut next = None;
         for number in numbers.iter().rev() {
-            let (segment, head) = self.open(*number)?;
-            match head {
+            let segment = Segment::open(&*self.files, &self.folder, *number)?;
+            match segment.head()? {
                 Ok(head) => {
                     next = before(&segment, &head)?;
                     chain.push((segment, head));
@@ -90,8 +65,8 @@ impl Reader<'_> {
             }
         }
         while let Some(number) = next.filter(|number| numbers.contains(number)) {
-            let (segment, head) = self.open(number)?;
-            let head = head.map_err(|reason| damaged(&segment, &reason))?;
+            let segment = Segment::open(&*self.files, &self.folder, number)?;
+            let head = segment.head()?.map_err(|reason| damaged(&segment, &reason))?;
             next = before(&segment, &head)?;
             chain.push((segment, head));
         }
@@ -101,13 +76,13 @@ impl Reader<'_> {
 
     /// Replays the records of a segment. Reads up to byte `end` if the next segment names it,
     /// otherwise up to the first frame that is not valid.
-    fn read(
+    fn replay_segment(
         &mut self,
         segment: &mut Segment,
         replay: &mut impl Replay,
         end: Option<u64>,
     ) -> Result<(), Error> {
-        let bytes = segment.bytes().map_err(|error| Error::io(&segment.path, &error))?;
+        let bytes = segment.bytes()?;
         while end != Some(segment.end) {
             let stop = match segment::next_frame(segment.number, &bytes, segment.end) {
                 Ok((payload, position)) => {
