@@ -19,12 +19,13 @@ use std::{
 use crossbeam_queue::ArrayQueue;
 
 use self::pusher::{FIRST_DIVISOR, GaugePusher};
-use crate::Scope;
+use crate::{
+    Scope,
+    table::{BUCKET_SLOTS, bucket_starts},
+};
 
 /// The maximum number of attempts at a lookup while another thread claims or frees the slot.
 const TRIES_MAX: usize = 64;
-/// The number of slots in a bucket. A key can be in either of two buckets.
-const BUCKET_SLOTS: usize = 8;
 
 /// A limit on the number of concurrent requests, and which nodes share it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,22 +54,12 @@ impl ConcurrencyLimit {
     }
 
     fn pack(self) -> u32 {
-        let scope = match self.scope {
-            Scope::Cluster => 0,
-            Scope::Reachable => 1,
-            Scope::Node => 2,
-        };
-        self.limit << 2 | scope
+        self.limit << 2 | self.scope as u32
     }
 
     fn unpack(word: u32) -> Option<Self> {
-        let scope = match word & 3 {
-            0 => Scope::Cluster,
-            1 => Scope::Reachable,
-            2 => Scope::Node,
-            _ => return None,
-        };
-        Self::new(word >> 2, scope)
+        let scopes = [Scope::Cluster, Scope::Reachable, Scope::Node];
+        Self::new(word >> 2, scopes.into_iter().find(|scope| *scope as u32 == word & 3)?)
     }
 }
 
@@ -291,13 +282,7 @@ impl GaugeTable {
 
     /// Returns the indexes of all slots in the key's two buckets.
     fn indexes(&self, key: u64) -> impl Iterator<Item = usize> {
-        let buckets = (self.slots.len() / BUCKET_SLOTS) as u64;
-        let bucket = |hash: u64| {
-            let bucket = (u128::from(hash) * u128::from(buckets)) >> 64;
-            usize::try_from(bucket).unwrap_or_default() * BUCKET_SLOTS
-        };
-        let other = (key ^ (key >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        [bucket(key), bucket(other)].into_iter().flat_map(|first| first..first + BUCKET_SLOTS)
+        bucket_starts(key, self.slots.len()).into_iter().flat_map(|first| first..first + BUCKET_SLOTS)
     }
 }
 

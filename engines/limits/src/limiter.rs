@@ -19,7 +19,7 @@ use crate::{
     EPOCH_MAX_US, Pusher,
     rule::{Rule, Scope},
     share::{KeyState, PUSH_DIVISOR, Share},
-    sketch::Sketch,
+    sketch::{Sketch, mix_bits},
     slot::{CLOCK_LAG_US_MAX, EPOCH_STALE, PUSH_PENDING, Slot, UNSHARED},
     sync_block::SyncBlocks,
     table::Table,
@@ -87,9 +87,10 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// True if no more slots may be used for calendar periods. They may take half of the table.
-    pub(crate) fn is_full_of_periods(&self) -> bool {
-        self.period_slots.load(Relaxed) as usize >= self.table.slots().len() / 2
+    /// Returns the slot of a key with a calendar period. Such keys may claim half of the table.
+    pub(crate) fn find_or_claim_for_period(&self, key: NonZeroU64, now: Tick) -> Option<u32> {
+        let is_full = self.period_slots.load(Relaxed) as usize >= self.table.slots().len() / 2;
+        if is_full { self.table.find(key) } else { self.table.find_or_claim(key, now) }
     }
 
     /// Records that a slot is now used for a calendar period.
@@ -184,8 +185,8 @@ impl Limiter {
     ) -> Decision {
         let (now, table) = (Tick::at(now_us), &self.counters().table);
         let index = match rule.period() {
-            Some(_) if self.counters().is_full_of_periods() => table.find(key),
-            _ => table.find_or_claim(key, now),
+            Some(_) => self.counters().find_or_claim_for_period(key, now),
+            None => table.find_or_claim(key, now),
         };
         let Some(index) = index else {
             return self.acquire_without_slot(key, rule, cost, now_us);
@@ -330,11 +331,9 @@ impl Limiter {
         now: Tick,
     ) -> Share {
         let blocks = &self.counters().blocks;
-        let block = slot.block.load(Relaxed);
-        // The block may still belong to the key that used the slot before. Limits of a single node
-        // ignore the peers.
-        let owns_block = blocks.local(block).key.load(Relaxed) == slot.key.load(Relaxed);
-        let block = if owns_block && rule.scope() != Scope::Node { block } else { 0 };
+        let block = blocks.owned_by(slot.key.load(Relaxed), slot.block.load(Relaxed));
+        // Limits of a single node ignore the peers.
+        let block = if rule.scope() == Scope::Node { 0 } else { block };
         // Periods do not slide, so `previous` holds usage that no running node reports (see
         // `Slot::previous`).
         let (base, previous) = match rule.period() {
@@ -383,10 +382,8 @@ impl Limiter {
     /// Returns a number from 0 to 1 that differs in each epoch. It rounds fractions of requests up
     /// or down at random, so that the shares of all nodes add up to the limit over time.
     fn random_rounding(&self, slot: &Slot, now: Tick) -> f64 {
-        let mut bits = slot.key.load(Relaxed) ^ self.settings.seed ^ u64::from(now.0) << 32;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((bits ^ (bits >> 31)) >> 11) as f64 / (1_u64 << 53) as f64
+        let bits = mix_bits(slot.key.load(Relaxed) ^ self.settings.seed ^ u64::from(now.0) << 32);
+        (bits >> 11) as f64 / (1_u64 << 53) as f64
     }
 }
 

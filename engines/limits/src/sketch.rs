@@ -28,8 +28,9 @@ impl Sketch {
     /// both cells of this key.
     pub(crate) fn acquire(&self, key: u64, rule: Rule, limit: f64, cost: u32, now_us: u64) -> bool {
         let (window, _) = rule.window(now_us);
-        let cells = [0, 1].map(|row| {
-            &self.cells[usize::try_from(row * CELLS + mix_bits(key, row) % CELLS).unwrap_or_default()]
+        let cells = [0, 1].map(|row: u64| {
+            let hash = mix_bits(key.wrapping_add((row + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)));
+            &self.cells[usize::try_from(row * CELLS + hash % CELLS).unwrap_or_default()]
         });
         // A cell with another window number has no count for this window.
         let count = |cell: &AtomicU64| {
@@ -52,9 +53,8 @@ impl Sketch {
     }
 }
 
-/// Mixes the bits of the key differently for each row (the last steps of SplitMix64).
-fn mix_bits(key: u64, row: u64) -> u64 {
-    let mut bits = key.wrapping_add((row + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15));
+/// Mixes the bits of a number (the last steps of SplitMix64).
+pub(crate) fn mix_bits(mut bits: u64) -> u64 {
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     bits ^ (bits >> 31)

@@ -77,12 +77,12 @@ pub(crate) struct Count {
 }
 
 impl Count {
-    fn from_state(state: u64) -> Self {
+    pub(crate) fn from_state(state: u64) -> Self {
         #[expect(clippy::cast_possible_truncation, reason = "splits the word into its halves")]
         Self { window: (state >> 32) as u32, admitted: state as u32 }
     }
 
-    fn state(self) -> u64 {
+    pub(crate) fn state(self) -> u64 {
         u64::from(self.window) << 32 | u64::from(self.admitted)
     }
 }

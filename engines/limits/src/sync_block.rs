@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use crossbeam_queue::ArrayQueue;
 
-use crate::{RATE_TTL_US, record::Record, share, time::Tick};
+use crate::{RATE_TTL_US, record::Record, share, slot::Count, time::Tick};
 
 /// Reports that are older than this are treated as this old. Otherwise their 32-bit timestamps
 /// would wrap around.
@@ -54,7 +54,7 @@ impl LocalState {
 
 /// The last report of a peer about a key.
 #[derive(Debug, Default)]
-struct StoredReport {
+pub(crate) struct StoredReport {
     /// The window number in the upper half, the number of admitted requests in the lower half.
     count: AtomicU64,
     /// The number of requests that the peer admitted in the previous window.
@@ -122,29 +122,16 @@ impl SyncBlocks {
         &self.local[block as usize]
     }
 
-    fn reports(&self, block: u32) -> &[StoredReport] {
+    /// Returns `block` if it belongs to `key`, and otherwise 0. The block of a slot may still
+    /// belong to the key that used the slot before.
+    pub(crate) fn owned_by(&self, key: u64, block: u32) -> u32 {
+        if self.local(block).key.load(Relaxed) == key { block } else { 0 }
+    }
+
+    /// Returns the reports about a key, by the numbers of the peers. Block 0 has none.
+    pub(crate) fn reports(&self, block: u32) -> &[StoredReport] {
         let first = block as usize * self.peers;
-        &self.reports[first..first + self.peers]
-    }
-
-    /// Stores a record from a peer. Returns false if it is older than the stored report.
-    pub(crate) fn store_record(
-        &self,
-        block: u32,
-        peer: usize,
-        record: &Record,
-        is_period: bool,
-        now: Tick,
-    ) -> bool {
-        let Some(report) = self.reports(block).get(peer) else { return false };
-        report.update(record, is_period, now)
-    }
-
-    /// Stores the replicated usage of a calendar period by a peer.
-    pub(crate) fn store_replicated(&self, block: u32, peer: usize, period: u32, admitted: u32, now: Tick) {
-        if let Some(report) = self.reports(block).get(peer) {
-            report.store_replicated(period, admitted, now);
-        }
+        if block == 0 { &[] } else { &self.reports[first..first + self.peers] }
     }
 
     /// True if any peer has reported within this time.
@@ -157,14 +144,7 @@ impl SyncBlocks {
 
     /// True if everything that peers have reported about this period is replicated.
     pub(crate) fn is_replicated(&self, block: u32, period: u32) -> bool {
-        block == 0 || self.reports(block).iter().all(|report| report.is_replicated(period))
-    }
-
-    /// Deletes the report of a peer about one key.
-    pub(crate) fn delete_report(&self, block: u32, peer: usize) {
-        if let Some(report) = self.reports(block).get(peer) {
-            report.clear();
-        }
+        self.reports(block).iter().all(|report| report.is_replicated(period))
     }
 
     /// Keeps the timestamps of old reports from wrapping around, and clears the rates of these
@@ -206,16 +186,13 @@ impl SyncBlocks {
         window: u32,
         now: Tick,
     ) -> impl Iterator<Item = (usize, share::PeerReport)> + Clone + '_ {
-        let reports = if block == 0 { &[] } else { self.reports(block) };
-        reports
-            .iter()
-            .enumerate()
-            .filter_map(move |(number, report)| Some((number, report.for_window(window, now)?)))
+        let reports = self.reports(block).iter().enumerate();
+        reports.filter_map(move |(number, report)| Some((number, report.for_window(window, now)?)))
     }
 }
 
 impl StoredReport {
-    fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.received_at.store(0, Relaxed);
         self.count.store(0, Relaxed);
         for word in [&self.previous, &self.admitted_rate, &self.request_rate, &self.replicated] {
@@ -223,8 +200,9 @@ impl StoredReport {
         }
     }
 
-    fn store_replicated(&self, period: u32, admitted: u32, now: Tick) {
-        let count = u64::from(period) << 32 | u64::from(admitted);
+    /// Stores the replicated usage of a calendar period.
+    pub(crate) fn store_replicated(&self, period: u32, admitted: u32, now: Tick) {
+        let count = Count { window: period, admitted }.state();
         if self.received_at.load(Relaxed) == 0 {
             self.clear();
             self.received_at.store(now.0.max(1), Relaxed);
@@ -237,17 +215,15 @@ impl StoredReport {
 
     /// True if the reported usage of this period is replicated.
     fn is_replicated(&self, period: u32) -> bool {
-        let count = self.count.load(Relaxed);
-        #[expect(clippy::cast_possible_truncation, reason = "splits the word into its halves")]
-        let (reported_window, admitted) = ((count >> 32) as u32, count as u32);
+        let Count { window: reported_window, admitted } = Count::from_state(self.count.load(Relaxed));
         reported_window != period || admitted <= self.replicated.load(Relaxed)
     }
 
     /// Stores a record, and returns false if it is older than the current report.
-    fn update(&self, record: &Record, is_period: bool, now: Tick) -> bool {
-        let count = u64::from(record.window) << 32 | u64::from(record.current);
+    pub(crate) fn update(&self, record: &Record, is_period: bool, now: Tick) -> bool {
+        let count = Count { window: record.window, admitted: record.current }.state();
         let before = self.count.load(Relaxed);
-        let windows_ahead = record.window.wrapping_sub((before >> 32) as u32).cast_signed();
+        let windows_ahead = record.window.wrapping_sub(Count::from_state(before).window).cast_signed();
         let is_first = self.received_at.load(Relaxed) == 0;
         match windows_ahead {
             // Within one window, the larger count is the later one. So delayed and repeated records
@@ -275,9 +251,7 @@ impl StoredReport {
         if at == 0 {
             return None;
         }
-        let count = self.count.load(Relaxed);
-        #[expect(clippy::cast_possible_truncation, reason = "splits the word into its halves")]
-        let (reported_window, admitted) = ((count >> 32) as u32, count as u32);
+        let Count { window: reported_window, admitted } = Count::from_state(self.count.load(Relaxed));
         let previous = self.previous.load(Relaxed);
         let (current, previous) = match reported_window.wrapping_sub(window) {
             0 => (admitted, previous),

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The number of slots in a bucket.
-const BUCKET_SLOTS: usize = 8;
+pub(crate) const BUCKET_SLOTS: usize = 8;
 /// The maximum number of attempts at a lookup while other threads are claiming slots in the same
 /// buckets. After `SPINS_MAX` attempts, the thread yields.
 const TRIES_MAX: usize = 300;
@@ -35,15 +35,13 @@ enum ClaimResult {
 #[derive(Debug)]
 pub(crate) struct Table {
     slots: Box<[Slot]>,
-    buckets: u64,
 }
 
 impl Table {
     /// Creates a table with 25 % more slots than keys, because buckets do not fill evenly.
     pub(crate) fn new(keys: usize) -> Self {
         let buckets = (keys + keys / 4).div_ceil(BUCKET_SLOTS).max(2);
-        let slots = (0..buckets * BUCKET_SLOTS).map(|_| Slot::default()).collect();
-        Self { slots, buckets: buckets as u64 }
+        Self { slots: (0..buckets * BUCKET_SLOTS).map(|_| Slot::default()).collect() }
     }
 
     /// Returns all slots in the order of their indexes.
@@ -58,7 +56,9 @@ impl Table {
 
     /// Returns the index of the slot that belongs to `key`.
     pub(crate) fn find(&self, key: NonZeroU64) -> Option<u32> {
-        self.bucket_starts(key.get()).into_iter().find_map(|bucket| self.find_in(bucket, key.get()))
+        bucket_starts(key.get(), self.slots.len())
+            .into_iter()
+            .find_map(|bucket| self.find_in(bucket, key.get()))
     }
 
     /// Returns the index of the slot that belongs to `key`, and claims a slot if the key has none.
@@ -79,7 +79,7 @@ impl Table {
 
     /// Claims a free slot for the key, or evicts the key with the lowest eviction cost.
     fn claim(&self, key: u64, now: Tick) -> ClaimResult {
-        let [first, second] = self.bucket_starts(key);
+        let [first, second] = bucket_starts(key, self.slots.len());
         let buckets =
             if self.free_slots(second) > self.free_slots(first) { [second, first] } else { [first, second] };
         let indexes = || buckets.into_iter().flat_map(|bucket| bucket..bucket + BUCKET_SLOTS);
@@ -106,7 +106,7 @@ impl Table {
         }
         // Reset the slot before other threads can count in it.
         slot.reset(now);
-        let existing = self.bucket_starts(key).into_iter().find_map(|bucket| self.find_in(bucket, key));
+        let existing = [first, second].into_iter().find_map(|bucket| self.find_in(bucket, key));
         slot.key.store(if existing.is_some() { 0 } else { key }, Release);
         existing.or(u32::try_from(index).ok()).map_or(ClaimResult::Full, ClaimResult::Claimed)
     }
@@ -120,16 +120,17 @@ impl Table {
     fn free_slots(&self, bucket: usize) -> usize {
         self.slots[bucket..bucket + BUCKET_SLOTS].iter().filter(|slot| slot.key.load(Relaxed) == 0).count()
     }
+}
 
-    /// Returns the index of the first slot of each of the key's two buckets.
-    fn bucket_starts(&self, key: u64) -> [usize; 2] {
-        let bucket = |hash: u64| {
-            let bucket = (u128::from(hash) * u128::from(self.buckets)) >> 64;
-            usize::try_from(bucket).unwrap_or_default() * BUCKET_SLOTS
-        };
-        // The key is already a digest. Mix its bits again for the second bucket.
-        [bucket(key), bucket((key ^ (key >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15))]
-    }
+/// Returns the index of the first slot of each of the key's two buckets, in a table with this
+/// number of slots.
+pub(crate) fn bucket_starts(key: u64, slots: usize) -> [usize; 2] {
+    let bucket = |hash: u64| {
+        let bucket = (u128::from(hash) * (slots / BUCKET_SLOTS) as u128) >> 64;
+        usize::try_from(bucket).unwrap_or_default() * BUCKET_SLOTS
+    };
+    // The key is already a digest. Mix its bits again for the second bucket.
+    [bucket(key), bucket((key ^ (key >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15))]
 }
 
 #[cfg(test)]

@@ -75,10 +75,9 @@ impl Limiter {
         slots.iter().filter_map(move |slot| {
             let (key, period) = (slot.current_key()?, slot.period()?);
             let count = slot.count();
-            let (blocks, block) = (&self.counters_if_any()?.blocks, slot.block.load(Relaxed));
-            let owns_block = blocks.local(block).key.load(Relaxed) == key.get();
-            let reports =
-                blocks.numbered_peer_reports(if owns_block { block } else { 0 }, period, Tick::at(now_us));
+            let blocks = &self.counters_if_any()?.blocks;
+            let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
+            let reports = blocks.numbered_peer_reports(block, period, Tick::at(now_us));
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the counts are u32")]
             let peers = reports.map(|(number, report)| PeerCount { number, admitted: report.current as u32 });
             Some(PeriodUsage {
@@ -112,20 +111,14 @@ impl Limiter {
             1 => (0, count.admitted),
             _ => (0, 0),
         };
-        let block = slot.block.load(Relaxed);
-        let owns_block = blocks.local(block).key.load(Relaxed) == key.get();
-        let reports =
-            blocks.numbered_peer_reports(if owns_block { block } else { 0 }, window, Tick::at(now_us));
+        let block = blocks.owned_by(key.get(), slot.block.load(Relaxed));
+        let reports = blocks.numbered_peer_reports(block, window, Tick::at(now_us));
         let (mut current_total, mut previous_total) = (f64::from(admitted), f64::from(previous));
         let mut peers = Vec::new();
         for (number, report) in reports {
             current_total += report.current;
             previous_total += report.previous;
-            #[expect(
-                clippy::cast_possible_truncation,
-                clippy::cast_sign_loss,
-                reason = "the counts are u32"
-            )]
+            #[expect(clippy::cast_possible_truncation, reason = "the counts are u32")]
             peers.push(PeerCount { number, admitted: report.current as u32 });
         }
         let used = current_total + previous_total * (1.0 - elapsed);

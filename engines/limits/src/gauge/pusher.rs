@@ -55,7 +55,7 @@ struct NodeReport {
 }
 
 /// A key that this node counts.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct TrackedKey {
     index: u32,
     /// The last record that was sent, and when.
@@ -69,17 +69,6 @@ struct TrackedKey {
 }
 
 impl TrackedKey {
-    fn new(index: u32) -> Self {
-        Self {
-            index,
-            pushed_count: 0,
-            pushed_needs_more: false,
-            pushed_at_us: 0,
-            theoretical_push_us: 0,
-            refused_at_us: 0,
-        }
-    }
-
     fn needs_more(&self, now_us: u64) -> bool {
         now_us.abs_diff(self.refused_at_us) < NEEDS_MORE_US
     }
@@ -176,7 +165,7 @@ impl GaugePusher {
             slot.clear_queued();
             let key = slot.key();
             if key != 0 && table.find(key) == Some(index) {
-                self.tracked.entry(key).or_insert_with(|| TrackedKey::new(index)).index = index;
+                self.tracked.entry(key).or_default().index = index;
                 keys.push(key);
             } else if key != 0 {
                 self.duplicate_slots.push(index);
@@ -184,12 +173,8 @@ impl GaugePusher {
         }
         keys.sort_unstable();
         keys.dedup();
-        let mut next = None;
-        for key in keys {
-            if let Some(push_delay_us) = self.update_key(table, key, false, now_us, &mut send) {
-                next = Some(next.map_or(push_delay_us, |next: u64| next.min(push_delay_us)));
-            }
-        }
+        let next =
+            keys.into_iter().filter_map(|key| self.update_key(table, key, false, now_us, &mut send)).min();
         if now_us >= self.next_scan_us || self.next_scan_us - now_us > SCAN_INTERVAL_US {
             self.next_scan_us = now_us + SCAN_INTERVAL_US;
             self.duplicate_slots.retain(|index| !table.free(*index));
@@ -274,11 +259,7 @@ impl GaugePusher {
     fn update_share(&self, slot: &Slot, key: u64, now_us: u64) {
         let (Some(limit), Some(tracked)) = (slot.limit(), self.tracked.get(&key)) else { return };
         let total = match limit.scope() {
-            #[expect(
-                clippy::cast_possible_truncation,
-                clippy::cast_sign_loss,
-                reason = "a fraction of a u32"
-            )]
+            #[expect(clippy::cast_possible_truncation, reason = "a fraction of a u32")]
             Scope::Cluster => (f64::from(limit.limit()) * f64::from(self.fraction)).floor() as u32,
             Scope::Reachable | Scope::Node => limit.limit(),
         };

@@ -11,7 +11,7 @@ use crate::{
     limiter::{Counters, EPOCH_MIN_US},
     share::PUSH_DIVISOR,
     slot::{EPOCH_STALE, PUSH_PENDING, Slot, TRACKED, UNSHARED},
-    sync_block::LocalState,
+    sync_block::{LocalState, StoredReport},
     time::Tick,
 };
 
@@ -78,13 +78,6 @@ pub struct WindowTotals {
     pub excess: u64,
 }
 
-impl WindowTotals {
-    fn add(&mut self, more: Self) {
-        self.admitted += more.admitted;
-        self.excess += more.excess;
-    }
-}
-
 impl Pusher {
     pub(crate) fn new(limiter: Arc<Limiter>) -> Self {
         Self {
@@ -111,20 +104,12 @@ impl Pusher {
         }
         let known = counters.table.find(record.key);
         let is_new = known.is_none();
-        let index = match known {
-            Some(index) => index,
-            // A peer can use at most half of the free blocks for new keys, so that one peer cannot
-            // take them all.
-            None if self.introduced.get(peer).copied().unwrap_or_default()
-                >= counters.blocks.free_blocks() =>
-            {
-                return;
-            }
-            None => match counters.table.find_or_claim(record.key, now) {
-                Some(index) => index,
-                None => return,
-            },
-        };
+        // A peer can use at most half of the free blocks for new keys, so that one peer cannot take
+        // them all.
+        if is_new && self.introduced.get(peer).copied().unwrap_or_default() >= counters.blocks.free_blocks() {
+            return;
+        }
+        let Some(index) = known.or_else(|| counters.table.find_or_claim(record.key, now)) else { return };
         let slot = counters.table.slot(index);
         // If another key has taken the slot in the meantime, the block belongs to that key.
         if !self.track(index, is_new.then_some(peer), now)
@@ -134,7 +119,8 @@ impl Pusher {
         }
         let rule = slot.rule();
         let is_period = rule.is_some_and(|rule| rule.period().is_some());
-        if !counters.blocks.store_record(slot.block.load(Relaxed), peer, record, is_period, now) {
+        let report = counters.blocks.reports(slot.block.load(Relaxed)).get(peer);
+        if !report.is_some_and(|report| report.update(record, is_period, now)) {
             return;
         }
         let Some(rule) = rule else { return };
@@ -168,11 +154,7 @@ impl Pusher {
     ) {
         let (limiter, now) = (self.limiter.clone(), Tick::at(now_us));
         let counters = limiter.counters();
-        let index = match counters.is_full_of_periods() {
-            true => counters.table.find(key),
-            false => counters.table.find_or_claim(key, now),
-        };
-        let Some(index) = index else { return };
+        let Some(index) = counters.find_or_claim_for_period(key, now) else { return };
         let slot = counters.table.slot(index);
         match slot.period() {
             Some(known) if known > period => return,
@@ -187,18 +169,15 @@ impl Pusher {
                 slot.advance_window(rule, now_us);
             }
         }
-        let block = slot.block.load(Relaxed);
-        let block = if self.local(slot).key.load(Relaxed) == key.get() { block } else { 0 };
+        let reports = counters.blocks.reports(counters.blocks.owned_by(key.get(), slot.block.load(Relaxed)));
         let mut base = 0_u32;
         for entry in usage {
-            match entry.peer.filter(|peer| block != 0 && counters.blocks.has_peer(*peer)) {
-                Some(peer) => counters.blocks.store_replicated(block, peer, period, entry.used, now),
+            match entry.peer.and_then(|peer| reports.get(peer)) {
+                Some(report) => report.store_replicated(period, entry.used, now),
                 None => base = base.saturating_add(entry.used),
             }
         }
-        if block != 0 {
-            forgotten.iter().for_each(|peer| counters.blocks.delete_report(block, *peer));
-        }
+        forgotten.iter().filter_map(|peer| reports.get(*peer)).for_each(StoredReport::clear);
         slot.set_base(base);
         slot.clear_flag(UNSHARED);
         if let Some(rule) = slot.rule() {
@@ -380,7 +359,7 @@ impl Pusher {
                 return false;
             }
             self.counters().blocks.clamp_timestamps(block, now);
-            window_totals.add(self.complete_window(slot, now_us));
+            self.complete_window(slot, now_us, &mut window_totals);
             update_rates(self.local(slot), slot, now);
             true
         });
@@ -394,17 +373,17 @@ impl Pusher {
         self.window_totals
     }
 
-    /// Returns the total of the previous window. Each window is returned once, when all peers had
-    /// time to report it.
-    fn complete_window(&self, slot: &Slot, now_us: u64) -> WindowTotals {
-        let Some(rule) = slot.rule() else { return WindowTotals::default() };
+    /// Adds the previous window to the totals. Each window is added once, when all peers had time
+    /// to report it.
+    fn complete_window(&self, slot: &Slot, now_us: u64, totals: &mut WindowTotals) {
+        let Some(rule) = slot.rule() else { return };
         let (window, elapsed) = rule.window(now_us);
         let report_delay_us = REPORT_DELAY_MAX_US.min(rule.window_us() / 2) as f64;
         let local = self.local(slot);
         if elapsed * (rule.window_us() as f64) < report_delay_us
             || local.last_completed_window.load(Relaxed) == window
         {
-            return WindowTotals::default();
+            return;
         }
         slot.advance_window(rule, now_us);
         local.last_completed_window.store(window, Relaxed);
@@ -412,7 +391,8 @@ impl Pusher {
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the counts are u32")]
         let admitted_by_peers = peers.map(|peer| peer.previous as u64).sum::<u64>();
         let admitted = u64::from(slot.previous.load(Relaxed)) + admitted_by_peers;
-        WindowTotals { admitted, excess: admitted.saturating_sub(rule.limit().into()) }
+        totals.admitted += admitted;
+        totals.excess += admitted.saturating_sub(rule.limit().into());
     }
 
     /// True if neither this node nor any peer still counts requests for the key.
