@@ -94,14 +94,13 @@ impl Body {
         is_expected: bool,
         meter: &Meter<'_>,
     ) -> Vec<Violation> {
-        let wrong = |expected: String| vec![Violation { place: "body".to_owned(), expected }];
         if body.is_empty() {
             let is_missing = self.is_required || is_expected && self.is_always_json;
-            return if is_missing { wrong("is required".to_owned()) } else { Vec::new() };
+            return if is_missing { vec![Violation::new("body", "is required")] } else { Vec::new() };
         }
         let (own, format) = match self.find(content_type) {
             Ok(found) => found,
-            Err(expected) => return vec![Violation { place: "headers.content-type".to_owned(), expected }],
+            Err(expected) => return vec![Violation::new("headers.content-type", expected)],
         };
         let (mut violations, mut values) = (Vec::new(), Values::default());
         let schema = own.schema.as_deref().unwrap_or_default();
@@ -123,8 +122,7 @@ fn read_form(body: &[u8], shape: &Shape, meter: &Meter<'_>) -> Result<Value, Vio
     let form = String::from_utf8_lossy(body);
     let count = form.split('&').filter(|field| !field.is_empty()).count();
     if count > FIELDS_MAX {
-        let expected = format!("must have at most {FIELDS_MAX} fields");
-        return Err(Violation { place: "body".to_owned(), expected });
+        return Err(Violation::new("body", format!("must have at most {FIELDS_MAX} fields")));
     }
     let brackets = (form.matches('[').count() + form.matches("%5").count()).min(fields::BRACKETS_MAX);
     let bytes = count * FIELD_BYTES + brackets * BRACKET_BYTES;

@@ -117,27 +117,20 @@ impl<'d> Bundle<'d> {
             }
         }
         for (keyword, value) in schema {
-            let value = match &**keyword {
-                "required" => self.required_members(whole, value),
-                "allOf" if value.is_array() => value
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .map(|part| self.convert_part(part, whole))
-                    .collect(),
-                own if COPIED.contains(&own) => value.clone(),
-                own if INNER_OBJECTS.contains(&own) => match value.as_object() {
-                    Some(schemas) => {
-                        let schemas =
-                            schemas.iter().map(|(name, schema)| (name.clone(), self.convert_inner(schema)));
-                        Value::Object(schemas.collect())
-                    }
-                    None => value.clone(),
-                },
-                own if INNER.contains(&own) => match value.as_array() {
-                    Some(schemas) => schemas.iter().map(|schema| self.convert_inner(schema)).collect(),
-                    None => self.convert_inner(value),
-                },
+            let value = match (&**keyword, value) {
+                ("required", _) => self.required_members(whole, value),
+                ("allOf", Value::Array(parts)) => {
+                    parts.iter().map(|part| self.convert_part(part, whole)).collect()
+                }
+                (own, _) if COPIED.contains(&own) => value.clone(),
+                (own, Value::Object(schemas)) if INNER_OBJECTS.contains(&own) => {
+                    schemas.iter().map(|(name, schema)| (name.clone(), self.convert_inner(schema))).collect()
+                }
+                (own, _) if INNER_OBJECTS.contains(&own) => value.clone(),
+                (own, Value::Array(schemas)) if INNER.contains(&own) => {
+                    schemas.iter().map(|schema| self.convert_inner(schema)).collect()
+                }
+                (own, _) if INNER.contains(&own) => self.convert_inner(value),
                 _ => continue,
             };
             converted.insert(keyword.clone(), value);
@@ -284,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn common_mistakes_in_openapi_3_1_have_their_obvious_meaning() {
+    fn common_errors_in_openapi_3_1_have_their_obvious_meaning() {
         let schema = r#"{"type": "number", "nullable": true, "minimum": 0, "exclusiveMinimum": true, "required": ["a", "a"]}"#;
         let expected = json!({"type": ["number", "null"], "exclusiveMinimum": 0, "required": ["a"]});
         assert_eq!(convert("3.1.0", Direction::Request, schema), expected);

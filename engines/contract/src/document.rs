@@ -10,7 +10,7 @@ const URL_BYTES_MAX: usize = 2_048;
 /// A document before it is compiled.
 #[derive(Debug)]
 pub(crate) struct Document {
-    root: Value,
+    pub(crate) root: Value,
     /// True for OpenAPI 3.0, whose schemas differ from JSON Schema.
     pub(crate) is_3_0: bool,
 }
@@ -31,14 +31,6 @@ impl Document {
             None => return Err("The document must be an object".to_owned()),
         };
         Ok(Self { root, is_3_0 })
-    }
-
-    pub(crate) fn root(&self) -> &Value {
-        &self.root
-    }
-
-    pub(crate) fn into_root(self) -> Value {
-        self.root
     }
 
     pub(crate) fn is_open_api(&self) -> bool {
@@ -69,8 +61,7 @@ impl Document {
     }
 
     /// Returns an object of the document. Follows its reference if it is one.
-    pub(crate) fn follow<'d>(&'d self, value: &'d Value) -> Result<&'d Value, String> {
-        let mut value = value;
+    pub(crate) fn follow<'d>(&'d self, mut value: &'d Value) -> Result<&'d Value, String> {
         for _ in 0..CHAIN_MAX {
             match value.get("$ref").and_then(Value::as_str) {
                 None => return Ok(value),

@@ -63,7 +63,7 @@ pub(crate) fn add(
     let member = |name: &str, expected: &str| {
         let mut place = own.clone();
         push_name(name, &mut place);
-        Violation { place, expected: expected.to_owned() }
+        Violation::new(place, expected)
     };
     match error.kind() {
         ValidationErrorKind::Required { property } => {
@@ -77,10 +77,7 @@ pub(crate) fn add(
         ValidationErrorKind::AnyOf { context } | ValidationErrorKind::OneOfNotValid { context } => {
             match intended_alternative(context, error.instance_path()) {
                 Some(errors) => errors.iter().for_each(|error| add(error, place, violations)),
-                None => {
-                    let expected = "must have one of the allowed forms".to_owned();
-                    violations.push(Violation { place: own, expected });
-                }
+                None => violations.push(Violation::new(own, "must have one of the allowed forms")),
             }
         }
         kind => violations.push(Violation { place: own, expected: describe(kind) }),

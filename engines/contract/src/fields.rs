@@ -70,7 +70,7 @@ fn collect<'t>(
         for (level, key) in keys.enumerate() {
             brackets += usize::from(level >= plain);
             if level >= LEVELS_MAX + plain || brackets > BRACKETS_MAX {
-                return Err(violation(place, "has too many brackets in its names"));
+                return Err(Violation::new(place, "has too many brackets in its names"));
             }
             field = field.inner.entry(key).or_default();
         }
@@ -110,7 +110,7 @@ impl Field<'_> {
             (texts, true) if list.is_some() => Ok(texts.iter().map(|text| plain(element, text)).collect()),
             ([text], true) => Ok(plain(shape, text)),
             // Targets differ in which value they read.
-            _ => Err(violation(place, "may occur only once")),
+            _ => Err(Violation::new(place, "may occur only once")),
         }
     }
 
@@ -122,10 +122,6 @@ impl Field<'_> {
         }
         Ok(members.into())
     }
-}
-
-fn violation(place: &str, expected: &str) -> Violation {
-    Violation { place: place.to_owned(), expected: expected.to_owned() }
 }
 
 /// Decodes a name or a value of a query or a form.

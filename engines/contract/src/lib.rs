@@ -85,9 +85,13 @@ pub struct Violation {
 }
 
 impl Violation {
+    fn new(place: impl Into<String>, expected: impl Into<String>) -> Self {
+        Self { place: place.into(), expected: expected.into() }
+    }
+
     /// The violation of a name that a target can take for a name in the document.
     fn misspelled(place: String) -> Self {
-        Self { place, expected: "must be spelled exactly as in the description".to_owned() }
+        Self::new(place, "must be spelled exactly as in the description")
     }
 }
 
@@ -106,17 +110,13 @@ impl Contract {
     pub fn compile(document: &[u8], options: &Options) -> Result<Self, Vec<String>> {
         let document = Document::parse(document).map_err(|problem| vec![problem])?;
         if !document.is_open_api() {
-            let validators = Validators::for_schema(document.into_root()).map_err(|problem| vec![problem])?;
+            let validators = Validators::for_schema(document.root).map_err(|problem| vec![problem])?;
             return Ok(Self(Kind::Schema(Arc::new(operation::Rules::for_schema(validators)))));
         }
         let bases = options.base.as_ref().map_or_else(|| document.bases(), |base| vec![base.clone()]);
         let bases = bases.into_iter().map(|base| base.trim_end_matches('/').to_owned()).collect();
-        let (paths, operations) = operation::compile(&document, options.has_responses)?;
-        let mut table = Table::default();
-        for (number, (method, template)) in paths.iter().enumerate() {
-            table.add(method, template, number);
-        }
-        Ok(Self(Kind::OpenApi { bases, table, operations: operations.into_iter().map(Arc::new).collect() }))
+        let (table, operations) = operation::compile(&document, options.has_responses)?;
+        Ok(Self(Kind::OpenApi { bases, table, operations }))
     }
 
     /// Returns the operation for a method and a path, without the query. Returns `None` if the document

@@ -80,8 +80,7 @@ impl Operation {
         let mut violations = Vec::new();
         // Targets differ in which type they read.
         if self.rules.body.is_some() && headers.get_all(http::header::CONTENT_TYPE).iter().nth(1).is_some() {
-            let (place, expected) = ("headers.content-type".to_owned(), "may occur only once".to_owned());
-            violations.push(Violation { place, expected });
+            violations.push(Violation::new("headers.content-type", "may occur only once"));
         }
         violations.extend(check_parameters(&self.rules.parameters, &head, &self.rules.requests, budget));
         violations.truncate(VIOLATIONS_MAX);
@@ -136,8 +135,7 @@ impl Operation {
     ) -> Vec<Violation> {
         let Some(responses) = &self.rules.responses else { return Vec::new() };
         let Some(rules) = responses.find(status) else {
-            let expected = "must be one that the document has".to_owned();
-            return vec![Violation { place: "status".to_owned(), expected }];
+            return vec![Violation::new("status", "must be one that the document has")];
         };
         let head = Head::new(&[], "", headers);
         let mut violations = check_parameters(&rules.headers, &head, &responses.validators, budget);
@@ -167,9 +165,8 @@ fn check_metered(
     budget: &dyn Budget,
     check: impl FnOnce(&Meter<'_>) -> Vec<Violation>,
 ) -> Vec<Violation> {
-    budget::attempt(|| check(&Meter::new(budget, bytes))).unwrap_or_else(|| {
-        vec![Violation { place: place.to_owned(), expected: "is too complex to check".to_owned() }]
-    })
+    let checked = budget::attempt(|| check(&Meter::new(budget, bytes)));
+    checked.unwrap_or_else(|| vec![Violation::new(place, "is too complex to check")])
 }
 
 fn check_parameters(
@@ -199,8 +196,8 @@ fn check_parameters(
             violations.push(Violation::misspelled(expected::place("query", name)));
         }
         if head.hidden_names.iter().any(|sent| parameters.iter().any(|parameter| parameter.resembles(sent))) {
-            let expected = "must have `&` before each parameter, and `%3B` for `;` in a value".to_owned();
-            violations.push(Violation { place: "query".to_owned(), expected });
+            let expected = "must have `&` before each parameter, and `%3B` for `;` in a value";
+            violations.push(Violation::new("query", expected));
         }
         violations.truncate(VIOLATIONS_MAX);
         validators.check(values, meter, &mut violations);

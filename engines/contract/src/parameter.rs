@@ -99,9 +99,7 @@ impl Parameter {
         }
         match self.value(head)? {
             Some(value) => values.add(&self.schema, &self.place, &value),
-            None if self.is_required => {
-                return Err(Violation { place: self.place.clone(), expected: "is required".to_owned() });
-            }
+            None if self.is_required => return Err(Violation::new(&self.place, "is required")),
             None => {}
         }
         Ok(())
@@ -158,7 +156,7 @@ impl Parameter {
                 return Ok(None);
             }
         }
-        self.read(head).map_err(|expected| Violation { place: self.place.clone(), expected })
+        self.read(head).map_err(|expected| Violation::new(&self.place, expected))
     }
 
     /// Returns the value in the texts with the name of the parameter. The error describes the expectation.

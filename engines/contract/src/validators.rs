@@ -49,7 +49,7 @@ pub(crate) struct Validators {
 #[derive(Debug, Default)]
 struct Size {
     schemas: usize,
-    /// The largest part of a schema that an error copies, in bytes.
+    /// The maximum size of a part of a schema that an error copies, in bytes.
     copied_bytes: usize,
     allowance_bytes: usize,
 }
@@ -80,8 +80,7 @@ impl<'v> Values<'v> {
         json: &[u8],
         meter: &Meter<'_>,
     ) -> Result<(), Violation> {
-        let added = self.tree.add_json(schema, json, meter);
-        added.map_err(|expected| Violation { place: place.to_owned(), expected })?;
+        self.tree.add_json(schema, json, meter).map_err(|expected| Violation::new(place, expected))?;
         self.places.push((schema, place));
         Ok(())
     }
@@ -115,8 +114,8 @@ impl Validators {
         // The only value follows the outer object and its name.
         let root = check.root(if self.is_whole { 2 } else { 0 });
         if validator.is_valid(root) {
-            if let Some(path) =
-                check.has_variants.get().then(|| spelling::find_variant(&tree, root.index)).flatten()
+            if check.has_variants.get()
+                && let Some(path) = spelling::find_variant(&tree, root.index)
             {
                 violations.push(Violation::misspelled(self.place(&places, path.into_iter().rev())));
             }
@@ -133,10 +132,7 @@ impl Validators {
             errors.iter().flatten().for_each(|error| expected::add(error, &place, violations));
             if violations.len() == before {
                 let place = if let [(_, only)] = &*places { *only } else { "a parameter" };
-                violations.push(Violation {
-                    place: place.to_owned(),
-                    expected: "must match its schema".to_owned(),
-                });
+                violations.push(Violation::new(place, "must match its schema"));
             }
         }
         violations.truncate(VIOLATIONS_MAX);

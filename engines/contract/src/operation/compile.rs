@@ -13,21 +13,24 @@ use crate::{
     memory::{MemoryBudget, OBJECT_BYTES},
     parameter::{Location, Parameter, Style},
     shape::Shape,
-    table::{SEGMENTS_MAX, variables},
+    table::{SEGMENTS_MAX, Table, variables},
     validators::Validators,
 };
 
 const METHODS: [&str; 8] = ["get", "put", "post", "delete", "options", "head", "patch", "trace"];
+/// Headers that OpenAPI describes elsewhere, and not as parameters.
+const OTHER_HEADERS: [&str; 3] = ["accept", "content-type", "authorization"];
 
-/// The method and path of each operation, and its rules.
-type Compiled = (Vec<(String, String)>, Vec<Rules>);
-
-/// Compiles all operations. The errors have their locations in the document.
-pub(crate) fn compile(document: &Document, has_responses: bool) -> Result<Compiled, Vec<String>> {
+/// Compiles all operations. Returns a table of their indexes, and their rules. The errors have
+/// their locations in the document.
+pub(crate) fn compile(
+    document: &Document,
+    has_responses: bool,
+) -> Result<(Table, Vec<Arc<Rules>>), Vec<String>> {
     let mut requests = Compiler::new(document, Direction::Request);
     let mut responses = Compiler::new(document, Direction::Response);
-    let (mut paths, mut drafts) = (Vec::new(), Vec::new());
-    let items = document.root().get("paths").and_then(Value::as_object);
+    let (mut table, mut drafts) = (Table::default(), Vec::new());
+    let items = document.root.get("paths").and_then(Value::as_object);
     for (path, item) in items.into_iter().flatten().filter(|(path, _)| path.starts_with('/')) {
         if path.split('/').count() > SEGMENTS_MAX {
             requests.problems.push(format!("{path}: the path has too many segments"));
@@ -42,14 +45,13 @@ pub(crate) fn compile(document: &Document, has_responses: bool) -> Result<Compil
             let parameters = requests.parameters(&name, path, [item, operation]);
             let body = operation.get("requestBody").and_then(|body| requests.body(&name, body));
             let answers = has_responses.then(|| responses.responses(&name, operation));
-            paths.push((method, path.clone()));
+            table.add(&method, path, drafts.len());
             drafts.push((parameters, body, answers));
         }
     }
     let (request_rules, request_shapes) = requests.finish();
     let response_rules = if has_responses { Some(responses.finish()) } else { None };
-    let problems =
-        [&requests.problems, &responses.problems].into_iter().flatten().cloned().collect::<Vec<_>>();
+    let problems = [requests.problems, responses.problems].concat();
     let (Some(request_rules), true) = (request_rules, problems.is_empty()) else { return Err(problems) };
     let memory = MemoryBudget::default();
     let rules = drafts.into_iter().map(|(mut parameters, mut body, answers)| {
@@ -61,11 +63,11 @@ pub(crate) fn compile(document: &Document, has_responses: bool) -> Result<Compil
                 }
                 Some(Responses { statuses, validators: validators.clone()? })
             });
-        Rules { parameters, body, requests: request_rules.clone(), responses }
+        Arc::new(Rules { parameters, body, requests: request_rules.clone(), responses })
     });
     let rules = rules.collect();
     memory.check().map_err(|problem| vec![problem])?;
-    Ok((paths, rules))
+    Ok((table, rules))
 }
 
 /// Collects the schemas of all operations for one direction.
@@ -107,18 +109,9 @@ impl<'d> Compiler<'d> {
     fn finish(&mut self) -> (Option<Arc<Validators>>, Shapes) {
         let mut whole = self.bundle.finish(std::mem::take(&mut self.schemas));
         self.problems.append(&mut self.bundle.problems);
-        let validators = match self
-            .bundle
-            .memory
-            .check()
-            .and_then(|()| Validators::for_bundle(&self.bundle, &mut whole))
-        {
-            Ok(validators) => Some(Arc::new(validators)),
-            Err(problem) => {
-                self.problems.push(problem);
-                None
-            }
-        };
+        let compiled =
+            self.bundle.memory.check().and_then(|()| Validators::for_bundle(&self.bundle, &mut whole));
+        let validators = compiled.map(Arc::new).map_err(|problem| self.problems.push(problem)).ok();
         (validators, Shapes(whole))
     }
 
@@ -150,14 +143,7 @@ impl<'d> Compiler<'d> {
                     },
                     "query" => Location::Query,
                     "cookie" => Location::Cookie,
-                    // OpenAPI describes these headers elsewhere.
-                    "header"
-                        if ["accept", "content-type", "authorization"]
-                            .iter()
-                            .any(|other| own.eq_ignore_ascii_case(other)) =>
-                    {
-                        continue;
-                    }
+                    "header" if OTHER_HEADERS.iter().any(|other| own.eq_ignore_ascii_case(other)) => continue,
                     "header" => Location::Header,
                     other => {
                         self.problems.push(format!("{name}: `in` of a parameter is `{other}`"));
@@ -242,10 +228,8 @@ impl<'d> Compiler<'d> {
                 }
             }
             let body = self.body(&name, response);
-            statuses.insert(
-                status.to_ascii_uppercase().replace("DEFAULT", "default"),
-                Response { headers, body },
-            );
+            let status = status.to_ascii_uppercase().replace("DEFAULT", "default");
+            statuses.insert(status, Response { headers, body });
         }
         statuses
     }
