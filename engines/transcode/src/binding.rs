@@ -67,9 +67,9 @@ pub(crate) enum Body {
 }
 
 /// A `google.api.HttpRule`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Rule {
-    pub(crate) method: String,
+    method: String,
     path: String,
     body: String,
     response_body: String,
@@ -83,12 +83,7 @@ impl Rule {
         let option = extension.filter(|extension| options.has_extension(extension));
         let Some(option) = option.map(|extension| options.get_extension(&extension).into_owned()) else {
             let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-            return vec![Self {
-                method: "POST".into(),
-                path,
-                body: "*".into(),
-                response_body: String::new(),
-            }];
+            return vec![Self { method: "POST".into(), path, body: "*".into(), ..Self::default() }];
         };
         let Some(rule) = option.as_message() else { return Vec::new() };
         let more = rule.get_field_by_name("additional_bindings");

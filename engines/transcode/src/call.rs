@@ -8,7 +8,6 @@ use crate::{
     budget::{Budget, Output, VALUE_WORK},
     frame,
     from_json::{Encoder, NONE, Parameters, Source, Tokens, shorten},
-    reply::{Format, Reply},
     types::Shape,
 };
 
@@ -102,15 +101,6 @@ impl Call {
             }
         }
         Ok(output.into_bytes())
-    }
-
-    /// Returns the reader of the response.
-    ///
-    /// - `format` applies to streams.
-    /// - With `has_defaults`, members that have their default value are written.
-    /// - A message may have at most `message_max` bytes.
-    pub fn reply(&self, format: Format, has_defaults: bool, message_max: usize) -> Reply {
-        Reply::new(&self.binding, format, has_defaults, message_max)
     }
 
     /// Returns the values in the path and the query.

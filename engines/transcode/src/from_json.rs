@@ -294,14 +294,8 @@ impl<'e, 'b> Encoder<'e, 'b> {
         while let Some((name, token)) = self.next_member(json)? {
             let written = self.nested(field, |this| {
                 let key_token = this.token_for_text(key, &name);
-                this.append_value(key, key_token, &mut Tokens::default(), &NONE).map_err(
-                    |error| match error {
-                        Violation::Value { predicate, .. } => {
-                            Violation::new(format!("has a key that {predicate}"))
-                        }
-                        other @ Violation::Other(_) => other,
-                    },
-                )?;
+                this.append_value(key, key_token, &mut Tokens::default(), &NONE)
+                    .map_err(Violation::in_key)?;
                 this.append_value(value, token, json, &NONE)
             });
             written.map_err(|error| error.in_member(&name))?;

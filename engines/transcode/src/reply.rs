@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    InvalidReply,
+    Call, InvalidReply,
     binding::Binding,
     budget::{Budget, Output},
     frame::Frames,
@@ -27,7 +27,7 @@ pub enum Format {
     Events,
 }
 
-/// Converts the response of a [`Call`](crate::Call), part by part.
+/// Converts the response of a [`Call`], part by part.
 #[derive(Debug)]
 pub struct Reply {
     binding: Arc<Binding>,
@@ -40,23 +40,19 @@ pub struct Reply {
     content_type: Option<String>,
 }
 
-impl Reply {
-    pub(crate) fn new(
-        binding: &Arc<Binding>,
-        format: Format,
-        has_defaults: bool,
-        message_max: usize,
-    ) -> Self {
-        Self {
-            binding: binding.clone(),
-            format,
-            has_defaults,
-            frames: Frames::new(message_max),
-            count: 0,
-            content_type: None,
-        }
+impl Call {
+    /// Returns the reader of the response.
+    ///
+    /// - `format` applies to streams.
+    /// - With `has_defaults`, members that have their default value are written.
+    /// - A message may have at most `message_max` bytes.
+    pub fn reply(&self, format: Format, has_defaults: bool, message_max: usize) -> Reply {
+        let (binding, frames) = (self.binding.clone(), Frames::new(message_max));
+        Reply { binding, format, has_defaults, frames, count: 0, content_type: None }
     }
+}
 
+impl Reply {
     /// Adds a part of the response.
     pub fn push(&mut self, bytes: &[u8]) {
         self.frames.push(bytes);

@@ -122,7 +122,7 @@ impl Schema {
                         continue;
                     }
                 };
-                if let Err(other) = table.add(&rule.method, &binding.template, bindings.len()) {
+                if let Err(other) = table.add(&binding.http_method, &binding.template, bindings.len()) {
                     let other = bindings[other].method.full_name();
                     problems.push(format!("{}: has the same path as {other}", method.full_name()));
                 }

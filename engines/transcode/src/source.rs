@@ -69,7 +69,7 @@ struct Scanner<'s> {
 }
 
 impl Scanner<'_> {
-    /// Returns the source with spaces in place of its comments. So the compiler can't find code
+    /// Returns the source with spaces instead of its comments. So the compiler can't find code
     /// where this scanner has seen a comment. Strings get escapes for characters outside ASCII,
     /// because the compiler's lexer recurses for each such character in a debug build.
     fn scan(&mut self) -> Result<String, String> {

@@ -35,7 +35,7 @@ struct Search<'s> {
 impl Table {
     /// Adds a template. Returns the number of the template that has the same path and method already.
     pub(crate) fn add(&mut self, method: &str, template: &Template, number: usize) -> Result<(), usize> {
-        let mut table = self;
+        let (mut table, end) = (self, End { method: method.into(), verb: template.verb.clone(), number });
         for (at, segment) in template.segments.iter().enumerate() {
             table = match segment {
                 Segment::Literal(text) => table.literals.entry(text.clone()).or_default(),
@@ -46,7 +46,6 @@ impl Table {
                         Segment::One | Segment::Rest => None,
                     });
                     let texts: Vec<_> = texts.collect();
-                    let end = End::new(method, template, number);
                     if let Some((_, other)) =
                         table.rests.iter().find(|(others, other)| *others == texts && other.is_same(&end))
                     {
@@ -58,7 +57,6 @@ impl Table {
                 }
             };
         }
-        let end = End::new(method, template, number);
         if let Some(other) = table.ends.iter().find(|other| other.is_same(&end)) {
             return Err(other.number);
         }
@@ -75,22 +73,16 @@ impl Table {
     ) -> Result<(usize, Vec<&'s str>), Vec<&'s str>> {
         let path = path.strip_prefix('/').unwrap_or(path);
         let segments: Vec<&str> = if path.is_empty() { Vec::new() } else { path.split('/').collect() };
-        let mut others = Vec::new();
+        let mut search = Search { method, verb: None, others: Vec::new() };
         if let Some((last, verb)) = segments.last().and_then(|last| last.rsplit_once(':')) {
-            let mut search = Search { method, verb: Some(verb), others };
-            let mut segments = segments.clone();
-            segments.pop();
-            segments.push(last);
+            let segments = [&segments[..segments.len() - 1], &[last]].concat();
+            search.verb = Some(verb);
             if let Some(number) = self.search(&segments, &mut search) {
                 return Ok((number, segments));
             }
-            others = search.others;
+            search.verb = None;
         }
-        let mut search = Search { method, verb: None, others };
-        match self.search(&segments, &mut search) {
-            Some(number) => Ok((number, segments)),
-            None => Err(search.others),
-        }
+        self.search(&segments, &mut search).map(|number| (number, segments)).ok_or(search.others)
     }
 
     fn search<'s>(&'s self, path: &[&str], search: &mut Search<'s>) -> Option<usize> {
@@ -115,10 +107,6 @@ impl Table {
 }
 
 impl End {
-    fn new(method: &str, template: &Template, number: usize) -> Self {
-        Self { method: method.into(), verb: template.verb.clone(), number }
-    }
-
     fn is_same(&self, other: &Self) -> bool {
         self.method == other.method && self.verb == other.verb
     }

@@ -106,11 +106,11 @@ impl Template {
     pub(crate) fn value(&self, variable: &Variable, path: &[&str]) -> String {
         let rest = self.segments.iter().position(|segment| *segment == Segment::Rest);
         // Segments after `**` are counted from the end.
-        let place = |at: usize| match rest {
+        let position = |at: usize| match rest {
             Some(rest) if at > rest => (path.len() + at).saturating_sub(self.segments.len()),
             _ => at,
         };
-        let (start, end) = (place(variable.start), place(variable.end));
+        let (start, end) = (position(variable.start), position(variable.end));
         let parts = path.get(start..end).unwrap_or_default();
         if variable.end - variable.start == 1 && rest != Some(variable.start) {
             return parts.first().map(|part| decode(part).into_owned()).unwrap_or_default();

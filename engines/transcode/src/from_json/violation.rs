@@ -43,14 +43,16 @@ impl Violation {
         self.inside(&format!("[{index}]"))
     }
 
+    /// Turns the violation of a key into a violation of its entry in a map.
+    pub(super) fn in_key(self) -> Self {
+        let Self::Value { predicate, .. } = self else { return self };
+        Self::new(format!("has a key that {predicate}"))
+    }
+
     /// Turns this into a sentence about a value outside the body.
     pub(super) fn about(self, subject: &str) -> Self {
-        match self {
-            Self::Value { predicate, .. } => {
-                Self::Other(InvalidRequest::Content(format!("{subject} {predicate}.")))
-            }
-            other @ Self::Other(_) => other,
-        }
+        let Self::Value { predicate, .. } = self else { return self };
+        Self::Other(InvalidRequest::Content(format!("{subject} {predicate}.")))
     }
 
     fn inside(mut self, step: &str) -> Self {
