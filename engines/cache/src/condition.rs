@@ -1,6 +1,6 @@
 //! Conditions of clients, answered from a stored response (RFC 9110, section 13).
 
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, header};
 
 use crate::date;
 
@@ -17,7 +17,7 @@ pub fn is_for_target(request: &HeaderMap) -> bool {
 pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
     let mut tags = request.get_all(header::IF_NONE_MATCH).iter().peekable();
     if tags.peek().is_some() {
-        let stored = response.get(header::ETAG).map(opaque_tag);
+        let stored = response.get(header::ETAG).map(|tag| strip_weak_prefix(tag.as_bytes()));
         return tags.any(|line| {
             members(line.as_bytes()).any(|tag| tag == b"*" || Some(strip_weak_prefix(tag)) == stored)
         });
@@ -30,10 +30,6 @@ pub fn is_unchanged(request: &HeaderMap, response: &HeaderMap) -> bool {
 
 /// Returns an ETag without the mark for weak ones, which doesn't count here (RFC 9110, section
 /// 8.8.3.2).
-fn opaque_tag(tag: &HeaderValue) -> &[u8] {
-    strip_weak_prefix(tag.as_bytes())
-}
-
 fn strip_weak_prefix(tag: &[u8]) -> &[u8] {
     tag.strip_prefix(b"W/").unwrap_or(tag)
 }
@@ -50,6 +46,8 @@ fn members(line: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use http::HeaderValue;
+
     use super::*;
 
     const OLD: &str = "Sun, 06 Nov 1994 08:49:37 GMT";

@@ -10,8 +10,7 @@ const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday",
 
 /// Reads a date in any of the three formats of RFC 9110, section 5.6.7, in seconds since the Unix
 /// epoch. Letters can have any case (RFC 9111, section 4.2).
-#[must_use]
-pub fn parse(text: &str) -> Option<u64> {
+fn parse(text: &str) -> Option<u64> {
     if text.len() > BYTES_MAX || !text.is_ascii() {
         return None;
     }
@@ -66,10 +65,7 @@ fn in_usual_case(text: &str) -> String {
 /// lines is not valid.
 pub(crate) fn of_header(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     let mut lines = headers.get_all(name).iter();
-    let first = lines.next()?;
-    if lines.next().is_some() {
-        return None;
-    }
+    let (Some(first), None) = (lines.next(), lines.next()) else { return None };
     parse(first.to_str().ok()?)
 }
 

@@ -7,6 +7,8 @@ use sfv::{BareItem, Dictionary, ListEntry, Parser};
 const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-control");
 /// Larger numbers count as this one (RFC 9111, section 1.2.2).
 pub(crate) const SECONDS_MAX: u32 = 1 << 31;
+/// No known directive has a longer name, in bytes.
+const NAME_BYTES_MAX: usize = 32;
 
 /// The directives of a message. A duration is in seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,7 +21,6 @@ pub struct Directives {
     pub must_revalidate: bool,
     pub proxy_revalidate: bool,
     pub must_understand: bool,
-    pub only_if_cached: bool,
     pub max_age: Option<u32>,
     pub s_maxage: Option<u32>,
     pub stale_while_revalidate: Option<u32>,
@@ -58,21 +59,14 @@ impl Directives {
     /// Reads `CDN-Cache-Control`, a structured field (RFC 9651). Returns `None` if it is missing,
     /// empty or not valid.
     fn from_cdn(headers: &HeaderMap) -> Option<Self> {
-        let mut lines = headers.get_all(CDN_CACHE_CONTROL).iter();
-        let first = lines.next()?;
-        let text = lines.fold(first.as_bytes().to_vec(), |mut text, line| {
-            text.extend_from_slice(b", ");
-            text.extend_from_slice(line.as_bytes());
-            text
-        });
+        let lines: Vec<&[u8]> =
+            headers.get_all(CDN_CACHE_CONTROL).iter().map(|line| line.as_bytes()).collect();
+        let text = (!lines.is_empty()).then(|| lines.join(&b", "[..]))?;
         let members = Parser::new(&text).parse::<Dictionary>().ok().filter(|members| !members.is_empty())?;
         let mut found = Self::default();
         for (name, member) in &members {
-            let value = match member {
-                ListEntry::Item(item) => &item.bare_item,
-                ListEntry::InnerList(_) => continue,
-            };
-            let seconds = match value {
+            let ListEntry::Item(item) = member else { continue };
+            let seconds = match &item.bare_item {
                 BareItem::Boolean(false) => continue,
                 BareItem::Integer(number) => u32::try_from(i64::from(*number).min(SECONDS_MAX.into())).ok(),
                 _ => None,
@@ -93,37 +87,29 @@ impl Directives {
 
     /// Adds a directive. `seconds` is `None` if its value is missing or no number.
     fn add(&mut self, name: &[u8], seconds: Option<u32>) {
-        let is = |want: &str| name.eq_ignore_ascii_case(want.as_bytes());
+        let mut buffer = [0; NAME_BYTES_MAX];
+        let Some(lowercase) = buffer.get_mut(..name.len()) else { return };
+        lowercase.copy_from_slice(name);
+        lowercase.make_ascii_lowercase();
         // A duration that is not valid, or that has two values, makes a response stale (RFC 9111,
         // section 4.2.1).
         let add_seconds = |to: &mut Option<u32>| {
             let seconds = seconds.unwrap_or(0);
             *to = Some(if to.is_some_and(|known| known != seconds) { 0 } else { seconds });
         };
-        if is("no-store") {
-            self.no_store = true;
-        } else if is("no-cache") {
-            self.no_cache = true;
-        } else if is("private") {
-            self.private = true;
-        } else if is("public") {
-            self.public = true;
-        } else if is("must-revalidate") {
-            self.must_revalidate = true;
-        } else if is("proxy-revalidate") {
-            self.proxy_revalidate = true;
-        } else if is("must-understand") {
-            self.must_understand = true;
-        } else if is("only-if-cached") {
-            self.only_if_cached = true;
-        } else if is("max-age") {
-            add_seconds(&mut self.max_age);
-        } else if is("s-maxage") {
-            add_seconds(&mut self.s_maxage);
-        } else if is("stale-while-revalidate") {
-            add_seconds(&mut self.stale_while_revalidate);
-        } else if is("stale-if-error") {
-            add_seconds(&mut self.stale_if_error);
+        match &*lowercase {
+            b"no-store" => self.no_store = true,
+            b"no-cache" => self.no_cache = true,
+            b"private" => self.private = true,
+            b"public" => self.public = true,
+            b"must-revalidate" => self.must_revalidate = true,
+            b"proxy-revalidate" => self.proxy_revalidate = true,
+            b"must-understand" => self.must_understand = true,
+            b"max-age" => add_seconds(&mut self.max_age),
+            b"s-maxage" => add_seconds(&mut self.s_maxage),
+            b"stale-while-revalidate" => add_seconds(&mut self.stale_while_revalidate),
+            b"stale-if-error" => add_seconds(&mut self.stale_if_error),
+            _ => {}
         }
     }
 }

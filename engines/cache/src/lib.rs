@@ -21,7 +21,7 @@ pub mod tags;
 pub mod update;
 pub mod variant;
 
-pub use date::{format as format_date, parse as parse_date};
+pub use date::format as format_date;
 pub use directives::Directives;
 pub use freshness::{Freshness, Source, Times, Usable, age_s};
 pub use judge::{Cookies, Rules, Storable, Unstorable, may_have_status};
