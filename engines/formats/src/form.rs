@@ -78,13 +78,11 @@ impl Form {
             members.add(name, value);
         }
         let mut json = Vec::with_capacity(form.len() * 2);
-        let written = members.write(&self.shape, &mut json, |value, shape, _, json| {
+        let Ok(()) = members.write(&self.shape, &mut json, |value, shape, _, json| {
             shape.scalar.write(&value, json);
             Ok::<(), Infallible>(())
         });
-        match written {
-            Ok(()) => json,
-        }
+        json
     }
 
     /// Returns an object as a form. Members that are null are left out.

@@ -27,9 +27,6 @@ pub(crate) static PLAIN: std::sync::LazyLock<Shape> = std::sync::LazyLock::new(S
 impl Shape {
     /// Returns the shape of a member.
     pub(crate) fn member(&self, name: &str) -> &Shape {
-        if self.members.is_empty() {
-            return &PLAIN;
-        }
         self.members.get(name).unwrap_or(&PLAIN)
     }
 
@@ -74,15 +71,9 @@ impl Scalar {
 /// Appends a decimal number as JSON, which allows fewer forms than XML Schema: `+01.50` becomes
 /// `1.50`, and `.5` becomes `0.5`. Returns false, and appends nothing, if the text is not a number.
 fn write_number(text: &str, json: &mut Vec<u8>) -> bool {
-    let (is_negative, unsigned) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
-    let (mantissa, exponent) = match unsigned.find(['e', 'E']) {
-        Some(at) => (&unsigned[..at], Some(&unsigned[at + 1..])),
-        None => (unsigned, None),
-    };
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unzip();
+    let mantissa = mantissa.unwrap_or(unsigned);
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let are_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let is_exponent = |text: &str| {
@@ -96,7 +87,7 @@ fn write_number(text: &str, json: &mut Vec<u8>) -> bool {
     {
         return false;
     }
-    if is_negative {
+    if text.starts_with('-') {
         json.push(b'-');
     }
     match whole.trim_start_matches('0') {

@@ -75,7 +75,7 @@ struct Converter<'c> {
     levels: usize,
 }
 
-impl<'c> Converter<'c> {
+impl Converter<'_> {
     fn write_element(
         &mut self,
         element: Node<'_, '_>,
@@ -121,10 +121,7 @@ impl<'c> Converter<'c> {
         Ok(())
     }
 
-    fn content<'x>(&self, element: Node<'x, 'x>) -> Content<'x>
-    where
-        'c: 'x,
-    {
+    fn content<'x>(&self, element: Node<'x, 'x>) -> Content<'x> {
         let has_elements = element.first_element_child().is_some();
         let mut text = text(element, has_elements);
         // Types and locations of schemas say nothing about the content.
