@@ -98,7 +98,7 @@ impl Histogram {
     /// The number of durations.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.counts.iter().fold(0, |sum, count| sum.saturating_add(*count))
+        self.count_from(0)
     }
 
     /// The number of durations in this bucket and all longer ones.

@@ -96,16 +96,10 @@ impl Names {
 }
 
 /// A row for each name. Rows at the end are missing if nothing was written to them.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Table<T> {
     pub(crate) names: Names,
     rows: Vec<T>,
-}
-
-impl<T> Default for Table<T> {
-    fn default() -> Self {
-        Self { names: Names::default(), rows: Vec::new() }
-    }
 }
 
 impl<T: Default> Table<T> {

@@ -1,4 +1,4 @@
-//! The questions of `gwctl traffic`.
+//! The queries of `gwctl traffic`.
 
 mod by;
 mod rows;
@@ -11,7 +11,7 @@ use crate::{Counts, Parts, Summary, Totals, names::Table};
 
 pub use by::{By, QueryError};
 
-/// A question about the traffic of some time.
+/// A query about the traffic of some time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
     /// How requests are grouped.
@@ -155,21 +155,18 @@ impl Query {
     /// # Errors
     /// [`QueryError::Filter`], which says what to do instead.
     pub fn check(&self) -> Result<(), QueryError> {
-        let refused = match &self.by {
+        let (filter, instead) = match &self.by {
             By::Target | By::Node | By::Address | By::Path if self.route.is_some() => {
-                Some(("route", "without the filter"))
+                ("route", "without the filter")
             }
             By::Target | By::Node | By::Status | By::Code | By::Address | By::Path
                 if self.consumer.is_some() =>
             {
-                Some(("consumer", "by route,consumer"))
+                ("consumer", "by route,consumer")
             }
-            _ => None,
+            _ => return Ok(()),
         };
-        match refused {
-            Some((filter, instead)) => Err(QueryError::Filter { by: self.by.to_string(), filter, instead }),
-            None => Ok(()),
-        }
+        Err(QueryError::Filter { by: self.by.to_string(), filter, instead })
     }
 
     /// Answers the query. `label` returns the value that a route has for the label of the query

@@ -97,9 +97,7 @@ impl RequestStats {
             self.codes.add(code, 1);
         }
     }
-}
 
-impl RequestStats {
     /// Adds statistics whose codes have other ids: `codes` has the id here for each id there.
     pub(crate) fn merge_with(&mut self, other: &Self, codes: &[u32]) {
         self.merge_counts(other, |code| codes.get(code as usize).copied().unwrap_or(OTHERS_ID));

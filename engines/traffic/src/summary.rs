@@ -109,11 +109,18 @@ fn pack(message: &impl Message) -> Packed {
     Packed { size: u32::try_from(bytes.len()).expect("a part is smaller than 4 GiB"), compressed }
 }
 
-/// Returns the message of a part if it is valid.
-fn unpack<M: Message + Default>(packed: &Packed, is_valid: impl Fn(&M) -> bool) -> Option<M> {
-    let size = usize::try_from(packed.size).ok().filter(|size| *size <= PART_BYTES_MAX)?;
-    let bytes = zstd::bulk::decompress(&packed.compressed, size).ok()?;
-    M::decode(&bytes[..]).ok().filter(is_valid)
+/// Returns the message of a part, or `None` if the part is missing or `is_read` is false.
+fn unpack<M: Message + Default>(
+    packed: &Option<Packed>,
+    is_read: bool,
+    name: &'static str,
+    is_valid: impl Fn(&M) -> bool,
+) -> Result<Option<M>, InvalidSummary> {
+    let Some(packed) = packed.as_ref().filter(|_| is_read) else { return Ok(None) };
+    let size = usize::try_from(packed.size).ok().filter(|size| *size <= PART_BYTES_MAX);
+    let bytes = size.and_then(|size| zstd::bulk::decompress(&packed.compressed, size).ok());
+    let message = bytes.and_then(|bytes| M::decode(&bytes[..]).ok()).filter(is_valid);
+    message.map(Some).ok_or(InvalidSummary::Damaged(name))
 }
 
 impl Summary {
@@ -157,15 +164,6 @@ impl Summary {
     /// # Errors
     /// If a newer version wrote the summary, or it is damaged.
     pub fn decode(bytes: &[u8], parts: Parts) -> Result<Self, InvalidSummary> {
-        fn part<M: Message + Default>(
-            packed: &Option<Packed>,
-            is_read: bool,
-            name: &'static str,
-            is_valid: impl Fn(&M) -> bool,
-        ) -> Result<Option<M>, InvalidSummary> {
-            let Some(packed) = packed.as_ref().filter(|_| is_read) else { return Ok(None) };
-            unpack(packed, is_valid).map(Some).ok_or(InvalidSummary::Damaged(name))
-        }
         let envelope = Envelope::decode(bytes).map_err(|_| InvalidSummary::Damaged("envelope"))?;
         match envelope.format {
             FORMAT => {}
@@ -177,16 +175,16 @@ impl Summary {
         if all.into_iter().flatten().map(|packed| u64::from(packed.size)).sum::<u64>() > BYTES_MAX {
             return Err(InvalidSummary::Damaged("size"));
         }
-        let totals = part(&envelope.totals, true, "totals", TotalsPart::is_valid)?;
+        let totals = unpack(&envelope.totals, true, "totals", TotalsPart::is_valid)?;
         Ok(Self {
             from_s: envelope.from_s,
             to_s: envelope.to_s,
             node: envelope.node,
             totals: totals.ok_or(InvalidSummary::Damaged("totals"))?,
-            routes: part(&envelope.routes, parts.routes, "routes", Routes::is_valid)?,
-            callers: part(&envelope.callers, parts.consumers, "consumers", Callers::is_valid)?,
-            targets: part(&envelope.targets, parts.targets, "targets", Targets::is_valid)?,
-            sampled: part(&envelope.sampled, parts.sampled, "samples", SampledPart::is_valid)?,
+            routes: unpack(&envelope.routes, parts.routes, "routes", Routes::is_valid)?,
+            callers: unpack(&envelope.callers, parts.consumers, "consumers", Callers::is_valid)?,
+            targets: unpack(&envelope.targets, parts.targets, "targets", Targets::is_valid)?,
+            sampled: unpack(&envelope.sampled, parts.sampled, "samples", SampledPart::is_valid)?,
         })
     }
 }

@@ -8,7 +8,7 @@ use super::{Busiest, By, Columns, Quantiles, Query, Row};
 use crate::{
     Counts, Frequent, Histogram, NONE, OTHERS, RequestStats, TARGET_ERROR, Tally, Totals,
     names::{NONE_ID, OTHERS_ID, Table},
-    stats::{Breakdown, Caller, Sums},
+    stats::{Caller, Sums},
 };
 
 impl Quantiles {
@@ -47,18 +47,12 @@ pub(super) fn nodes(nodes: &Table<Totals>) -> Vec<Row> {
 pub(super) fn frequent(frequent: &Frequent) -> Vec<Row> {
     let (mut rows, others) = frequent.top(usize::MAX);
     rows.extend((others > 0).then_some((OTHERS, others)));
-    let row = |(name, requests): (&str, u64)| Row {
-        keys: vec![name.to_owned()],
-        requests,
-        columns: Columns::Count,
-    };
-    rows.into_iter().map(row).collect()
+    count_rows(rows.into_iter(), str::to_owned)
 }
 
 /// Returns a row for each key, with the name that `name` returns.
-fn count_rows(breakdown: &Breakdown, name: impl Fn(u32) -> String) -> Vec<Row> {
-    let row = |(key, requests)| Row { keys: vec![name(key)], requests, columns: Columns::Count };
-    breakdown.iter().map(row).collect()
+fn count_rows<K>(counts: impl Iterator<Item = (K, u64)>, name: impl Fn(K) -> String) -> Vec<Row> {
+    counts.map(|(key, requests)| Row { keys: vec![name(key)], requests, columns: Columns::Count }).collect()
 }
 
 impl Query {
@@ -175,7 +169,7 @@ impl Query {
             OTHERS_ID => OTHERS.to_owned(),
             status => status.to_string(),
         };
-        self.stats(counts).map(|stats| count_rows(&stats.statuses, name)).unwrap_or_default()
+        self.stats(counts).map(|stats| count_rows(stats.statuses.iter(), name)).unwrap_or_default()
     }
 
     pub(super) fn codes(&self, counts: &Counts) -> Vec<Row> {
@@ -183,6 +177,6 @@ impl Query {
             NONE_ID => TARGET_ERROR.to_owned(),
             code => counts.codes.name(code).to_owned(),
         };
-        self.stats(counts).map(|stats| count_rows(&stats.codes, name)).unwrap_or_default()
+        self.stats(counts).map(|stats| count_rows(stats.codes.iter(), name)).unwrap_or_default()
     }
 }
