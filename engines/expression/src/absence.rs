@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn null_values_and_questions_are_found() {
+    fn null_values_and_presence_tests_are_found() {
         for (text, is_null, asks) in [
             ("a", true, false),
             ("a.?id", true, false),

@@ -12,7 +12,7 @@ use crate::shape::Shape;
 pub(crate) struct Members<'a, V> {
     groups: Vec<(Cow<'a, str>, SmallVec<[V; 1]>)>,
     /// The indexes of the groups. It is empty while there are few.
-    places: HashMap<Cow<'a, str>, usize>,
+    indexes: HashMap<Cow<'a, str>, usize>,
 }
 
 /// The memory for a member with a new name, and for a further value of a name, in bytes. Both include
@@ -25,13 +25,13 @@ const FEW: usize = 8;
 
 impl<'a, V> Members<'a, V> {
     pub(crate) fn new() -> Self {
-        Self { groups: Vec::new(), places: HashMap::new() }
+        Self { groups: Vec::new(), indexes: HashMap::new() }
     }
 
     /// Adds a value at the end of the list of its name.
     pub(crate) fn add(&mut self, name: Cow<'a, str>, value: V) {
-        if let Some(place) = self.find(&name) {
-            self.groups[place].1.push(value);
+        if let Some(index) = self.find(&name) {
+            self.groups[index].1.push(value);
             return;
         }
         let new = self.groups.len();
@@ -39,7 +39,7 @@ impl<'a, V> Members<'a, V> {
         if new >= FEW {
             let first = if new == FEW { 0 } else { new };
             let names = self.groups[first..].iter().zip(first..);
-            self.places.extend(names.map(|((name, _), place)| (name.clone(), place)));
+            self.indexes.extend(names.map(|((name, _), index)| (name.clone(), index)));
         }
     }
 
@@ -52,7 +52,7 @@ impl<'a, V> Members<'a, V> {
         if self.groups.len() <= FEW {
             return self.groups.iter().position(|(own, _)| own == name);
         }
-        self.places.get(name).copied()
+        self.indexes.get(name).copied()
     }
 
     /// Returns the names in their order, each with all of its values.

@@ -7,8 +7,8 @@ macro_rules! byte_table {
         let mut $byte = 0_u8;
         let mut table = [$element; 256];
         let mut rest: &mut [_] = &mut table;
-        while let [place, after @ ..] = rest {
-            *place = $element;
+        while let [slot, after @ ..] = rest {
+            *slot = $element;
             ($byte, rest) = ($byte.wrapping_add(1), after);
         }
         table

@@ -54,7 +54,7 @@ pub(crate) fn run(convert: Convert, value: &[u8]) -> Vec<u8> {
 }
 
 /// Converts a value, and yields between its chunks.
-pub(crate) async fn run_with_pauses(convert: Convert, value: &[u8]) -> Vec<u8> {
+pub(crate) async fn run_yielding(convert: Convert, value: &[u8]) -> Vec<u8> {
     let mut conversion = Conversion::default();
     loop {
         conversion.step(convert, value);

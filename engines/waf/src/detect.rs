@@ -357,7 +357,7 @@ mod tests {
 
     fn inspect(request: &Request, exceptions: &[Exception]) -> Vec<Finding> {
         let findings = inspect_in_turns(request, exceptions, usize::MAX);
-        assert_eq!(inspect_in_turns(request, exceptions, 1), findings, "pauses change the findings");
+        assert_eq!(inspect_in_turns(request, exceptions, 1), findings, "yielding changes the findings");
         findings
     }
 

@@ -18,7 +18,7 @@ pub(crate) async fn decode_form(text: &[u8]) -> Vec<u8> {
     if memchr2(b'%', b'+', text).is_none() {
         return text.to_vec();
     }
-    conversion::run_with_pauses(convert_form, text).await
+    conversion::run_yielding(convert_form, text).await
 }
 
 /// Decodes a path.
@@ -52,7 +52,7 @@ pub(crate) fn decode_again<'c>(
 /// neither.
 pub(crate) async fn decode_text(text: &[u8]) -> Option<Vec<u8>> {
     memchr3(b'\\', 0xc0, 0xc1, text)?;
-    Some(conversion::run_with_pauses(convert_characters, text).await)
+    Some(conversion::run_yielding(convert_characters, text).await)
         .filter(|decoded| decoded.len() < text.len())
 }
 

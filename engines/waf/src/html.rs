@@ -39,7 +39,7 @@ pub fn find_script(value: &[u8]) -> Option<Range<usize>> {
 pub(crate) struct ScriptSearch {
     /// The index in [`CONTEXTS`].
     context: usize,
-    paused: Option<Position>,
+    suspended: Option<Position>,
     /// The effect and the start of the attribute whose value comes next.
     attribute: Option<(Effect, usize)>,
 }
@@ -48,7 +48,7 @@ impl ScriptSearch {
     /// Continues the search. If it yields, call it again with the same value.
     pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
         // An element needs `<`, and an attribute `=`.
-        if self.paused.is_none() && memchr2(b'<', b'=', value).is_none() {
+        if self.suspended.is_none() && memchr2(b'<', b'=', value).is_none() {
             return Ok(None);
         }
         while let Some(context) = CONTEXTS.get(self.context) {
@@ -57,7 +57,7 @@ impl ScriptSearch {
                 Context::Attribute(quote) => quote == 0 || memchr(quote, value).is_some(),
             };
             if let Some(position) =
-                self.paused.take().or_else(|| is_needed().then(|| Position::new(*context)))
+                self.suspended.take().or_else(|| is_needed().then(|| Position::new(*context)))
                 && let Some(found) = self.find_from(position, value, work)?
             {
                 return Ok(Some(found));
@@ -76,7 +76,7 @@ impl ScriptSearch {
         let mut parts = Parts::new(value, position);
         while !parts.is_at_end() {
             let before = parts.position();
-            work.check().inspect_err(|_| self.paused = Some(before))?;
+            work.check().inspect_err(|_| self.suspended = Some(before))?;
             let found = parts.step().and_then(|part| self.find_in(part, value));
             work.add(STEP_COST + parts.position().at.saturating_sub(before.at) * BYTE_COST);
             if found.is_some() {

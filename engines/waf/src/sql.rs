@@ -44,20 +44,20 @@ pub fn find_sql(value: &[u8]) -> Option<Range<usize>> {
 pub(crate) struct SqlSearch {
     /// The index in [`CONTEXTS`].
     context: usize,
-    paused: Option<Box<SuspendedFold>>,
+    suspended: Option<Box<SuspendedFold>>,
 }
 
 impl SqlSearch {
     /// Continues the search. If it yields, call it again with the same value.
     pub(crate) fn advance(&mut self, value: &[u8], work: &mut Work) -> Result<Option<Range<usize>>, Yielded> {
-        if self.paused.is_none() && value.iter().all(u8::is_ascii_alphanumeric) {
+        if self.suspended.is_none() && value.iter().all(u8::is_ascii_alphanumeric) {
             work.add(value.len());
             return Ok(None);
         }
         while let Some(context) = CONTEXTS.get(self.context) {
-            let paused = self.paused.take();
-            let mut fold = match &paused {
-                Some(paused) => paused.resume(value),
+            let suspended = self.suspended.take();
+            let mut fold = match &suspended {
+                Some(suspended) => suspended.resume(value),
                 None if context.quote == 0 || memchr(context.quote, value).is_some() => {
                     Fold::new(value, *context)
                 }
@@ -66,7 +66,7 @@ impl SqlSearch {
                     continue;
                 }
             };
-            fold.advance(work).inspect_err(|_| self.paused = Some(Box::new(fold.yield_now())))?;
+            fold.advance(work).inspect_err(|_| self.suspended = Some(Box::new(fold.yield_now())))?;
             let folded = fold.folded();
             if is_attack(value, &folded) {
                 let tokens = folded.tokens;

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_in_the_wrong_place_is_detected() {
+    fn a_record_under_the_wrong_key_is_detected() {
         assert_eq!(open(b"b", &seal(b"a", b"x")), Err(BadRecord::Checksum));
     }
 }

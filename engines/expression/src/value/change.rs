@@ -54,7 +54,7 @@ impl Value {
         let (mut names, mut values) = (Index::default(), Vec::new());
         for (key, value) in others {
             match names.find(&key, cost)? {
-                Some(place) => values[place] = Some(value),
+                Some(position) => values[position] = Some(value),
                 None => {
                     names.add(key, cost)?;
                     values.push(Some(value));
@@ -66,7 +66,7 @@ impl Value {
             cost.spend_memory(MEMBER_SIZE)?;
             match names.find(&key, cost)? {
                 // A document can have further members with the same name. They are left out.
-                Some(place) => merged.extend(values[place].take().map(|value| (key, value))),
+                Some(position) => merged.extend(values[position].take().map(|value| (key, value))),
                 None => merged.push((key, value)),
             }
         }

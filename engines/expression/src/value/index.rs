@@ -15,7 +15,7 @@ use crate::{Failure, cost::Cost};
 pub(crate) struct Index {
     values: Vec<Value>,
     /// The positions of values by their hash. It is empty while there are few values.
-    places: HashMap<u64, SmallVec<[usize; 2]>>,
+    positions: HashMap<u64, SmallVec<[usize; 2]>>,
     state: RandomState,
 }
 
@@ -26,18 +26,18 @@ impl Index {
     /// Returns the position of an equal value.
     pub(crate) fn find(&self, value: &Value, cost: &mut Cost<'_>) -> Result<Option<usize>, Failure> {
         if self.values.len() <= FEW {
-            for (place, own) in self.values.iter().enumerate() {
+            for (position, own) in self.values.iter().enumerate() {
                 cost.spend(1)?;
                 if own.equals(value, cost)? {
-                    return Ok(Some(place));
+                    return Ok(Some(position));
                 }
             }
             return Ok(None);
         }
-        for place in self.places.get(&self.hash(value, cost)?).into_iter().flatten() {
+        for position in self.positions.get(&self.hash(value, cost)?).into_iter().flatten() {
             cost.spend(1)?;
-            if self.values[*place].equals(value, cost)? {
-                return Ok(Some(*place));
+            if self.values[*position].equals(value, cost)? {
+                return Ok(Some(*position));
             }
         }
         Ok(None)
@@ -52,10 +52,10 @@ impl Index {
             count if count == FEW + 1 => 0,
             count => count - 1,
         };
-        for place in new..self.values.len() {
+        for position in new..self.values.len() {
             cost.spend(8)?;
-            let hash = self.hash(&self.values[place], cost)?;
-            self.places.entry(hash).or_default().push(place);
+            let hash = self.hash(&self.values[position], cost)?;
+            self.positions.entry(hash).or_default().push(position);
         }
         Ok(())
     }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn the_memory_of_a_document_includes_the_places_of_its_values() {
+    fn the_memory_of_a_document_includes_the_offsets_of_its_values() {
         let memory = value("[0,0,0,0]").memory();
         assert!(memory >= 9 + 5 * 8);
         assert_eq!(

@@ -132,7 +132,7 @@ fn a_failure_by_cost_is_not_hidden_by_other_failures() {
     }
 }
 
-/// Facts of a client that leaves after a few questions.
+/// Facts of a client that leaves after a few checks for cancellation.
 struct DisconnectingClient(Cell<usize>);
 
 impl Facts for DisconnectingClient {

@@ -10,19 +10,19 @@ pub struct InvalidXml {
     /// The error message.
     pub message: &'static str,
     /// The line and column of the error, if known. Both begin with 1.
-    pub place: Option<(u32, u32)>,
+    pub position: Option<(u32, u32)>,
 }
 
 impl InvalidXml {
     pub(super) fn new(message: &'static str) -> Self {
-        Self { message, place: None }
+        Self { message, position: None }
     }
 }
 
 impl fmt::Display for InvalidXml {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.message)?;
-        self.place.map_or(Ok(()), |(line, column)| write!(f, " at line {line}, column {column}"))
+        self.position.map_or(Ok(()), |(line, column)| write!(f, " at line {line}, column {column}"))
     }
 }
 
@@ -44,6 +44,6 @@ impl From<Error> for InvalidXml {
             _ => "the syntax is wrong",
         };
         let TextPos { row, col } = error.pos();
-        Self { message, place: Some((row, col)) }
+        Self { message, position: Some((row, col)) }
     }
 }

@@ -133,7 +133,7 @@ fn errors_name_the_wrong_member() {
 }
 
 #[test]
-fn a_field_gets_its_value_from_one_place() {
+fn a_field_gets_its_value_from_one_source() {
     for (method, target, body, error) in [
         ("PUT", "/v1/books/7", r#"{"id": 1}"#, "`id` has another value in the path."),
         ("PUT", "/v1/books/7", r#"{"title": "a", "title": "b"}"#, "`title` may occur only once."),

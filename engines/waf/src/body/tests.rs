@@ -183,7 +183,7 @@ fn json_becomes_named_values() {
 }
 
 /// Returns how often reading a body yields.
-fn pauses(content_type: &str, body: &[u8]) -> usize {
+fn count_yields(content_type: &str, body: &[u8]) -> usize {
     let mut request = read(content_type, "").unwrap();
     let mut reading = pin!(request.read_body(body.to_vec()));
     let polls = std::iter::repeat_with(|| reading.as_mut().poll(&mut Context::from_waker(Waker::noop())));
@@ -191,7 +191,7 @@ fn pauses(content_type: &str, body: &[u8]) -> usize {
 }
 
 #[test]
-fn reading_pauses_in_each_kind_of_long_body() {
+fn reading_yields_in_each_kind_of_long_body() {
     let attributes: String = (0..10_000).map(|number| format!(" a{number}=''")).collect();
     let part = format!("\r\nContent-Disposition: form-data; name=a\r\n\r\n{}\r\n--x", "a".repeat(100));
     for (kind, before, repeated, after) in [
@@ -214,7 +214,7 @@ fn reading_pauses_in_each_kind_of_long_body() {
         (MULTIPART, "--x", &part, "--"),
     ] {
         let body = [before, &repeated.repeat(100_000_usize.div_ceil(repeated.len())), after].concat();
-        assert!(pauses(kind, body.as_bytes()) >= 20, "{body:.60}");
+        assert!(count_yields(kind, body.as_bytes()) >= 20, "{body:.60}");
     }
 }
 

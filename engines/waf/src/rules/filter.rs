@@ -16,7 +16,7 @@ use crate::work::{Work, Yielded};
 /// The maximum number of conditions of a program. Rules beyond are always run.
 pub(super) const CONDITIONS_MAX: usize = 64 * WORDS;
 const WORDS: usize = 8;
-/// The time for checking a part of a condition, and for noting a literal in a group, in
+/// The time for checking a part of a condition, and for recording a literal in a group, in
 /// nanoseconds.
 const CHECK_COST: usize = 6;
 const GROUP_COST: usize = 2;

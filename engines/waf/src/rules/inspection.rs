@@ -43,7 +43,7 @@ impl Inspection {
 
     /// Begins a phase. If the phase before is not done, its remaining rules are skipped.
     pub fn begin(&mut self, phase: Phase) {
-        if self.state.is_paused() {
+        if self.state.is_suspended() {
             self.state.abandon_rule();
         }
         self.state.texts.abandon();
@@ -72,7 +72,7 @@ impl Inspection {
             let State { survey, values, texts, .. } = &mut self.state;
             if let Some(value) = values.get(survey.next_value()) {
                 let _ = survey.add(value, texts, &self.program, scratch);
-            } else if self.next_step < self.end && (!self.state.is_stopped || self.state.is_paused()) {
+            } else if self.next_step < self.end && (!self.state.is_stopped || self.state.is_suspended()) {
                 self.run_step(scratch);
             } else {
                 return Progress::Done;

@@ -11,7 +11,7 @@ use crate::work::{Work, Yielded};
 
 /// The time for looking up an offset in each of the two tables, for entering the trie, and for a
 /// byte in the trie, in nanoseconds.
-const PLACE_COST: usize = 1;
+const OFFSET_COST: usize = 1;
 const CANDIDATE_COST: usize = 6;
 const TRIE_COST: usize = 20;
 const STEP_COST: usize = 4;
@@ -86,8 +86,8 @@ impl Literals {
         while let Some(rest) = text.get(*position..).filter(|rest| !rest.is_empty()) {
             work.check()?;
             let len = rest.len().min(BLOCK);
-            work.add(len * PLACE_COST);
-            for offset in bits(self.places(rest, work)) {
+            work.add(len * OFFSET_COST);
+            for offset in bits(self.offsets(rest, work)) {
                 if self.follow(text, *position + usize::from(offset), work, &mut visit) {
                     return Ok(());
                 }
@@ -98,7 +98,7 @@ impl Literals {
     }
 
     /// Returns a bit for each of the first [`BLOCK`] offsets at which a literal may begin.
-    fn places(&self, text: &[u8], work: &mut Work) -> u64 {
+    fn offsets(&self, text: &[u8], work: &mut Work) -> u64 {
         let copy;
         let block = match text.first_chunk() {
             Some(block) => block,
@@ -107,32 +107,32 @@ impl Literals {
                 &copy
             }
         };
-        let window_at = |place: usize| block.get(place..).and_then(<[u8]>::first_chunk).map_or(0, window);
+        let window_at = |offset: usize| block.get(offset..).and_then(<[u8]>::first_chunk).map_or(0, window);
         let look_up = |table: &[u8; TABLE_BYTES], (index, bit): (usize, u32)| {
             table.get(index).map_or(0, |flags| u64::from(*flags) >> bit & 1)
         };
-        let add = |places: u64, place| places << 1 | look_up(&self.first, first_hash(window_at(place)));
+        let add = |offsets: u64, offset| offsets << 1 | look_up(&self.first, first_hash(window_at(offset)));
         // The compiler unrolls the loop for a whole block.
         let len = text.len().min(BLOCK);
         let candidates =
             if len == BLOCK { (0..BLOCK).rev().fold(0, add) } else { (0..len).rev().fold(0, add) };
-        let mut places = 0;
-        for place in bits(candidates) {
-            let window = window_at(place.into());
-            places |= PREFIXES
+        let mut offsets = 0;
+        for offset in bits(candidates) {
+            let window = window_at(offset.into());
+            offsets |= PREFIXES
                 .iter()
                 .fold(0, |found, len| found | look_up(&self.second, second_hash(window, *len)))
-                << place;
+                << offset;
             work.add(CANDIDATE_COST);
         }
         if self.short.intersects(ByteSet::ALL) {
-            places |= block
+            offsets |= block
                 .iter()
                 .take(len)
                 .rev()
-                .fold(0, |places, byte| places << 1 | u64::from(self.short.contains(*byte)));
+                .fold(0, |offsets, byte| offsets << 1 | u64::from(self.short.contains(*byte)));
         }
-        places
+        offsets
     }
 
     /// Visits the literals that begin at this offset. Returns true if `visit` has ended the search.
@@ -201,7 +201,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_occurrences_are_found_wherever_the_search_pauses(
+        fn all_occurrences_are_found_wherever_the_search_yields(
             literals in vec("[abB@`\0]{1,4}|[ab]{5,9}", 1..12),
             text in "(?:[aAbB@` \0]|ab|bba){0,90}",
             turn in proptest::sample::select(&[1, usize::MAX]),

@@ -5,7 +5,7 @@ use ahash::RandomState;
 
 use super::{filter::Bits, target::List};
 
-const PLACES: usize = 1024;
+const SLOTS: usize = 1024;
 /// The maximum length of a value that is remembered, in bytes.
 const BYTES_MAX: usize = 256;
 /// The name prefixes of the headers whose values repeat and contain no secrets.
@@ -15,7 +15,7 @@ const HEADERS: [&[u8]; 6] = [b"accept", b"content-type", b"host", b"origin", b"s
 /// value in its slot.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
-    places: Vec<Option<Box<Entry>>>,
+    slots: Vec<Option<Box<Entry>>>,
     hasher: RandomState,
 }
 
@@ -51,20 +51,20 @@ pub(super) fn is_shared(list: List, name: &[u8]) -> bool {
 }
 
 impl Recent {
-    fn place(&self, key: Key<'_>) -> usize {
-        usize::try_from(self.hasher.hash_one(key) % PLACES as u64).unwrap_or_default()
+    fn slot(&self, key: Key<'_>) -> usize {
+        usize::try_from(self.hasher.hash_one(key) % SLOTS as u64).unwrap_or_default()
     }
 
     /// Returns the conditions that a value or one of its transformations satisfies.
     pub(super) fn get(&self, key: Key<'_>) -> Option<Bits> {
-        let entry = self.places.get(self.place(key))?.as_ref()?;
+        let entry = self.slots.get(self.slot(key))?.as_ref()?;
         (entry.readers == key.readers && entry.value == key.value).then_some(entry.met)
     }
 
     pub(super) fn insert(&mut self, key: Key<'_>, met: Bits) {
-        self.places.resize_with(PLACES, || None);
-        let place = self.place(key);
-        if let Some(entry) = self.places.get_mut(place).map(Option::get_or_insert_default) {
+        self.slots.resize_with(SLOTS, || None);
+        let slot = self.slot(key);
+        if let Some(entry) = self.slots.get_mut(slot).map(Option::get_or_insert_default) {
             (entry.readers, entry.met) = (key.readers, met);
             key.value.clone_into(&mut entry.value);
         }

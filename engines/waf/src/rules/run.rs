@@ -133,7 +133,7 @@ impl State {
     }
 
     /// True if a rule has begun, and is not complete.
-    pub(super) fn is_paused(&self) -> bool {
+    pub(super) fn is_suspended(&self) -> bool {
         self.position.link.is_some()
     }
 

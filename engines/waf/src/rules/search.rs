@@ -82,24 +82,24 @@ impl Regex {
         self.backward.iter().chain([&self.forward]).map(|automaton| automaton.nfa.memory_usage()).sum()
     }
 
-    /// Searches a text. If the search yields, `paused` keeps it for the next call, which must have
+    /// Searches a text. If the search yields, `suspended` keeps it for the next call, which must have
     /// the same text.
     #[inline]
     pub(super) fn find(
         &self,
         text: &[u8],
-        paused: &mut Option<Search>,
+        suspended: &mut Option<Search>,
         tables: &mut Tables,
         work: &mut Work,
     ) -> Result<Option<FirstMatch>, Yielded> {
-        if paused.is_none() && is_known_mismatch(&self.forward, text, tables, work) {
+        if suspended.is_none() && is_known_mismatch(&self.forward, text, tables, work) {
             return Ok(None);
         }
         let begin = || Search::End(Scan::new(0, self.detail == Detail::Existence));
-        let mut search = paused.take().unwrap_or_else(begin);
+        let mut search = suspended.take().unwrap_or_else(begin);
         let found = self.advance(&mut search, text, tables, work);
         if found.is_err() {
-            *paused = Some(search);
+            *suspended = Some(search);
         }
         found
     }

@@ -183,7 +183,7 @@ impl ValueSurvey {
         Ok(self.met)
     }
 
-    /// Applies all sequences of transformations, and notes which conditions to check for their
+    /// Applies all sequences of transformations, and records which conditions to check for their
     /// results.
     fn transform(&mut self, value: TextId, group: &Group, texts: &mut Texts) -> Result<(), Yielded> {
         if self.next_sequence == 0

@@ -20,7 +20,7 @@ const BYTE_COST: usize = 1;
 const TEXT_COST_MIN: usize = 90;
 /// The maximum number of bytes of a text that are stored without yielding.
 pub(super) const STORED_BYTES_MAX: usize = 8 << 10;
-/// The time for noting a [`ValueContent::Short`], in nanoseconds.
+/// The time for adding a [`ValueContent::Short`], in nanoseconds.
 const SHORT_COST: usize = 20;
 /// The offset from which a [`Span`] is in the arguments of the body.
 const ARGUMENTS_START: usize = 1 << 31;
@@ -125,9 +125,9 @@ pub(super) struct Texts {
     /// The latest transformation.
     conversion: Conversion,
     /// The transformation that has yielded, and its input.
-    paused_transform: Option<(TextId, Transform)>,
+    suspended_transform: Option<(TextId, Transform)>,
     /// The stored prefix of a text and its set of bytes, if [`insert`](Self::insert) has yielded.
-    paused_insert: Option<(Span, ByteSet)>,
+    suspended_insert: Option<(Span, ByteSet)>,
     pub work: Work,
 }
 
@@ -196,10 +196,10 @@ impl Texts {
     #[inline]
     pub(super) fn insert(&mut self, text: &[u8]) -> Result<TextId, Yielded> {
         let (mut span, mut bytes) =
-            self.paused_insert.take().unwrap_or_else(|| (self.store(b""), ByteSet::EMPTY));
+            self.suspended_insert.take().unwrap_or_else(|| (self.store(b""), ByteSet::EMPTY));
         for chunk in text.get(span.len()..).unwrap_or_default().chunks(STORED_BYTES_MAX) {
             if span.len() > 0 {
-                self.work.check().inspect_err(|_| self.paused_insert = Some((span, bytes)))?;
+                self.work.check().inspect_err(|_| self.suspended_insert = Some((span, bytes)))?;
             }
             (span.end, bytes) = (self.store(chunk).end, bytes.union(ByteSet::scan(chunk)));
             self.work.add(chunk.len() * BYTE_COST);
@@ -209,7 +209,7 @@ impl Texts {
 
     /// Forgets a transformation or text that has yielded.
     pub(super) fn abandon(&mut self) {
-        (self.paused_transform, self.paused_insert) = (None, None);
+        (self.suspended_transform, self.suspended_insert) = (None, None);
     }
 
     /// Adds a text that is stored already.
@@ -294,7 +294,7 @@ impl Texts {
     fn compute(&mut self, id: TextId, transform: Transform) -> Result<TextId, Yielded> {
         let Some(text) = self.texts.get_mut(id.0 as usize) else { return Ok(id) };
         let before = self.buffer.get(text.span);
-        if self.paused_transform.take() != Some((id, transform)) {
+        if self.suspended_transform.take() != Some((id, transform)) {
             if !transform.may_change(before, text.bytes) {
                 text.changed_by.remove(transform);
                 return Ok(id);
@@ -303,17 +303,17 @@ impl Texts {
             self.work.add(transform.cost(self.conversion.step(transform.convert(), before)));
         }
         while !self.conversion.is_complete(before) {
-            self.work.check().inspect_err(|_| self.paused_transform = Some((id, transform)))?;
+            self.work.check().inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
             self.work.add(transform.cost(self.conversion.step(transform.convert(), before)));
         }
-        if self.paused_insert.is_none() && self.conversion.output == before {
+        if self.suspended_insert.is_none() && self.conversion.output == before {
             text.changed_by.remove(transform);
             return Ok(id);
         }
         let (same_letters, after) = (text.same_letters, std::mem::take(&mut self.conversion.output));
         let result = self.insert(&after);
         self.conversion.output = after;
-        let result = result.inspect_err(|_| self.paused_transform = Some((id, transform)))?;
+        let result = result.inspect_err(|_| self.suspended_transform = Some((id, transform)))?;
         if matches!(transform, Transform::Lowercase | Transform::Uppercase)
             && let Some(changed) = self.texts.get_mut(result.0 as usize)
         {

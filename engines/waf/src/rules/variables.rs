@@ -24,7 +24,7 @@ pub(super) struct Variables {
     fixed: Vec<Option<(Content, Origin)>>,
     /// The variables whose names rules build while they run, in the order of their first change.
     others: Vec<(Box<[u8]>, Content, Origin)>,
-    places: AHashMap<Box<[u8]>, usize>,
+    indexes: AHashMap<Box<[u8]>, usize>,
 }
 
 impl Variables {
@@ -44,16 +44,16 @@ impl Variables {
 
     /// Returns a variable with a name that no rule mentions.
     pub(super) fn get_other(&self, name: &[u8]) -> Content {
-        let place = self.places.get(name).and_then(|place| self.others.get(*place));
-        place.map_or(Content::Absent, |(_, content, _)| *content)
+        let variable = self.indexes.get(name).and_then(|index| self.others.get(*index));
+        variable.map_or(Content::Absent, |(_, content, _)| *content)
     }
 
     pub(super) fn set_other(&mut self, name: &[u8], content: Content, origin: Origin) {
-        if let Some(variable) = self.places.get(name).and_then(|place| self.others.get_mut(*place)) {
+        if let Some(variable) = self.indexes.get(name).and_then(|index| self.others.get_mut(*index)) {
             (variable.1, variable.2) = (content, origin);
             return;
         }
-        self.places.insert(name.into(), self.others.len());
+        self.indexes.insert(name.into(), self.others.len());
         self.others.push((name.into(), content, origin));
     }
 

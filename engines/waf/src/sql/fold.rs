@@ -315,7 +315,7 @@ impl<'a> Fold<'a> {
             Comma, Dot, Function, Group, Keyword, Logic, Number, Open, Operator, Statement, Text, Type,
             Variable, Word,
         };
-        let [first, second, third] = [0, 1, 2].map(|place| self.token(self.done + place));
+        let [first, second, third] = [0, 1, 2].map(|index| self.token(self.done + index));
         let is_unary = second.is_unary();
         match (first.kind, second.kind, third.kind) {
             (Number, Operator, Number)
@@ -368,18 +368,18 @@ impl<'a> Fold<'a> {
         true
     }
 
-    fn token(&self, place: usize) -> Token<'a> {
-        self.tokens.get(place).copied().unwrap_or_default()
+    fn token(&self, index: usize) -> Token<'a> {
+        self.tokens.get(index).copied().unwrap_or_default()
     }
 
-    fn put(&mut self, place: usize, token: Token<'a>) {
-        if let Some(to) = self.tokens.get_mut(place) {
+    fn put(&mut self, index: usize, token: Token<'a>) {
+        if let Some(to) = self.tokens.get_mut(index) {
             *to = token;
         }
     }
 
-    fn set_kind(&mut self, place: usize, kind: Kind) -> Next {
-        if let Some(token) = self.tokens.get_mut(place) {
+    fn set_kind(&mut self, index: usize, kind: Kind) -> Next {
+        if let Some(token) = self.tokens.get_mut(index) {
             token.kind = kind;
         }
         Next::Again

@@ -63,7 +63,7 @@ impl Automaton {
         let classes = automaton.find_classes();
         for (class, bytes) in (0..=u8::MAX).zip(&classes) {
             for byte in bytes.iter() {
-                automaton.classes.get_mut(usize::from(byte)).into_iter().for_each(|place| *place = class);
+                automaton.classes.get_mut(usize::from(byte)).into_iter().for_each(|slot| *slot = class);
             }
         }
         automaton.class_count = classes.len();

@@ -69,7 +69,7 @@ impl GroupSearch {
                     }
                 }
                 Task::Restore { slot, value } => {
-                    self.slots.get_mut(slot).into_iter().for_each(|place| *place = value);
+                    self.slots.get_mut(slot).into_iter().for_each(|saved| *saved = value);
                 }
             }
             work.add(PAIR_COST);
@@ -98,8 +98,8 @@ impl GroupSearch {
                 self.tasks.push(here(next));
             }
             State::Capture { next, slot, .. } => {
-                if let Some(place) = self.slots.get_mut(slot.as_usize()) {
-                    self.tasks.push(Task::Restore { slot: slot.as_usize(), value: place.replace(position) });
+                if let Some(saved) = self.slots.get_mut(slot.as_usize()) {
+                    self.tasks.push(Task::Restore { slot: slot.as_usize(), value: saved.replace(position) });
                 }
                 self.tasks.push(here(next));
             }

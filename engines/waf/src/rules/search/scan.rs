@@ -31,12 +31,12 @@ pub(in crate::rules) struct Scan {
     /// True if any match will do.
     takes_first: bool,
     /// The key of the state in which it has yielded.
-    paused: Option<Vec<u32>>,
+    suspended: Option<Vec<u32>>,
 }
 
 impl Scan {
     pub(super) fn new(position: usize, takes_first: bool) -> Self {
-        Self { position, end: None, takes_first, paused: None }
+        Self { position, end: None, takes_first, suspended: None }
     }
 
     /// Continues the pass. Returns the position at which the match ends.
@@ -51,7 +51,7 @@ impl Scan {
         let byte_at = |position: usize| {
             text.get(if is_backward { text.len().checked_sub(position + 1)? } else { position }).copied()
         };
-        let mut state = match self.paused.take() {
+        let mut state = match self.suspended.take() {
             Some(key) => tables.state(automaton, &key, work),
             None => {
                 let before = self.position.checked_sub(1).and_then(byte_at);
@@ -95,7 +95,7 @@ impl Scan {
                 return Ok(self.end);
             }
             (state, self.position) = (transition & !MATCHES, self.position + 1);
-            work.check().inspect_err(|_| self.paused = Some(tables.key(automaton, state).to_vec()))?;
+            work.check().inspect_err(|_| self.suspended = Some(tables.key(automaton, state).to_vec()))?;
         }
     }
 }

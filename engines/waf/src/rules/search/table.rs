@@ -93,8 +93,8 @@ impl Tables {
             };
             let state = self.state(automaton, key, work);
             let table = self.tables.get_mut(automaton.number);
-            let place = table.and_then(|table| table.first.get_mut(before as usize));
-            place.into_iter().for_each(|place| *place = Some(state));
+            let slot = table.and_then(|table| table.first.get_mut(before as usize));
+            slot.into_iter().for_each(|slot| *slot = Some(state));
             state
         })
     }
@@ -183,8 +183,8 @@ impl Tables {
             _ => ENDS,
         };
         let transition = if is_match { next | MATCHES } else { next };
-        let place = self.tables.get_mut(automaton.number).and_then(|table| table.words.get_mut(index));
-        place.into_iter().for_each(|place| *place = transition);
+        let slot = self.tables.get_mut(automaton.number).and_then(|table| table.words.get_mut(index));
+        slot.into_iter().for_each(|slot| *slot = transition);
         transition
     }
 

@@ -12,10 +12,10 @@ use crate::work::Work;
 
 /// Searches in turns of this work. Every second turn has other tables, as on another thread.
 pub(super) fn find(regex: &Regex, text: &[u8], turn: usize, tables: &mut [Tables; 2]) -> Option<FirstMatch> {
-    let (mut paused, mut work) = (None, Work::unlimited());
+    let (mut suspended, mut work) = (None, Work::unlimited());
     loop {
         work.begin_turn(turn);
-        if let Ok(found) = regex.find(text, &mut paused, &mut tables[0], &mut work) {
+        if let Ok(found) = regex.find(text, &mut suspended, &mut tables[0], &mut work) {
             return found;
         }
         tables.reverse();
@@ -60,7 +60,7 @@ fn take_turns(rules: &str, request: &Request, factor: usize) -> (Progress, usize
 const EXPLODING: &str = r#"SecRule ARGS "!@rx a[ab]{19}c" "id:1,phase:1""#;
 
 #[test]
-fn new_states_count_as_work_and_a_search_pauses_between_them() {
+fn new_states_count_as_work_and_a_search_yields_between_them() {
     let (progress, _, longest) = take_turns(EXPLODING, &arguments(&[&noise(200_000)]), 1);
     assert_eq!(progress, Progress::TooMuch);
     assert!(longest < 60_000, "{longest}");
@@ -78,7 +78,7 @@ fn a_match_is_found_after_the_tables_were_full() {
 }
 
 #[test]
-fn a_rule_pauses_between_its_values() {
+fn a_rule_yields_between_its_values() {
     let rule = r#"SecRule ARGS "!@streq a" "id:1,phase:1,t:lowercase""#;
     let mut values = vec!["A"; 5_000];
     values.push("b");
@@ -88,7 +88,7 @@ fn a_rule_pauses_between_its_values() {
 }
 
 #[test]
-fn a_pause_in_one_value_hides_no_form_of_the_next_one_from_multi_match() {
+fn a_yield_in_one_value_hides_no_form_of_the_next_one_from_multi_match() {
     let rules = r#"SecRule REQUEST_METHOD "@streq GET" "id:1,phase:1,chain"
         SecRule ARGS "@rx %4[0-9]" "t:urlDecode,multiMatch""#;
     // `urlDecode` is tried on the first value, and does not change it.
@@ -108,7 +108,7 @@ fn groups_of_a_long_match_are_only_an_obstacle_if_a_rule_reads_them() {
 }
 
 #[test]
-fn all_operators_pause_in_a_long_value() {
+fn all_operators_yield_in_a_long_value() {
     for (operator, part, attack) in [
         ("@detectSQLi", "1+", "1 union select 1"),
         ("@detectSQLi", "/**/", "1 union select 1"),
@@ -125,7 +125,7 @@ fn all_operators_pause_in_a_long_value() {
 }
 
 #[test]
-fn the_search_for_the_literals_of_all_rules_pauses_in_a_long_value() {
+fn the_search_for_the_literals_of_all_rules_yields_in_a_long_value() {
     let rule = |id| format!("SecRule ARGS \"@rx word{id}\" \"id:{id},phase:1\"\n");
     let value = format!("word1 {} word4", "word ".repeat(30_000));
     let (progress, findings, longest) =
@@ -135,7 +135,7 @@ fn the_search_for_the_literals_of_all_rules_pauses_in_a_long_value() {
 }
 
 #[test]
-fn transformations_pause_in_a_long_value() {
+fn transformations_yield_in_a_long_value() {
     let rule = r#"SecRule ARGS "@rx ^(?:<a)+$" "id:1,phase:1,t:urlDecode,t:htmlEntityDecode,t:lowercase,multiMatch""#;
     let (progress, findings, longest) = take_turns(rule, &arguments(&[&"%26lt;A".repeat(10_000)]), 1);
     assert_eq!((progress, findings), (Progress::Done, 1));
@@ -143,7 +143,7 @@ fn transformations_pause_in_a_long_value() {
 }
 
 #[test]
-fn adding_counting_and_collecting_many_values_can_pause() {
+fn adding_counting_and_collecting_many_values_can_yield() {
     let query = (0..5_000).map(|number| field(&format!("json.{number}.a{number}"), "b")).collect();
     let request = Request { query, target: b"/'".repeat(5_000), ..Request::default() };
     for rules in [
@@ -162,11 +162,11 @@ fn adding_counting_and_collecting_many_values_can_pause() {
 }
 
 #[test]
-fn a_long_name_is_compared_once_however_often_the_search_pauses() {
+fn a_long_name_is_compared_once_however_often_the_search_yields() {
     let rule = r#"SecRule ARGS:/1$/|!ARGS:/x/ "!@rx b" "id:1,phase:1""#;
     let query = vec![field(&format!("json{}", ".1".repeat(50_000)), &"a".repeat(100_000))];
     let (program, request) = (Arc::new(compile(rule).unwrap()), Request { query, ..Request::default() });
-    let [paused, whole] = [1_000, usize::MAX].map(|turn| {
+    let [yielding, whole] = [1_000, usize::MAX].map(|turn| {
         let (mut inspection, mut scratch) =
             (Inspection::new(program.clone(), [].into(), 5), Scratch::default());
         inspection.begin(Phase::Head);
@@ -176,7 +176,7 @@ fn a_long_name_is_compared_once_however_often_the_search_pauses() {
     });
     // Without the two patterns, it would be less than 500,000.
     assert!(whole > 700_000, "the name does not count: {whole}");
-    assert!(paused < whole * 2, "{paused} with pauses, {whole} without");
+    assert!(yielding < whole * 2, "{yielding} with yields, {whole} without");
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn each_of_many_equal_values_is_found() {
 }
 
 #[test]
-fn a_phase_that_begins_during_a_pause_keeps_its_values() {
+fn a_phase_that_begins_during_a_yield_keeps_its_values() {
     let rules = r#"SecRule ARGS "@rx attack" "id:1,phase:2,t:urlDecode,t:lowercase,t:removeWhitespace""#;
     let (program, mut scratch) = (Arc::new(compile(rules).unwrap()), Scratch::default());
     let body = Body { arguments: Fields::from_iter([field("b", "AT+TACK")]), ..Body::default() };

@@ -43,11 +43,11 @@ fn keep_changed(
 ) -> usize {
     let (text, mut len) = (slice(value, chunk.clone()), output.len());
     output.extend(text);
-    let places = output.as_mut_slice();
+    let slots = output.as_mut_slice();
     for byte in text {
         let (changed, is_kept) = change(*byte);
-        if let Some(place) = places.get_mut(len) {
-            *place = changed;
+        if let Some(slot) = slots.get_mut(len) {
+            *slot = changed;
         }
         len += usize::from(is_kept);
     }
@@ -137,11 +137,11 @@ pub(super) fn command_line(value: &[u8], chunk: Range<usize>, output: &mut Vec<u
     let (text, mut len, mut after_space) =
         (slice(value, chunk.clone()), output.len(), output.ends_with(b" "));
     output.extend(text);
-    let places = output.as_mut_slice();
+    let slots = output.as_mut_slice();
     for byte in text {
         let sign = SIGNS.get(usize::from(*byte)).copied().unwrap_or_default();
         len -= usize::from(sign.is_attached & after_space);
-        places.get_mut(len).into_iter().for_each(|place| *place = sign.replacement);
+        slots.get_mut(len).into_iter().for_each(|slot| *slot = sign.replacement);
         len += usize::from(!(sign.is_ignored | (sign.is_space & after_space)));
         after_space = sign.is_space | (sign.is_ignored & after_space);
     }
