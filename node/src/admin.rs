@@ -10,7 +10,7 @@ mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use base::hex;
+use base::{clock, hex};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::{BodyExt, Limited};
@@ -201,8 +201,7 @@ async fn add_age_headers(node: &Node, response: &mut Response<Body>) {
     let headers = response.headers_mut();
     headers.insert("x-phalanx-installed", node.installed.borrow().0.into());
     if let Some(heard) = member.consensus.status().leader_contact {
-        let ms = u64::try_from(heard.as_millis()).unwrap_or(u64::MAX);
-        headers.insert("x-phalanx-leader-contact-ms", ms.into());
+        headers.insert("x-phalanx-leader-contact-ms", clock::millis(heard).into());
     }
 }
 

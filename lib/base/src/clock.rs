@@ -14,7 +14,12 @@ pub fn unix_s() -> u64 {
 
 /// Returns the milliseconds since the Unix epoch.
 pub fn unix_ms() -> u64 {
-    u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
+    millis(unix_time())
+}
+
+/// Returns the whole milliseconds of a duration, or `u64::MAX` if it has more.
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the microseconds since the Unix epoch.

@@ -154,7 +154,7 @@ pub(crate) async fn await_installed<G: Group>(
     let request = AwaitRequest {
         header: Some(header(identity, node)),
         revision: revision.0,
-        timeout_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
+        timeout_ms: base::clock::millis(limit),
     };
     let mut client = PeerClient::new(channel);
     let reply = timeout(limit, client.await_installed(request)).await.map_err(|_| timed_out(node, limit))?;

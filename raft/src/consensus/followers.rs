@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use base::clock::millis;
 use cluster_proto::raft::{Follower, FollowersReply, FollowersRequest, raft_client::RaftClient};
 use model::NodeId;
 use openraft::{Instant as _, async_runtime::WatchReceiver};
@@ -40,11 +41,8 @@ impl Consensus {
     }
 
     pub(crate) fn followers_reply(&self) -> Option<FollowersReply> {
-        let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let follower = |(node, silent): (NodeId, Option<Duration>)| Follower {
-            node_id: node.0,
-            silent_ms: silent.map(ms),
-        };
+        let follower =
+            |(NodeId(node_id), silent): (_, Option<_>)| Follower { node_id, silent_ms: silent.map(millis) };
         Some(FollowersReply { followers: self.own_followers()?.into_iter().map(follower).collect() })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::clock::millis;
 use cluster_proto::{
     MESSAGE_BYTES_MAX, common::Header, convert, forward as proto, forward::forward_client::ForwardClient,
 };
@@ -45,10 +46,6 @@ fn client(channel: &Channel) -> ForwardClient<Channel> {
     ForwardClient::new(channel.clone())
         .max_decoding_message_size(REPLY_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-fn ms(timeout: Duration) -> u64 {
-    u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Sends a call and returns the answer. Errors distinguish connections that failed before the call
@@ -110,9 +107,9 @@ pub(crate) async fn change(
         base: edit.base.map(|revision| revision.0),
         author: edit.author,
         idempotency_key: edit.idempotency_key.unwrap_or_default(),
-        timeout_ms: ms(timeout),
+        timeout_ms: millis(timeout),
         action: convert::action_bytes(edit.action.as_ref()),
-        confirm_within_ms: edit.confirm_within.map_or(0, ms),
+        confirm_within_ms: edit.confirm_within.map_or(0, millis),
         reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
     };
     read_reply(call(timeout, client(channel).change(request)).await?)
@@ -154,7 +151,7 @@ pub(crate) async fn cluster_change(
         change: convert::cluster_change_bytes(change),
         author: request.author,
         idempotency_key: request.idempotency_key.unwrap_or_default(),
-        timeout_ms: ms(timeout),
+        timeout_ms: millis(timeout),
         action: convert::action_bytes(request.action.as_ref()),
     };
     read_reply(call(timeout, client(channel).cluster_change(request)).await?)
@@ -169,7 +166,7 @@ pub(crate) async fn report_usage(
     let request = proto::ReportUsageRequest {
         header: Some(header),
         report: Some(usage_report(report)),
-        timeout_ms: ms(timeout),
+        timeout_ms: millis(timeout),
     };
     read_reply(call(timeout, client(channel).report_usage(request)).await?)
 }
@@ -194,7 +191,7 @@ pub(crate) async fn transfer(
     timeout: Duration,
 ) -> Result<NodeId, Forwarded> {
     let request =
-        proto::TransferRequest { header: Some(header), to: to.map(|id| id.0), timeout_ms: ms(timeout) };
+        proto::TransferRequest { header: Some(header), to: to.map(|id| id.0), timeout_ms: millis(timeout) };
     match call(timeout, client(channel).transfer(request)).await?.result {
         Some(proto::transfer_reply::Result::Leader(leader)) => Ok(NodeId(leader)),
         Some(proto::transfer_reply::Result::Failure(failure)) => Err(read_failure(failure)),

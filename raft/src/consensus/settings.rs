@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::clock::millis;
 use model::feature::supported_level;
 
 use crate::Error;
@@ -51,13 +52,12 @@ impl Default for Settings {
 
 impl Settings {
     pub(super) fn openraft(&self, cluster_id: &str) -> Result<openraft::Config, Error> {
-        let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: cluster_id.to_owned(),
-            heartbeat_interval: ms(self.heartbeat),
-            election_timeout_min: ms(self.election_min),
-            election_timeout_max: ms(self.election_max),
-            install_snapshot_timeout: ms(self.snapshot_timeout),
+            heartbeat_interval: millis(self.heartbeat),
+            election_timeout_min: millis(self.election_min),
+            election_timeout_max: millis(self.election_max),
+            install_snapshot_timeout: millis(self.snapshot_timeout),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
             max_in_snapshot_log_to_keep: self.log_kept_entries,
             enable_pre_vote: Some(true),

@@ -49,9 +49,8 @@ pub(super) struct Filter<'a> {
 impl<'a> Filter<'a> {
     /// Fails if the parameters ask for more than `limit_max` events.
     pub(super) fn new(parameters: &'a EventFilter, limit_max: usize) -> Result<Self, Refusal> {
-        let since_ms = parameters.since.map_or(0, |since| {
-            clock::unix_ms().saturating_sub(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
-        });
+        let since_ms =
+            parameters.since.map_or(0, |since| clock::unix_ms().saturating_sub(clock::millis(since)));
         let limit = parameters.limit.unwrap_or(PAGE);
         if limit > limit_max {
             return Err(Refusal::invalid(format!("limit must be a whole number from 1 to {limit_max}")));
@@ -98,7 +97,7 @@ async fn list(node: Arc<Node>, call: Call<ListChanges>) -> Answer<HistoryReport>
         unconfirmed: unconfirmed.map(|(change, left)| UnconfirmedChange {
             revision: change.revision,
             author: change.author,
-            left_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+            left_ms: clock::millis(left),
         }),
         items: items.map(|event| Event::clone(event)).collect(),
     };

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use base::clock::millis;
 use model::{
     NodeId, Revision,
     api::{ClusterStatus, GetCluster, MemberStatus},
@@ -33,10 +34,6 @@ async fn status(node: Arc<Node>, _: Call<GetCluster>) -> Answer<ClusterStatus> {
     let member = &*node.member().await?;
     let followers = member.consensus.followers(FOLLOWERS_TIMEOUT).await;
     reply::json(&describe(&node, member, followers.as_ref()))
-}
-
-fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> ClusterStatus {
@@ -83,8 +80,8 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         removed: member.consensus.was_removed_itself(),
         tolerates: if status.quorum { status.tolerates(|id| reached.contains(&id)) } else { 0 },
         revision,
-        leader_contact_ms: status.leader_contact.map(ms),
-        confirmed_ms: node.lease.age().map(ms),
+        leader_contact_ms: status.leader_contact.map(millis),
+        confirmed_ms: node.lease.age().map(millis),
         feature_level: cluster.feature_level.level,
         held_back_by,
         freeze: cluster.freeze.clone(),
@@ -155,7 +152,7 @@ fn describe_member(
         health: health.to_owned(),
         problem,
         phase: facts.map(|facts| facts.phase.clone()).unwrap_or_default(),
-        last_contact_ms: silence.map(ms),
+        last_contact_ms: silence.map(millis),
         applied: facts.map(|facts| facts.applied),
         installed,
         lag: installed.map(|installed| newest.0.saturating_sub(installed.0)),
