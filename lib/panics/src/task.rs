@@ -7,13 +7,14 @@ use std::{
     time::Duration,
 };
 
+use base::backoff::Backoff;
 use pin_project_lite::pin_project;
 use tokio::task::JoinError;
 
 use crate::{IS_CATCHING, Operation, Panic, catch};
 
-/// The backoff before the first restart. It doubles with each panic, up to the second value.
-const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+/// The backoff before a task is restarted.
+const RESTART_BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(300) };
 
 pin_project! {
     struct Catching<F> {
@@ -86,11 +87,10 @@ pub fn contain<F: Future>(operation: Operation, task: F) -> impl Future<Output =
 /// Runs a long-lived task until it returns. After a panic, `start` creates the task again, with a
 /// backoff from 1 s to 5 min.
 pub async fn restart<F: Future<Output = ()>>(mut start: impl FnMut() -> F) {
-    let mut backoff = RESTART_BACKOFF.0;
-    while let Err(panic) = catch_future(start()).await {
+    for retry in 0.. {
+        let Err(panic) = catch_future(start()).await else { return };
         panic.report(Operation::Background);
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(RESTART_BACKOFF.1);
+        tokio::time::sleep(RESTART_BACKOFF.delay(retry)).await;
     }
 }
 
