@@ -15,13 +15,7 @@ use tokio::{sync::OnceCell, time::Instant};
 use super::{Consensus, Edit};
 use crate::{
     Error,
-    consensus::{
-        forward::{self, Forwarded},
-        membership,
-        proposer::Conditions,
-        removal,
-    },
-    peer::dial::Channel,
+    consensus::{forward::Forwarded, membership, proposer::Conditions, removal},
     state::{
         outcomes::key_reused,
         types::{Command, Request, Response},
@@ -34,35 +28,25 @@ impl Consensus {
     ///
     /// A follower runs the check too, before it forwards the change. So a change whose check ends a
     /// process ends only this node, and not one leader after the other.
-    pub async fn change(&self, edit: Edit, timeout: Duration) -> Result<Outcome, Error> {
-        let mut edit = edit;
+    pub async fn change(&self, mut edit: Edit, timeout: Duration) -> Result<Outcome, Error> {
         // If the answer is lost, the retry uses the same key, so the change can't happen twice.
         edit.idempotency_key.get_or_insert_with(random_key);
-        let prechecked = &OnceCell::new();
-        let response = self
-            .at_leader(timeout, |leader, left| {
-                let edit = edit.clone();
-                async move {
-                    match leader {
-                        None => self.inner.proposer.change(edit, Conditions::default(), left).await,
-                        Some(leader) => {
-                            self.check_leader(leader, || edit.to_command())?;
-                            let config = self.config().borrow().clone();
-                            let precheck = || self.inner.proposer.precheck(config, &edit);
-                            let is_valid = *prechecked.get_or_try_init(precheck).await?;
-                            let channel = self.leader_channel(leader)?;
-                            match forward::change(&channel, self.header(leader), edit, left).await {
-                                // With a newer config, the leader's check may have gone further
-                                // than the one here, and may have ended the leader.
-                                Err(Forwarded::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
-                                answer => answer,
-                            }
-                        }
-                    }
-                }
-            })
-            .await?;
-        match response {
+        let (edit, prechecked) = (&edit, &OnceCell::new());
+        let attempt = |leader: Option<NodeId>, left| async move {
+            let Some(leader) = leader else {
+                return self.proposer().change(edit.clone(), Conditions::default(), left).await;
+            };
+            self.check_leader(leader, || edit.to_command())?;
+            let config = self.config().borrow().clone();
+            let is_valid = *prechecked.get_or_try_init(|| self.proposer().precheck(config, edit)).await?;
+            match self.forward_to(leader, left)?.change(edit.clone()).await {
+                // With a newer config, the leader's check may have gone further than the one here,
+                // and may have ended the leader.
+                Err(Forwarded::Lost) if !is_valid => Err(Error::TimedOut(timeout).into()),
+                answer => answer,
+            }
+        };
+        match self.at_leader(timeout, attempt).await? {
             Response::Change(outcome) => Ok(outcome),
             Response::None | Response::Cluster(_) => Err(key_reused()),
         }
@@ -88,32 +72,19 @@ impl Consensus {
         idempotency_key: Option<String>,
         timeout: Duration,
     ) -> Result<ClusterOutcome, Error> {
-        let request = Request {
+        let request = &Request {
             idempotency_key: idempotency_key.or_else(|| (!change.is_repeatable()).then(random_key)),
             action,
             ..Request::new(author, Command::Cluster(change))
         };
-        let response = self
-            .at_leader(timeout, |leader, left| {
-                let request = request.clone();
-                async move {
-                    match leader {
-                        None => self.commit_cluster_change(None, request, left).await,
-                        Some(leader) => {
-                            self.check_leader(leader, || request.command.clone())?;
-                            forward::cluster_change(
-                                &self.leader_channel(leader)?,
-                                self.header(leader),
-                                request,
-                                left,
-                            )
-                            .await
-                        }
-                    }
-                }
-            })
-            .await?;
-        match response {
+        let attempt = |leader: Option<NodeId>, left| async move {
+            let Some(leader) = leader else {
+                return self.commit_cluster_change(None, request.clone(), left).await;
+            };
+            self.check_leader(leader, || request.command.clone())?;
+            self.forward_to(leader, left)?.cluster_change(request.clone()).await
+        };
+        match self.at_leader(timeout, attempt).await? {
             Response::Cluster(outcome) => Ok(outcome),
             Response::None | Response::Change(_) => Err(key_reused()),
         }
@@ -148,22 +119,15 @@ impl Consensus {
     /// Fails if no majority answers in time.
     pub async fn report_usage(&self, report: Vec<QuotaUsage>, timeout: Duration) -> Result<(), Error> {
         let report = &report;
-        self.at_leader(timeout, |leader, left| async move {
+        let attempt = |leader: Option<NodeId>, left| async move {
             match leader {
                 None => {
-                    self.inner
-                        .proposer
-                        .request(usage_request(report.clone()), Conditions::default(), left)
-                        .await
+                    self.proposer().request(usage_request(report.clone()), Conditions::default(), left).await
                 }
-                Some(leader) => {
-                    let channel = self.leader_channel(leader)?;
-                    forward::report_usage(&channel, self.header(leader), report, left).await
-                }
+                Some(leader) => self.forward_to(leader, left)?.report_usage(report).await,
             }
-        })
-        .await
-        .map(drop)
+        };
+        self.at_leader(timeout, attempt).await.map(drop)
     }
 
     /// Checks the level of a command before it is forwarded to a leader that may be older. That
@@ -179,12 +143,6 @@ impl Consensus {
         checked.map_err(|error| if level.is_some() { Forwarded::Failed(error) } else { Forwarded::NotReady })
     }
 
-    /// Returns the channel to the leader. A node that has just joined may not know the leader's
-    /// address yet. Then nothing was sent.
-    fn leader_channel(&self, leader: NodeId) -> Result<Channel, Forwarded> {
-        self.channel(leader).map_err(|_| Forwarded::NotReady)
-    }
-
     /// Returns once everything that was committed before the call is applied here (ReadIndex:
     /// Ongaro, "Consensus", 6.4).
     pub async fn read_barrier(&self, timeout: Duration) -> Result<(), Error> {
@@ -193,9 +151,7 @@ impl Consensus {
             .at_leader(timeout, |leader, left| async move {
                 match leader {
                     None => self.read_index(left).await,
-                    Some(leader) => {
-                        forward::read_index(&self.leader_channel(leader)?, self.header(leader), left).await
-                    }
+                    Some(leader) => self.forward_to(leader, left)?.read_index().await,
                 }
             })
             .await
@@ -231,9 +187,7 @@ impl Consensus {
         self.at_leader(timeout, |leader, left| async move {
             match leader {
                 None => membership::transfer(self, to, left).await,
-                Some(leader) => {
-                    forward::transfer(&self.leader_channel(leader)?, self.header(leader), to, left).await
-                }
+                Some(leader) => self.forward_to(leader, left)?.transfer(to).await,
             }
         })
         .await

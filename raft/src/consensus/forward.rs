@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::{
     Error,
-    consensus::{Edit, Expect},
+    consensus::{Consensus, Edit, Expect},
     peer::dial::Channel,
     state::types::{Command, Request, Response, usage_report},
 };
@@ -41,12 +41,6 @@ const UNCONFIRMED: &str = "unconfirmed";
 
 /// Maximum size of a reply, in bytes. Lists of violations in large documents can be long.
 const REPLY_BYTES_MAX: usize = 16 << 20;
-
-fn client(channel: &Channel) -> ForwardClient<Channel> {
-    ForwardClient::new(channel.clone())
-        .max_decoding_message_size(REPLY_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
 
 /// Sends a call and returns the answer. Errors distinguish connections that failed before the call
 /// was sent, connections that broke later, and rejections by the leader.
@@ -89,30 +83,85 @@ fn read_reply(reply: proto::ForwardReply) -> Result<Response, Forwarded> {
     }
 }
 
-pub(crate) async fn change(
-    channel: &Channel,
-    header: Header,
-    edit: Edit,
+/// A client for one call to the leader.
+pub(super) struct LeaderClient {
+    client: ForwardClient<Channel>,
+    header: Option<Header>,
     timeout: Duration,
-) -> Result<Response, Forwarded> {
-    let expect = edit.expect.iter().map(|expect| proto::Expect {
-        kind: expect.kind.plural().to_owned(),
-        name: expect.name.to_string(),
-        changed: expect.changed.map(|revision| revision.0),
-    });
-    let request = proto::ChangeRequest {
-        header: Some(header),
-        ops: edit.ops.iter().map(Into::into).collect(),
-        expect: expect.collect(),
-        base: edit.base.map(|revision| revision.0),
-        author: edit.author,
-        idempotency_key: edit.idempotency_key.unwrap_or_default(),
-        timeout_ms: millis(timeout),
-        action: convert::action_bytes(edit.action.as_ref()),
-        confirm_within_ms: edit.confirm_within.map_or(0, millis),
-        reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
-    };
-    read_reply(call(timeout, client(channel).change(request)).await?)
+}
+
+impl Consensus {
+    /// Prepares a call to `leader` that may take `timeout`. A node that has just joined may not know
+    /// the leader's address yet. Then nothing was sent.
+    pub(super) fn forward_to(&self, leader: NodeId, timeout: Duration) -> Result<LeaderClient, Forwarded> {
+        let client = ForwardClient::new(self.channel(leader).map_err(|_| Forwarded::NotReady)?)
+            .max_decoding_message_size(REPLY_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(LeaderClient { client, header: Some(self.header(leader)), timeout })
+    }
+}
+
+impl LeaderClient {
+    pub(super) async fn change(mut self, edit: Edit) -> Result<Response, Forwarded> {
+        let expect = edit.expect.iter().map(|expect| proto::Expect {
+            kind: expect.kind.plural().to_owned(),
+            name: expect.name.to_string(),
+            changed: expect.changed.map(|revision| revision.0),
+        });
+        let request = proto::ChangeRequest {
+            header: self.header,
+            ops: edit.ops.iter().map(Into::into).collect(),
+            expect: expect.collect(),
+            base: edit.base.map(|revision| revision.0),
+            author: edit.author,
+            idempotency_key: edit.idempotency_key.unwrap_or_default(),
+            timeout_ms: millis(self.timeout),
+            action: convert::action_bytes(edit.action.as_ref()),
+            confirm_within_ms: edit.confirm_within.map_or(0, millis),
+            reverts_unconfirmed: edit.reverts_unconfirmed.unwrap_or_default().0,
+        };
+        read_reply(call(self.timeout, self.client.change(request)).await?)
+    }
+
+    pub(super) async fn cluster_change(mut self, request: Request) -> Result<Response, Forwarded> {
+        let Command::Cluster(change) = &request.command else {
+            return Err(Error::Fatal("a change to the config was sent as one to the cluster".into()).into());
+        };
+        let request = proto::ClusterChangeRequest {
+            header: self.header,
+            change: convert::cluster_change_bytes(change),
+            author: request.author,
+            idempotency_key: request.idempotency_key.unwrap_or_default(),
+            timeout_ms: millis(self.timeout),
+            action: convert::action_bytes(request.action.as_ref()),
+        };
+        read_reply(call(self.timeout, self.client.cluster_change(request)).await?)
+    }
+
+    pub(super) async fn report_usage(mut self, report: &[QuotaUsage]) -> Result<Response, Forwarded> {
+        let (report, timeout_ms) = (Some(usage_report(report)), millis(self.timeout));
+        let request = proto::ReportUsageRequest { header: self.header, report, timeout_ms };
+        read_reply(call(self.timeout, self.client.report_usage(request)).await?)
+    }
+
+    pub(super) async fn read_index(mut self) -> Result<u64, Forwarded> {
+        let request = proto::ReadIndexRequest { header: self.header };
+        match call(self.timeout, self.client.read_index(request)).await?.result {
+            Some(proto::read_index_reply::Result::Index(index)) => Ok(index),
+            Some(proto::read_index_reply::Result::Failure(failure)) => Err(read_failure(failure)),
+            None => Err(Forwarded::Lost),
+        }
+    }
+
+    pub(super) async fn transfer(mut self, to: Option<NodeId>) -> Result<NodeId, Forwarded> {
+        let (to, timeout_ms) = (to.map(|id| id.0), millis(self.timeout));
+        let request = proto::TransferRequest { header: self.header, to, timeout_ms };
+        match call(self.timeout, self.client.transfer(request)).await?.result {
+            Some(proto::transfer_reply::Result::Leader(leader)) => Ok(NodeId(leader)),
+            Some(proto::transfer_reply::Result::Failure(failure)) => Err(read_failure(failure)),
+            None => Err(Forwarded::Lost),
+        }
+    }
 }
 
 pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert::Error> {
@@ -135,70 +184,6 @@ pub(crate) fn read_change(request: proto::ChangeRequest) -> Result<Edit, convert
     })
 }
 
-pub(crate) async fn cluster_change(
-    channel: &Channel,
-    header: Header,
-    request: Request,
-    timeout: Duration,
-) -> Result<Response, Forwarded> {
-    let Command::Cluster(change) = &request.command else {
-        return Err(Forwarded::Failed(Error::Fatal(
-            "a change to the config was sent as one to the cluster".into(),
-        )));
-    };
-    let request = proto::ClusterChangeRequest {
-        header: Some(header),
-        change: convert::cluster_change_bytes(change),
-        author: request.author,
-        idempotency_key: request.idempotency_key.unwrap_or_default(),
-        timeout_ms: millis(timeout),
-        action: convert::action_bytes(request.action.as_ref()),
-    };
-    read_reply(call(timeout, client(channel).cluster_change(request)).await?)
-}
-
-pub(crate) async fn report_usage(
-    channel: &Channel,
-    header: Header,
-    report: &[QuotaUsage],
-    timeout: Duration,
-) -> Result<Response, Forwarded> {
-    let request = proto::ReportUsageRequest {
-        header: Some(header),
-        report: Some(usage_report(report)),
-        timeout_ms: millis(timeout),
-    };
-    read_reply(call(timeout, client(channel).report_usage(request)).await?)
-}
-
-pub(crate) async fn read_index(
-    channel: &Channel,
-    header: Header,
-    timeout: Duration,
-) -> Result<u64, Forwarded> {
-    let request = proto::ReadIndexRequest { header: Some(header) };
-    match call(timeout, client(channel).read_index(request)).await?.result {
-        Some(proto::read_index_reply::Result::Index(index)) => Ok(index),
-        Some(proto::read_index_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-        None => Err(Forwarded::Lost),
-    }
-}
-
-pub(crate) async fn transfer(
-    channel: &Channel,
-    header: Header,
-    to: Option<NodeId>,
-    timeout: Duration,
-) -> Result<NodeId, Forwarded> {
-    let request =
-        proto::TransferRequest { header: Some(header), to: to.map(|id| id.0), timeout_ms: millis(timeout) };
-    match call(timeout, client(channel).transfer(request)).await?.result {
-        Some(proto::transfer_reply::Result::Leader(leader)) => Ok(NodeId(leader)),
-        Some(proto::transfer_reply::Result::Failure(failure)) => Err(read_failure(failure)),
-        None => Err(Forwarded::Lost),
-    }
-}
-
 /// Encodes a failure for the reply.
 pub(crate) fn failure(why: &Forwarded) -> proto::Failure {
     let plain =
@@ -207,23 +192,14 @@ pub(crate) fn failure(why: &Forwarded) -> proto::Failure {
         Forwarded::NotReady => plain(NOT_READY, String::new()),
         Forwarded::Lost | Forwarded::Failed(Error::TimedOut(_)) => plain(LOST, String::new()),
         Forwarded::Failed(Error::NoQuorum) => plain("no_quorum", String::new()),
-        Forwarded::Failed(Error::Invalid(violations)) => proto::Failure {
-            code: Code::Invalid.as_str().to_owned(),
-            violations: violations
-                .iter()
-                .map(|Violation { path, message }| proto::Violation {
-                    path: path.clone(),
-                    message: message.clone(),
-                })
-                .collect(),
-            ..Default::default()
-        },
-        Forwarded::Failed(Error::Conflict { what, current }) => proto::Failure {
-            code: Code::Conflict.as_str().to_owned(),
-            reason: what.clone(),
-            current: current.0,
-            ..Default::default()
-        },
+        Forwarded::Failed(Error::Invalid(violations)) => {
+            let encode = |Violation { path, message }| proto::Violation { path, message };
+            let violations = violations.iter().cloned().map(encode).collect();
+            proto::Failure { violations, ..plain(Code::Invalid.as_str(), String::new()) }
+        }
+        Forwarded::Failed(Error::Conflict { what, current }) => {
+            proto::Failure { current: current.0, ..plain(Code::Conflict.as_str(), what.clone()) }
+        }
         Forwarded::Failed(Error::Unconfirmed(reason)) => plain(UNCONFIRMED, reason.clone()),
         Forwarded::Failed(Error::Refused { code, reason }) => {
             plain(&format!("refused.{}", code.as_str()), reason.clone())
@@ -237,20 +213,18 @@ fn read_failure(failure: proto::Failure) -> Forwarded {
     if let Some(code) = code.strip_prefix("refused.").and_then(Code::parse) {
         return Forwarded::Failed(Error::Refused { code, reason });
     }
-    match code.as_str() {
-        NOT_READY => Forwarded::NotReady,
-        LOST => Forwarded::Lost,
-        "no_quorum" => Forwarded::Failed(Error::NoQuorum),
-        UNCONFIRMED => Forwarded::Failed(Error::Unconfirmed(reason)),
-        "invalid" => Forwarded::Failed(Error::Invalid(
-            violations.into_iter().map(|v| Violation { path: v.path, message: v.message }).collect(),
-        )),
-        "conflict" => Forwarded::Failed(Error::Conflict { what: reason, current: Revision(current) }),
-        _ => Forwarded::Failed(Error::Refused {
-            code: Code::Unavailable,
-            reason: format!("the leader: {reason}"),
-        }),
-    }
+    Forwarded::Failed(match code.as_str() {
+        NOT_READY => return Forwarded::NotReady,
+        LOST => return Forwarded::Lost,
+        "no_quorum" => Error::NoQuorum,
+        UNCONFIRMED => Error::Unconfirmed(reason),
+        "invalid" => {
+            let decode = |proto::Violation { path, message }| Violation { path, message };
+            Error::Invalid(violations.into_iter().map(decode).collect())
+        }
+        "conflict" => Error::Conflict { what: reason, current: Revision(current) },
+        _ => Error::Refused { code: Code::Unavailable, reason: format!("the leader: {reason}") },
+    })
 }
 
 #[cfg(test)]
