@@ -15,10 +15,9 @@ use crate::{
         forward::{self, Forwarded},
         membership,
         proposer::Conditions,
-        service::{Service, check, convert_error},
+        service::{Reply, Service, convert_error},
         usage_request,
     },
-    peer::authorize::PeerId,
     state::types::{Command, read_usage_report},
 };
 
@@ -40,13 +39,8 @@ fn reply(result: Result<crate::state::types::Response, Forwarded>) -> Response<p
 
 #[tonic::async_trait]
 impl Forward for Service {
-    async fn change(
-        &self,
-        request: Request<proto::ChangeRequest>,
-    ) -> Result<Response<proto::ForwardReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let mut message = request.into_inner();
-        let caller = check(&self.consensus, peer.as_ref(), message.header.take())?;
+    async fn change(&self, request: Request<proto::ChangeRequest>) -> Reply<proto::ForwardReply> {
+        let (caller, message) = self.open(request, |message| message.header.take())?;
         let timeout = timeout(message.timeout_ms);
         let edit = forward::read_change(message).map_err(convert_error)?;
         Ok(reply(self.consensus.proposer().change(edit, Conditions::forwarded_by(caller), timeout).await))
@@ -55,10 +49,8 @@ impl Forward for Service {
     async fn cluster_change(
         &self,
         request: Request<proto::ClusterChangeRequest>,
-    ) -> Result<Response<proto::ForwardReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let mut message = request.into_inner();
-        let caller = check(&self.consensus, peer.as_ref(), message.header.take())?;
+    ) -> Reply<proto::ForwardReply> {
+        let (caller, message) = self.open(request, |message| message.header.take())?;
         let change = convert::cluster_change(&message.change).map_err(convert_error)?;
         if matches!(change, ClusterChange::Update { node_id, .. } if node_id != caller) {
             return Err(Status::permission_denied("a member may only change its own entry"));
@@ -76,13 +68,8 @@ impl Forward for Service {
         Ok(reply(self.consensus.commit_cluster_change(Some(caller), request, timeout).await))
     }
 
-    async fn report_usage(
-        &self,
-        request: Request<proto::ReportUsageRequest>,
-    ) -> Result<Response<proto::ForwardReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let message = request.into_inner();
-        let caller = check(&self.consensus, peer.as_ref(), message.header)?;
+    async fn report_usage(&self, request: Request<proto::ReportUsageRequest>) -> Reply<proto::ForwardReply> {
+        let (caller, message) = self.open(request, |message| message.header.take())?;
         let report = read_usage_report(message.report.unwrap_or_default());
         if report.len() > USAGE_ITEMS_MAX {
             return Err(Status::invalid_argument("a report of usage may have at most 1,000 items"));
@@ -91,13 +78,9 @@ impl Forward for Service {
         Ok(reply(self.consensus.proposer().request(request, conditions, timeout(message.timeout_ms)).await))
     }
 
-    async fn read_index(
-        &self,
-        request: Request<proto::ReadIndexRequest>,
-    ) -> Result<Response<proto::ReadIndexReply>, Status> {
+    async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Reply<proto::ReadIndexReply> {
         use proto::read_index_reply::Result as To;
-        let peer = request.extensions().get::<PeerId>().copied();
-        check(&self.consensus, peer.as_ref(), request.into_inner().header)?;
+        self.open(request, |message| message.header.take())?;
         let result = match self.consensus.read_index(self.consensus.settings().election_max).await {
             Ok(index) => To::Index(index),
             Err(why) => To::Failure(forward::failure(&why)),
@@ -105,14 +88,9 @@ impl Forward for Service {
         Ok(Response::new(proto::ReadIndexReply { result: Some(result) }))
     }
 
-    async fn transfer(
-        &self,
-        request: Request<proto::TransferRequest>,
-    ) -> Result<Response<proto::TransferReply>, Status> {
+    async fn transfer(&self, request: Request<proto::TransferRequest>) -> Reply<proto::TransferReply> {
         use proto::transfer_reply::Result as To;
-        let peer = request.extensions().get::<PeerId>().copied();
-        let message = request.into_inner();
-        check(&self.consensus, peer.as_ref(), message.header)?;
+        let (_, message) = self.open(request, |message| message.header.take())?;
         let timeout = timeout(message.timeout_ms);
         let result = match membership::transfer(&self.consensus, message.to.map(NodeId), timeout).await {
             Ok(leader) => To::Leader(leader.0),

@@ -8,7 +8,6 @@ use cluster_proto::{
 use model::NodeId;
 use openraft::{
     async_runtime::WatchReceiver,
-    errors::{Fatal, RaftError},
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
     },
@@ -20,7 +19,10 @@ use crate::{
     consensus::{Consensus, incoming::Incoming, message_validation},
     peer::{authorize::PeerId, peers::Identity},
     runtime::now_ms,
-    state::wire,
+    state::{
+        types::{Types, Vote},
+        wire,
+    },
 };
 
 /// The service. Cheap to clone.
@@ -29,6 +31,9 @@ pub(crate) struct Service {
     pub(crate) consensus: Consensus,
     pub(crate) incoming: Incoming,
 }
+
+/// The result of a gRPC call.
+pub(super) type Reply<T> = Result<Response<T>, Status>;
 
 /// Returns the status for a request that can't be decoded.
 pub(crate) fn convert_error(error: cluster_proto::convert::Error) -> Status {
@@ -68,11 +73,7 @@ pub(crate) fn check(
     Ok(peer)
 }
 
-fn fatal(error: &Fatal<crate::state::types::Types>) -> Status {
-    Status::unavailable(format!("consensus has stopped: {error}"))
-}
-
-fn raft_error(error: &RaftError<crate::state::types::Types>) -> Status {
+fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("consensus has stopped: {error}"))
 }
 
@@ -81,22 +82,26 @@ fn missing(what: &'static str) -> Status {
 }
 
 impl Service {
-    /// Reads the vote of a candidate or leader.
-    fn read_vote(
+    /// Returns the calling member and its message, if the header passes the [`check`].
+    pub(super) fn open<T>(
         &self,
-        vote: Option<proto::Vote>,
-        from: NodeId,
-    ) -> Result<crate::state::types::Vote, Status> {
+        request: Request<T>,
+        take_header: fn(&mut T) -> Option<Header>,
+    ) -> Result<(NodeId, T), Status> {
+        let (_, extensions, mut message) = request.into_parts();
+        let caller = check(&self.consensus, extensions.get(), take_header(&mut message))?;
+        Ok((caller, message))
+    }
+
+    /// Reads the vote of a candidate or leader.
+    fn read_vote(&self, vote: Option<proto::Vote>, from: NodeId) -> Result<Vote, Status> {
         let vote = wire::read_vote(vote.ok_or_else(|| missing("vote"))?);
         let own_term = self.consensus.raft().metrics().borrow_watched().current_term;
         message_validation::check_vote(&vote, from, own_term).map(|()| vote)
     }
 
-    fn vote_request(
-        &self,
-        message: &proto::VoteRequest,
-        from: NodeId,
-    ) -> Result<VoteRequest<crate::state::types::Types>, Status> {
+    fn vote_request(&self, request: Request<proto::VoteRequest>) -> Result<VoteRequest<Types>, Status> {
+        let (from, message) = self.open(request, |message| message.header.take())?;
         let vote = self.read_vote(message.vote, from)?;
         let last_log_id = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last_log_id.as_ref(), &vote)?;
@@ -104,7 +109,7 @@ impl Service {
     }
 }
 
-fn vote_reply(reply: openraft::raft::VoteResponse<crate::state::types::Types>) -> Response<proto::VoteReply> {
+fn vote_reply(reply: openraft::raft::VoteResponse<Types>) -> Response<proto::VoteReply> {
     Response::new(proto::VoteReply {
         vote: Some(wire::vote(&reply.vote)),
         granted: reply.vote_granted,
@@ -114,13 +119,8 @@ fn vote_reply(reply: openraft::raft::VoteResponse<crate::state::types::Types>) -
 
 #[tonic::async_trait]
 impl RaftService for Service {
-    async fn append(
-        &self,
-        request: Request<proto::AppendRequest>,
-    ) -> Result<Response<proto::AppendReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let mut message = request.into_inner();
-        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
+    async fn append(&self, request: Request<proto::AppendRequest>) -> Reply<proto::AppendReply> {
+        let (from, message) = self.open(request, |message| message.header.take())?;
         let vote = self.read_vote(message.vote, from)?;
         let entries = message.entries.into_iter().map(wire::read_entry).collect::<Result<Vec<_>, _>>();
         let rpc = AppendEntriesRequest {
@@ -131,9 +131,9 @@ impl RaftService for Service {
         };
         message_validation::check_entries(rpc.prev_log_id.as_ref(), &rpc.entries, &vote)?;
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
-        let reply = self.consensus.raft().append_entries(rpc).await.map_err(|error| raft_error(&error))?;
+        let reply = self.consensus.raft().append_entries(rpc).await.map_err(stopped)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
-            self.consensus.heard_from_leader(from);
+            self.consensus.heard_from_leader();
         }
         let outcome = match reply {
             AppendEntriesResponse::Success => Outcome::Success(true),
@@ -148,29 +148,18 @@ impl RaftService for Service {
         Ok(Response::new(proto::AppendReply { outcome: Some(outcome) }))
     }
 
-    async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let mut message = request.into_inner();
-        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
-        let reply = self.consensus.raft().vote(self.vote_request(&message, from)?).await;
-        Ok(vote_reply(reply.map_err(|error| raft_error(&error))?))
+    async fn vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
+        self.consensus.raft().vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
     }
 
-    async fn pre_vote(
-        &self,
-        request: Request<proto::VoteRequest>,
-    ) -> Result<Response<proto::VoteReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let mut message = request.into_inner();
-        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
-        let reply = self.consensus.raft().pre_vote(self.vote_request(&message, from)?).await;
-        Ok(vote_reply(reply.map_err(|error| raft_error(&error))?))
+    async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
+        self.consensus.raft().pre_vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
     }
 
     async fn snapshot(
         &self,
         request: Request<Streaming<proto::SnapshotChunk>>,
-    ) -> Result<Response<proto::SnapshotReply>, Status> {
+    ) -> Reply<proto::SnapshotReply> {
         let peer = request.extensions().get::<PeerId>().copied();
         let mut chunks = request.into_inner();
         let mut chunk = chunks.message().await?.ok_or_else(|| missing("first chunk"))?;
@@ -197,22 +186,20 @@ impl RaftService for Service {
         let snapshots = self.consensus.snapshots();
         let snapshot = self.incoming.receive(snapshots, head.bytes, chunk, &mut chunks).await?;
         let reply = self.consensus.raft().install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
-        let reply = reply.map_err(|error| fatal(&error))?;
+        let reply = reply.map_err(stopped)?;
         Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<proto::TransferLeaderRequest>,
-    ) -> Result<Response<proto::TransferLeaderReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let mut message = request.into_inner();
-        let from = check(&self.consensus, peer.as_ref(), message.header.take())?;
+    ) -> Reply<proto::TransferLeaderReply> {
+        let (from, message) = self.open(request, |message| message.header.take())?;
         let vote = self.read_vote(message.from, from)?;
         let last = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last.as_ref(), &vote)?;
         let rpc = TransferLeaderRequest::new(vote, message.to, last);
-        let reply = self.consensus.raft().handle_transfer_leader(rpc).await.map_err(|error| fatal(&error))?;
+        let reply = self.consensus.raft().handle_transfer_leader(rpc).await.map_err(stopped)?;
         let (accepted, vote) = match reply {
             Ok(()) => (true, None),
             Err(TransferLeaderError::VoteChanged { actual, .. }) => (false, Some(wire::vote(&actual))),
@@ -221,15 +208,10 @@ impl RaftService for Service {
         Ok(Response::new(proto::TransferLeaderReply { vote, accepted }))
     }
 
-    async fn members(
-        &self,
-        request: Request<proto::MembersRequest>,
-    ) -> Result<Response<proto::MembersReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        let proto::MembersRequest { header, address, feature_level } = request.into_inner();
-        let caller = check(&self.consensus, peer.as_ref(), header)?;
-        self.consensus.addresses().set_own(caller, &address);
-        self.consensus.levels().set(caller, feature_level);
+    async fn members(&self, request: Request<proto::MembersRequest>) -> Reply<proto::MembersReply> {
+        let (caller, message) = self.open(request, |message| message.header.take())?;
+        self.consensus.addresses().set_own(caller, &message.address);
+        self.consensus.levels().set(caller, message.feature_level);
         // This is read before the members, so the members are at least as new.
         let applied = self.consensus.status().applied_index.unwrap_or_default();
         // A node that is removed between these two reads is in both lists, not in neither.
@@ -247,12 +229,8 @@ impl RaftService for Service {
         }))
     }
 
-    async fn followers(
-        &self,
-        request: Request<proto::FollowersRequest>,
-    ) -> Result<Response<proto::FollowersReply>, Status> {
-        let peer = request.extensions().get::<PeerId>().copied();
-        check(&self.consensus, peer.as_ref(), request.into_inner().header)?;
+    async fn followers(&self, request: Request<proto::FollowersRequest>) -> Reply<proto::FollowersReply> {
+        self.open(request, |message| message.header.take())?;
         let reply = self.consensus.followers_reply();
         reply.map(Response::new).ok_or_else(|| Status::unavailable("this node is not the leader"))
     }
