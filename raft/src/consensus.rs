@@ -26,7 +26,7 @@ use std::{
 };
 
 use model::{
-    Config, NodeId, Purges, Usage,
+    Config, NodeId, Usage,
     cluster::{Cluster, ClusterChange, ClusterOutcome},
 };
 use openraft::{Raft, async_runtime::WatchReceiver};
@@ -57,7 +57,6 @@ use crate::{
     state::{
         history::{Past, Unconfirmed},
         types::{PeerNode, Types},
-        waiting::Waiting,
     },
     storage::{Storage, backup::Backup, snapshot::Snapshots, state_machine::StateMachine, sync::SyncCounts},
 };
@@ -179,7 +178,7 @@ impl Consensus {
         shutdown: CancellationToken,
     ) -> Result<(), Error> {
         let services = self.services(extra, on_refusal);
-        serve::serve(listener, tls, services, self.settings().descriptors_end, shutdown).await
+        serve::serve(listener, tls, services, self.inner.settings.descriptors_end, shutdown).await
     }
 
     /// The services of the peer port: the Raft calls, and the services in `extra`.
@@ -199,7 +198,7 @@ impl Consensus {
         let consensus = self.clone();
         let authenticator = Authenticator {
             cluster_id: self.identity().cluster_id.as_str().into(),
-            directory: self.directory().clone(),
+            directory: self.inner.directory.clone(),
             probe: Arc::new(move || {
                 let consensus = consensus.clone();
                 Box::pin(async move { consensus.ask_members().await })
@@ -248,7 +247,7 @@ impl Consensus {
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().get_node(&node.0).map(|node| node.address.clone())
         });
-        let address = address.or_else(|| self.addresses().own(node));
+        let address = address.or_else(|| self.inner.addresses.own(node));
         let address = address.ok_or_else(|| Error::Refused {
             code: model::Code::NotFound,
             reason: format!("node {node} is not a member of the cluster"),
@@ -277,11 +276,6 @@ impl Consensus {
         self.inner.state_machine.cluster()
     }
 
-    /// The applied purges of cached responses.
-    pub fn purges(&self) -> watch::Receiver<Purges> {
-        self.inner.state_machine.purges()
-    }
-
     /// The applied usage of quotas.
     pub fn usage(&self) -> watch::Receiver<Usage> {
         self.inner.state_machine.usage()
@@ -300,7 +294,7 @@ impl Consensus {
 
     /// The change of the config that must be confirmed, and the time that is left.
     pub fn unconfirmed(&self) -> Option<(Unconfirmed, Duration)> {
-        let waiting = self.waiting();
+        let waiting = self.inner.state_machine.waiting();
         let waiting = waiting.borrow();
         waiting.as_ref().map(|waiting| (waiting.change.clone(), waiting.left()))
     }
@@ -310,7 +304,7 @@ impl Consensus {
     /// # Errors
     /// [`Error::Io`] if the data directory has no space for the backup.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let (state, snapshots) = (self.state(), self.snapshots().clone());
+        let (state, snapshots) = (self.state(), self.inner.snapshots.clone());
         blocking::run(move || Backup::write(&state, &snapshots)).await?
     }
 
@@ -378,22 +372,6 @@ impl Consensus {
         self.inner.clock_offsets.subscribe()
     }
 
-    pub(crate) fn set_clock_offsets(&self, offsets: ClockOffsets) {
-        self.inner.clock_offsets.send_replace(offsets);
-    }
-
-    pub(crate) fn directory(&self) -> &Directory {
-        &self.inner.directory
-    }
-
-    pub(crate) fn addresses(&self) -> &Addresses {
-        &self.inner.addresses
-    }
-
-    pub(crate) fn levels(&self) -> &Levels {
-        &self.inner.levels
-    }
-
     /// The feature level that this member supports. `None` if this node has not heard from it since
     /// it was started.
     pub fn feature_level(&self, node: NodeId) -> Option<u32> {
@@ -404,28 +382,12 @@ impl Consensus {
         self.inner.peers.identity()
     }
 
-    pub(crate) fn raft(&self) -> &Raft<Types, StateMachine> {
-        &self.inner.raft
-    }
-
     pub(crate) fn proposer(&self) -> &Proposer {
         &self.inner.proposer
     }
 
-    pub(crate) fn settings(&self) -> &Settings {
-        &self.inner.settings
-    }
-
     pub(crate) fn state(&self) -> crate::state::State {
         self.inner.state_machine.state()
-    }
-
-    pub(crate) fn waiting(&self) -> watch::Receiver<Option<Waiting>> {
-        self.inner.state_machine.waiting()
-    }
-
-    pub(crate) fn snapshots(&self) -> &Snapshots {
-        &self.inner.snapshots
     }
 }
 

@@ -107,7 +107,7 @@ impl Consensus {
         let response =
             self.proposer().request(request, Conditions { caller, attendance: None }, timeout).await?;
         if let (Some(level), Response::Cluster(ClusterOutcome::Admitted(node))) = (joining, &response) {
-            self.levels().set(*node, level);
+            self.inner.levels.set(*node, level);
         }
         Ok(response)
     }
@@ -133,12 +133,12 @@ impl Consensus {
     /// Checks the level of a command before it is forwarded to a leader that may be older. That
     /// leader would not recognize a new feature, and could accept the command at too low a level.
     fn check_leader(&self, leader: NodeId, command: impl FnOnce() -> Command) -> Result<(), Forwarded> {
-        let level = self.levels().get(leader);
-        if level >= Some(self.levels().own()) {
+        let level = self.inner.levels.get(leader);
+        if level >= Some(self.inner.levels.own()) {
             return Ok(());
         }
         let needed = self.proposer().feature_level(&command());
-        let checked = self.levels().check(&needed, &self.cluster().borrow());
+        let checked = self.inner.levels.check(&needed, &self.cluster().borrow());
         // An unknown level arrives with the next member probe. The caller retries.
         checked.map_err(|error| if level.is_some() { Forwarded::Failed(error) } else { Forwarded::NotReady })
     }
@@ -161,7 +161,7 @@ impl Consensus {
         let reached = applied.wait_for(|applied| *applied >= Some(index));
         match tokio::time::timeout_at(until, reached).await {
             Ok(Ok(_)) => {
-                self.directory().confirm_state();
+                self.inner.directory.confirm_state();
                 Ok(())
             }
             Ok(Err(_)) => Err(Error::Fatal("the state machine has stopped".into())),

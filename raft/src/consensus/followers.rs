@@ -33,7 +33,7 @@ impl Consensus {
     /// Returns how long ago each other member last answered this node, or `None` if it is not the
     /// leader.
     pub(super) fn own_followers(&self) -> Option<Followers> {
-        let metrics = self.raft().metrics();
+        let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let answered = metrics.heartbeat.as_ref()?.iter();
         let others = answered.filter(|(id, _)| **id != metrics.id);

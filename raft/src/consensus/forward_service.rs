@@ -81,7 +81,7 @@ impl Forward for Service {
     async fn read_index(&self, request: Request<proto::ReadIndexRequest>) -> Reply<proto::ReadIndexReply> {
         use proto::read_index_reply::Result as To;
         self.open(request, |message| message.header.take())?;
-        let result = match self.consensus.read_index(self.consensus.settings().election_max).await {
+        let result = match self.consensus.read_index(self.consensus.inner.settings.election_max).await {
             Ok(index) => To::Index(index),
             Err(why) => To::Failure(forward::failure(&why)),
         };

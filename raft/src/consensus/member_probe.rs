@@ -52,7 +52,7 @@ pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
         let mut was_removed = false;
         loop {
             ask(&consensus).await;
-            let is_removed = consensus.directory().is_removed_itself();
+            let is_removed = consensus.inner.directory.is_removed_itself();
             if is_removed && !was_removed {
                 tracing::error!(
                     "the other members say that this node was removed from the cluster. If `gwctl cluster status` on \
@@ -77,11 +77,11 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
     let me = consensus.identity();
     let cluster = consensus.cluster().borrow().clone();
     let listed = cluster.nodes.iter().filter(|(id, _)| **id != me.node_id);
-    consensus.addresses().set_listed(listed.map(|(_, node)| node.address.clone()).collect());
+    consensus.inner.addresses.set_listed(listed.map(|(_, node)| node.address.clone()).collect());
     let known: Vec<NodeId> = match cluster.founding {
         Some(_) => cluster.nodes.keys().copied().collect(),
         // This node has joined and has no state yet.
-        None => consensus.directory().announced(),
+        None => consensus.inner.directory.announced(),
     };
     let others = known.iter().copied().filter(|id| *id != me.node_id);
     let calls: FuturesUnordered<_> = others
@@ -90,7 +90,7 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
             let request = MembersRequest {
                 header: Some(consensus.header(id)),
                 address: me.address.clone(),
-                feature_level: consensus.levels().own(),
+                feature_level: consensus.inner.levels.own(),
             };
             Some(async move {
                 let asked_ms = now_ms();
@@ -106,13 +106,13 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
             Some(Ok(reply)) => {
                 let MembersReply { members, leaving, applied, may_lag, now_ms, feature_level } =
                     reply.into_inner();
-                consensus.levels().set(from, feature_level);
+                consensus.inner.levels.set(from, feature_level);
                 clocks
                     .insert(from, i64::try_from(i128::from(now_ms) - i128::from(own_ms)).unwrap_or(i64::MAX));
                 // A node that looks for a copy of itself must not find itself at its new address.
                 let is_third = |id: u64| id != from.0 && id != me.node_id.0;
                 for member in members.iter().filter(|member| is_third(member.node_id)) {
-                    consensus.addresses().set_passed_on(NodeId(member.node_id), &member.address);
+                    consensus.inner.addresses.set_passed_on(NodeId(member.node_id), &member.address);
                 }
                 let (members, leaving) = (public_keys(members), public_keys(leaving));
                 answers.push(MemberReport { from, applied, may_lag, members, leaving });
@@ -121,10 +121,10 @@ pub(crate) async fn ask(consensus: &Consensus) -> ProbeResult {
             Some(Err(_)) | None => {}
         }
     }
-    consensus.addresses().retain(|node| known.contains(&node));
+    consensus.inner.addresses.retain(|node| known.contains(&node));
     let is_known = |node| cluster.nodes.contains_key(&node) || cluster.leaving.contains_key(&node);
-    consensus.levels().retain(is_known);
-    consensus.set_clock_offsets(clocks);
-    consensus.directory().update(&answers, refusals);
+    consensus.inner.levels.retain(is_known);
+    consensus.inner.clock_offsets.send_replace(clocks);
+    consensus.inner.directory.update(&answers, refusals);
     ProbeResult { answered: answers.into_iter().map(|answer| answer.from).collect(), refusals }
 }

@@ -72,7 +72,7 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
 fn next_step(consensus: &Consensus, healthy_since: &mut HashMap<u64, Instant>) -> Option<Step> {
     let cluster = consensus.cluster();
     let cluster = cluster.borrow();
-    let metrics = consensus.raft().metrics();
+    let metrics = consensus.inner.raft.metrics();
     let metrics = metrics.borrow_watched();
     if metrics.current_leader != Some(metrics.id) || cluster.founding.is_none() {
         healthy_since.clear();
@@ -86,7 +86,7 @@ fn next_step(consensus: &Consensus, healthy_since: &mut HashMap<u64, Instant>) -
     let wanted =
         cluster.nodes.iter().map(|(id, node)| (id.0, PeerNode { address: node.address.clone() })).collect();
     let can_vote = |id: u64| {
-        let promote_after = consensus.settings().promote_after;
+        let promote_after = consensus.inner.settings.promote_after;
         healthy_since.get(&id).is_some_and(|since| since.elapsed() >= promote_after)
     };
     let membership = metrics.membership_config.membership();
@@ -158,7 +158,7 @@ fn note_health(metrics: &Metrics, healthy_since: &mut HashMap<u64, Instant>) {
 }
 
 async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
-    let raft = consensus.raft();
+    let raft = &consensus.inner.raft;
     let changed = match step {
         Step::Learn(id, node) => raft.add_learner(id, node, false).await,
         Step::Move(id, node) => {
@@ -209,7 +209,7 @@ pub(crate) async fn transfer(
 ) -> Result<NodeId, Forwarded> {
     let me = consensus.identity().node_id;
     let refused = |code, reason: String| Err(Forwarded::Failed(Error::Refused { code, reason }));
-    let metrics = consensus.raft().metrics().borrow_watched().clone();
+    let metrics = consensus.inner.raft.metrics().borrow_watched().clone();
     if metrics.current_leader != Some(me.0) {
         return Err(Forwarded::NotReady);
     }
@@ -237,8 +237,8 @@ pub(crate) async fn transfer(
         }
     };
     let until = Instant::now() + timeout;
-    let mut watched = consensus.raft().metrics();
-    let asked = consensus.raft().trigger().transfer_leader(to.0).await;
+    let mut watched = consensus.inner.raft.metrics();
+    let asked = consensus.inner.raft.trigger().transfer_leader(to.0).await;
     asked.map_err(|error| Error::Fatal(error.to_string()))?;
     loop {
         if let Some(leader) = watched.borrow_watched().current_leader.filter(|leader| *leader != me.0) {

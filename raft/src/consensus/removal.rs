@@ -66,7 +66,7 @@ impl Consensus {
     /// Waits until another member refuses this node's calls. From then on, the quorum does not need
     /// this node.
     async fn wait_until_refused(&self) {
-        while !self.directory().is_removed_itself() && member_probe::ask(self).await.refusals == 0 {
+        while !self.inner.directory.is_removed_itself() && member_probe::ask(self).await.refusals == 0 {
             tokio::time::sleep(LEAVE_POLL_INTERVAL).await;
         }
     }
@@ -140,7 +140,7 @@ async fn wait_for_majority_without(
     node: NodeId,
     timeout: Duration,
 ) -> Result<Attendance, Forwarded> {
-    let (start, mut watched) = (Instant::now(), consensus.raft().metrics());
+    let (start, mut watched) = (Instant::now(), consensus.inner.raft.metrics());
     loop {
         let members: Vec<NodeId> = consensus.cluster().borrow().nodes.keys().copied().collect();
         let metrics = watched.borrow_watched().clone();
@@ -157,7 +157,7 @@ async fn wait_for_majority_without(
         };
         let Err(silent) = attendance.check_removal(&members, node) else { return Ok(attendance) };
         // Within a few heartbeats, silence says nothing about a node.
-        let is_too_short = timeout < consensus.settings().election_min;
+        let is_too_short = timeout < consensus.inner.settings.election_min;
         if start.elapsed() >= timeout && (is_too_short || !consensus.status().quorum) {
             return Err(Forwarded::NotReady);
         }
@@ -180,7 +180,7 @@ async fn wait_for_majority_without(
 
 /// Waits until a removed node has left the Raft group and the secrets that it knows are replaced.
 async fn wait_until_released(consensus: &Consensus, node: NodeId) -> Result<(), Forwarded> {
-    let mut watched = consensus.raft().metrics();
+    let mut watched = consensus.inner.raft.metrics();
     let mut cluster = consensus.cluster();
     loop {
         {

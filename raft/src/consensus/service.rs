@@ -96,7 +96,7 @@ impl Service {
     /// Reads the vote of a candidate or leader.
     fn read_vote(&self, vote: Option<proto::Vote>, from: NodeId) -> Result<Vote, Status> {
         let vote = wire::read_vote(vote.ok_or_else(|| missing("vote"))?);
-        let own_term = self.consensus.raft().metrics().borrow_watched().current_term;
+        let own_term = self.consensus.inner.raft.metrics().borrow_watched().current_term;
         message_validation::check_vote(&vote, from, own_term).map(|()| vote)
     }
 
@@ -131,7 +131,7 @@ impl RaftService for Service {
         };
         message_validation::check_entries(rpc.prev_log_id.as_ref(), &rpc.entries, &vote)?;
         message_validation::check_log_id(rpc.leader_commit.as_ref(), &vote)?;
-        let reply = self.consensus.raft().append_entries(rpc).await.map_err(stopped)?;
+        let reply = self.consensus.inner.raft.append_entries(rpc).await.map_err(stopped)?;
         if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
             self.consensus.heard_from_leader();
         }
@@ -149,11 +149,11 @@ impl RaftService for Service {
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        self.consensus.raft().vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
+        self.consensus.inner.raft.vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Reply<proto::VoteReply> {
-        self.consensus.raft().pre_vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
+        self.consensus.inner.raft.pre_vote(self.vote_request(request)?).await.map(vote_reply).map_err(stopped)
     }
 
     async fn snapshot(
@@ -170,7 +170,7 @@ impl RaftService for Service {
             return Err(Status::permission_denied("only the leader may send a snapshot"));
         }
         // openraft checks the vote too, but only once the whole snapshot is on the disk.
-        let current = self.consensus.raft().metrics().borrow_watched().vote;
+        let current = self.consensus.inner.raft.metrics().borrow_watched().vote;
         let is_current = vote >= current;
         if !is_current {
             return Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&current)) }));
@@ -180,12 +180,12 @@ impl RaftService for Service {
             last_log_id: head.last.map(wire::read_log_id),
             last_membership: wire::read_stored_membership(membership).map_err(convert_error)?,
         };
-        let applied = self.consensus.raft().metrics().borrow_watched().last_applied;
+        let applied = self.consensus.inner.raft.metrics().borrow_watched().last_applied;
         message_validation::check_snapshot(meta.last_log_id.as_ref(), applied.as_ref(), &vote)?;
         message_validation::check_log_id(meta.last_membership.log_id().as_ref(), &vote)?;
-        let snapshots = self.consensus.snapshots();
+        let snapshots = &self.consensus.inner.snapshots;
         let snapshot = self.incoming.receive(snapshots, head.bytes, chunk, &mut chunks).await?;
-        let reply = self.consensus.raft().install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
+        let reply = self.consensus.inner.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
         let reply = reply.map_err(stopped)?;
         Ok(Response::new(proto::SnapshotReply { vote: Some(wire::vote(&reply.vote)) }))
     }
@@ -199,7 +199,7 @@ impl RaftService for Service {
         let last = message.last.map(wire::read_log_id);
         message_validation::check_log_id(last.as_ref(), &vote)?;
         let rpc = TransferLeaderRequest::new(vote, message.to, last);
-        let reply = self.consensus.raft().handle_transfer_leader(rpc).await.map_err(stopped)?;
+        let reply = self.consensus.inner.raft.handle_transfer_leader(rpc).await.map_err(stopped)?;
         let (accepted, vote) = match reply {
             Ok(()) => (true, None),
             Err(TransferLeaderError::VoteChanged { actual, .. }) => (false, Some(wire::vote(&actual))),
@@ -210,8 +210,8 @@ impl RaftService for Service {
 
     async fn members(&self, request: Request<proto::MembersRequest>) -> Reply<proto::MembersReply> {
         let (caller, message) = self.open(request, |message| message.header.take())?;
-        self.consensus.addresses().set_own(caller, &message.address);
-        self.consensus.levels().set(caller, message.feature_level);
+        self.consensus.inner.addresses.set_own(caller, &message.address);
+        self.consensus.inner.levels.set(caller, message.feature_level);
         // This is read before the members, so the members are at least as new.
         let applied = self.consensus.status().applied_index.unwrap_or_default();
         // A node that is removed between these two reads is in both lists, not in neither.
@@ -222,10 +222,10 @@ impl RaftService for Service {
         Ok(Response::new(proto::MembersReply {
             members,
             leaving: leaving.collect(),
-            may_lag: !self.consensus.directory().is_state_current(),
+            may_lag: !self.consensus.inner.directory.is_state_current(),
             applied,
             now_ms: now_ms(),
-            feature_level: self.consensus.levels().own(),
+            feature_level: self.consensus.inner.levels.own(),
         }))
     }
 

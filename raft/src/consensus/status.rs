@@ -109,7 +109,7 @@ impl Consensus {
     /// True if this node itself was removed from its cluster: the state that is applied here says
     /// so, or the other members do.
     pub fn was_removed_itself(&self) -> bool {
-        self.was_removed(self.identity().node_id) || self.directory().is_removed_itself()
+        self.was_removed(self.identity().node_id) || self.inner.directory.is_removed_itself()
     }
 
     /// True if the Raft group, as this node knows it, contains `node`, with a vote or without.

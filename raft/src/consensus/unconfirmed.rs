@@ -43,7 +43,7 @@ pub(crate) fn check_edit(waiting: &Waiting, edit: &Edit) -> Result<(), Error> {
 
 /// On the leader, reverts a change whose deadline has passed, until `stop` is cancelled.
 pub(crate) async fn revert_expired(consensus: Consensus, stop: CancellationToken) {
-    let mut waiting = consensus.waiting();
+    let mut waiting = consensus.inner.state_machine.waiting();
     loop {
         let now = waiting.borrow_and_update().clone();
         let expiry = async {
