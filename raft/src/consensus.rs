@@ -176,9 +176,9 @@ impl Consensus {
         extra: tonic::service::Routes,
         on_refusal: OnRefusal,
         shutdown: CancellationToken,
-    ) -> Result<(), Error> {
+    ) {
         let services = self.services(extra, on_refusal);
-        serve::serve(listener, tls, services, self.inner.settings.descriptors_end, shutdown).await
+        serve::serve(listener, tls, services, self.inner.settings.descriptors_end, shutdown).await;
     }
 
     /// The services of the peer port: the Raft calls, and the services in `extra`.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Context;
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use model::{
     NodeId, Revision,
     cluster::{Cluster, ClusterChange},
@@ -73,7 +73,7 @@ pub(crate) struct Member {
     pub(crate) failed: watch::Sender<Option<String>>,
     responders: Responders,
     stop: CancellationToken,
-    tasks: JoinSet<anyhow::Result<()>>,
+    tasks: JoinSet<()>,
 }
 
 /// The parts of the node that a member uses.
@@ -127,15 +127,7 @@ impl Member {
         let auth_failures = context.auth_failures.clone();
         let on_refusal: OnRefusal =
             Arc::new(move |address, reason| auth_failures.refuse(PEER_PORT, address, None, reason));
-        let failed = watch::Sender::new(None);
-        let failing = failed.clone();
-        tasks.spawn(async move {
-            let served = serving.serve(port.tcp, &tls, routes, on_refusal, stopping).await;
-            if let Err(error) = &served {
-                failing.send_replace(Some(format!("the peer port has failed: {error}")));
-            }
-            Ok(served?)
-        });
+        tasks.spawn(async move { serving.serve(port.tcp, &tls, routes, on_refusal, stopping).await });
         if let Some(form) = form {
             let address = context.facts.advertise.clone();
             consensus.form(&address, form).await.context("form the cluster")?;
@@ -167,7 +159,7 @@ impl Member {
             limits,
             since: Instant::now(),
             boot,
-            failed,
+            failed: watch::Sender::new(None),
             responders: context.responders,
             stop,
             tasks,
@@ -177,10 +169,7 @@ impl Member {
     /// Runs a task, and cancels it when the member stops.
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         let task = self.stop.clone().run_until_cancelled_owned(Box::pin(task));
-        self.tasks.spawn(async move {
-            task.await;
-            Ok(())
-        });
+        self.tasks.spawn(task.map(drop));
     }
 
     /// Asks all members at the same time, this node included.
@@ -246,11 +235,7 @@ impl Member {
         tracing::info!(dropped = ?self.gossip.dropped(), "leaving gossip");
         self.gossip.leave().await;
         self.stop.cancel();
-        while let Some(ended) = self.tasks.join_next().await {
-            if let Ok(Err(error)) = ended {
-                tracing::warn!(error = %format!("{error:#}"), "a task did not end cleanly");
-            }
-        }
+        while self.tasks.join_next().await.is_some() {}
     }
 }
 

@@ -65,10 +65,7 @@ pub(crate) async fn repeat(consensus: Consensus, stop: CancellationToken) {
             sleep(if has_leader { INTERVAL } else { INTERVAL_WITHOUT_LEADER }).await;
         }
     };
-    tokio::select! {
-        never = repeating => never,
-        () = stop.cancelled() => {}
-    }
+    stop.run_until_cancelled(repeating).await;
 }
 
 /// Asks all other members that this node knows for the list of members, and sends them this node's

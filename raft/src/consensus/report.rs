@@ -32,10 +32,7 @@ pub(super) async fn log_changes(consensus: Consensus, stop: CancellationToken) {
             sleep(INTERVAL).await;
         }
     };
-    tokio::select! {
-        never = reporting => never,
-        () = stop.cancelled() => {}
-    }
+    stop.run_until_cancelled(reporting).await;
 }
 
 /// A member that the leader watches.

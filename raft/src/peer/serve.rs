@@ -29,15 +29,12 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use crate::{
-    Error,
-    peer::{
-        authorize::Authorized,
-        directory::{PeerCertificate, PeerConnection, PeerStatus},
-        handshakes::{Direction, HandshakeLimiter},
-        peers::PeerTls,
-        preauth_limit::{LimitedReader, PreauthLimit},
-    },
+use crate::peer::{
+    authorize::Authorized,
+    directory::{PeerCertificate, PeerConnection, PeerStatus},
+    handshakes::{Direction, HandshakeLimiter},
+    peers::PeerTls,
+    preauth_limit::{LimitedReader, PreauthLimit},
 };
 
 /// The time limit for the TLS handshake and for asking the other members about an unknown node.
@@ -74,7 +71,7 @@ pub(crate) async fn serve(
     services: Authorized,
     descriptors_end: i32,
     shutdown: CancellationToken,
-) -> Result<(), Error> {
+) {
     let mut config = (*tls.server).clone();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
@@ -142,7 +139,6 @@ pub(crate) async fn serve(
     let finished = async { while connections.join_next().await.is_some() {} };
     // Calls that have not finished by then are aborted.
     let _ = timeout(STOP_TIMEOUT, finished).await;
-    Ok(())
 }
 
 fn task_id<T>(ended: &Result<(tokio::task::Id, T), JoinError>) -> tokio::task::Id {

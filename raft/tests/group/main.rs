@@ -131,7 +131,7 @@ struct Running {
     /// The number of calls that were rejected because of their caller.
     refused: Arc<AtomicUsize>,
     stop: CancellationToken,
-    serving: tokio::task::JoinHandle<Result<(), Error>>,
+    serving: tokio::task::JoinHandle<()>,
 }
 
 impl Running {
@@ -177,7 +177,7 @@ impl Running {
     async fn stop(self) {
         self.consensus.shutdown().await.unwrap();
         self.stop.cancel();
-        self.serving.await.unwrap().unwrap();
+        self.serving.await.unwrap();
     }
 
     async fn until(&self, what: &str, condition: impl Fn(&raft::Status) -> bool) {
