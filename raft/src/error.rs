@@ -132,6 +132,13 @@ pub(crate) enum BadRecord {
     TooOld(#[from] TooOld),
 }
 
+impl BadRecord {
+    /// Creates a [`BadRecord::Payload`].
+    pub(crate) fn payload(reason: impl ToString) -> Self {
+        Self::Payload(reason.to_string())
+    }
+}
+
 impl From<cluster_proto::convert::Error> for BadRecord {
     fn from(error: cluster_proto::convert::Error) -> Self {
         match error {

@@ -145,19 +145,12 @@ impl Machine {
     /// Returns the applied record as a message, and all other records.
     #[must_use]
     pub fn records(&self) -> (Vec<u8>, Vec<StateRecord>) {
-        let applied = AppliedRecord {
-            last: self.state.applied.as_ref().map(Into::into),
-            membership: Some(wire::stored_membership(&self.state.membership)),
-            revision: self.state.config.revision.0,
-            generation: 0,
-            made_by: self.state.made_by,
-        };
         let mut records = Vec::new();
         let Ok(()) = self.state.records(|space, rest, payload| {
             records.push((space, rest.to_vec(), payload.to_vec()));
             Ok::<_, std::convert::Infallible>(())
         });
-        (applied.encode_to_vec(), records)
+        (self.state.applied_payload(0), records)
     }
 
     /// Restarts: returns a machine with the state that the store contains.

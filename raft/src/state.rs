@@ -18,6 +18,7 @@ use model::{
     cluster::{Cluster, ClusterChange, ClusterOutcome},
 };
 use openraft::EntryPayload;
+use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::encoding::{object_record, stored_object};
@@ -116,7 +117,7 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BadRecord> {
-    serde_json::from_slice(bytes).map_err(|error| BadRecord::Payload(error.to_string()))
+    serde_json::from_slice(bytes).map_err(BadRecord::payload)
 }
 
 impl State {
@@ -247,11 +248,7 @@ impl State {
     }
 
     fn history_step(&self, part: &HistoryKey) -> Step {
-        let at = key(HISTORY, self.generation, &part.to_bytes());
-        match self.history.payload(part) {
-            Some(payload) => Step::Put(at.clone(), record::seal(&at, &payload)),
-            None => Step::Delete(at),
-        }
+        Step::set(key(HISTORY, self.generation, &part.to_bytes()), self.history.payload(part))
     }
 
     /// Returns the outcome that is stored under this idempotency key, or an error if the key was
@@ -261,30 +258,22 @@ impl State {
     }
 
     fn store_outcome(&mut self, index: u64, outcome: StoredOutcome, steps: &mut Vec<Step>) {
-        let at = self::key(OUTCOME, self.generation, &index.to_be_bytes());
-        steps.push(Step::Put(at.clone(), record::seal_message(&at, &OutcomeRecord::from(&outcome))));
+        let at = |index: u64| key(OUTCOME, self.generation, &index.to_be_bytes());
+        steps.push(Step::set(at(index), Some(OutcomeRecord::from(&outcome).encode_to_vec())));
         self.outcomes.insert(index, outcome);
         while let Some(oldest) = self.outcomes.evict() {
-            steps.push(Step::Delete(self::key(OUTCOME, self.generation, &oldest.to_be_bytes())));
+            steps.push(Step::Delete(at(oldest)));
         }
     }
 
     fn usage_step(&self, usage_key: u64) -> Step {
-        let at = key(USAGE, self.generation, &usage_key.to_be_bytes());
-        match self.usage.get(usage_key) {
-            Some(used) => {
-                Step::Put(at.clone(), record::seal_message(&at, &command::QuotaUsage::from(&**used)))
-            }
-            None => Step::Delete(at),
-        }
+        let payload =
+            self.usage.get(usage_key).map(|used| command::QuotaUsage::from(&**used).encode_to_vec());
+        Step::set(key(USAGE, self.generation, &usage_key.to_be_bytes()), payload)
     }
 
     fn purge_step(&self, number: u64) -> Step {
-        let at = key(PURGE, self.generation, &number.to_be_bytes());
-        match self.purges.get(number) {
-            Some(purge) => Step::Put(at.clone(), record::seal(&at, &json(purge))),
-            None => Step::Delete(at),
-        }
+        Step::set(key(PURGE, self.generation, &number.to_be_bytes()), self.purges.get(number).map(json))
     }
 
     /// Changes the cluster state, and adds the records that have changed to `steps`.
@@ -297,8 +286,7 @@ impl State {
         }
         for (part, value) in after {
             if before.get(&part) != Some(&value) {
-                let at = key(CLUSTER, self.generation, &part);
-                steps.push(Step::Put(at.clone(), record::seal(&at, &value)));
+                steps.push(Step::set(key(CLUSTER, self.generation, &part), Some(value)));
             }
         }
         changed

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cluster_proto::command;
 use model::{Config, Kind, Name, Op, Revision, config::StoredObject};
+use prost::Message;
 
 use super::{
     APPLIED, CLUSTER, HISTORY, OBJECT, OUTCOME, PART, PART_BYTES, PURGE, State, USAGE,
@@ -37,15 +38,11 @@ impl State {
             let old = old.iter().flat_map(|old| further_parts(kind, &old.doc));
             steps.extend(old.map(|(number, _)| Step::Delete(part_at(number))));
             for (number, part) in stored.iter().flat_map(|stored| further_parts(kind, &stored.doc)) {
-                let at = part_at(number);
-                steps.push(Step::Put(at.clone(), record::seal(&at, part)));
+                steps.push(Step::set(part_at(number), Some(part)));
             }
         }
-        let at = key(OBJECT, self.generation, &object);
-        steps.push(match stored {
-            Some(stored) => Step::Put(at.clone(), record::seal_message(&at, &object_record(kind, &stored))),
-            None => Step::Delete(at),
-        });
+        let payload = stored.map(|stored| object_record(kind, &stored).encode_to_vec());
+        steps.push(Step::set(key(OBJECT, self.generation, &object), payload));
     }
 
     /// Returns the whole document of an object that was read.
@@ -54,9 +51,7 @@ impl State {
         let mut number = 1;
         while (doc.len() as u64) < record.bytes {
             let part = self.parts.remove(&part_key(object, number));
-            doc.extend(
-                part.ok_or_else(|| BadRecord::Payload("a part of a large object is missing".to_owned()))?,
-            );
+            doc.extend(part.ok_or_else(|| BadRecord::payload("a part of a large object is missing"))?);
             number += 1;
         }
         Ok(doc)
@@ -64,20 +59,25 @@ impl State {
 
     /// The step that stores the index of the last applied entry.
     pub(crate) fn applied_step(&self) -> Step {
+        Step::set(APPLIED.to_vec(), Some(self.applied_payload(self.generation)))
+    }
+
+    /// Encodes the [`AppliedRecord`]. Snapshots have the generation 0.
+    pub(crate) fn applied_payload(&self, generation: u32) -> Vec<u8> {
         let record = AppliedRecord {
             last: self.applied.as_ref().map(Into::into),
             membership: Some(wire::stored_membership(&self.membership)),
             revision: self.config.revision.0,
-            generation: self.generation,
+            generation,
             made_by: self.made_by,
         };
-        Step::Put(APPLIED.to_vec(), record::seal_message(APPLIED, &record))
+        record.encode_to_vec()
     }
 
     /// Creates a state from its applied record, without the other records.
     pub(crate) fn begin(applied: AppliedRecord) -> Result<Self, BadRecord> {
         let membership = wire::read_stored_membership(applied.membership.unwrap_or_default())
-            .map_err(|error| BadRecord::Payload(error.to_string()))?;
+            .map_err(BadRecord::payload)?;
         let mut state = Self {
             applied: applied.last.map(Into::into),
             membership,
@@ -91,21 +91,14 @@ impl State {
 
     /// Adds one record to the state. `rest` is the part of its key after the generation.
     pub(crate) fn load(&mut self, space: u8, rest: &[u8], payload: &[u8]) -> Result<(), BadRecord> {
-        use prost::Message;
-        let bad = |error: &dyn std::fmt::Display| BadRecord::Payload(error.to_string());
+        let number = || rest.try_into().map(u64::from_be_bytes).map_err(|_| journal::BadRecord::Short);
         match space {
             OBJECT => {
                 let (kind, name) = rest.split_first().ok_or(journal::BadRecord::Short)?;
-                let kind = kind_of_byte(*kind)?;
-                let name = std::str::from_utf8(name).map_err(|error| bad(&error))?;
-                let name = Name::new(name).map_err(|error| bad(&error))?;
-                let object = ObjectRecord::decode(payload).map_err(|error| bad(&error))?;
-                let stored = StoredObject {
-                    created: Revision(object.created),
-                    changed: Revision(object.changed),
-                    doc: self.take_document(rest, &object)?.into(),
-                };
-                self.config.insert(kind, name, stored);
+                let (kind, name) = (kind_of_byte(*kind)?, read_name(name)?);
+                let object = record::decode(payload)?;
+                let doc = self.take_document(rest, &object)?;
+                self.config.insert(kind, name, stored_object(ObjectRecord { doc, ..object }));
             }
             PART => drop(self.parts.insert(rest.to_vec(), payload.to_vec())),
             CLUSTER => {
@@ -113,24 +106,19 @@ impl State {
                 self.config.cluster_secrets = secrets(&self.cluster);
             }
             OUTCOME => {
-                let index = rest.try_into().map(u64::from_be_bytes).map_err(|_| journal::BadRecord::Short)?;
-                let outcome = OutcomeRecord::decode(payload).map_err(|error| bad(&error))?;
-                self.outcomes.insert(index, outcome.try_into().map_err(|error| bad(&error))?);
+                let (index, outcome) = (number()?, record::decode::<OutcomeRecord>(payload)?);
+                self.outcomes.insert(index, outcome.try_into().map_err(BadRecord::payload)?);
             }
             USAGE => {
-                let used = command::QuotaUsage::decode(payload).map_err(|error| bad(&error))?;
+                let used: command::QuotaUsage = record::decode(payload)?;
                 if rest != used.key.to_be_bytes() {
-                    return Err(bad(&"a usage record has the wrong key"));
+                    return Err(BadRecord::payload("a usage record has the wrong key"));
                 }
                 self.usage.insert(used.into());
             }
-            PURGE => {
-                let number =
-                    rest.try_into().map(u64::from_be_bytes).map_err(|_| journal::BadRecord::Short)?;
-                self.purges.insert(number, read_json(payload)?);
-            }
+            PURGE => self.purges.insert(number()?, read_json(payload)?),
             HISTORY => self.history.load(rest, payload)?,
-            _ => return Err(bad(&"a record of a kind that this version does not know")),
+            _ => return Err(BadRecord::payload("a record of a kind that this version does not know")),
         }
         Ok(())
     }
@@ -141,7 +129,6 @@ impl State {
         &self,
         mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        use prost::Message;
         for (part, value) in cluster_parts(&self.cluster) {
             each(CLUSTER, &part, &value)?;
         }
@@ -172,6 +159,11 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Reads the name of an object in a key.
+pub(super) fn read_name(bytes: &[u8]) -> Result<Name, BadRecord> {
+    Name::new(str::from_utf8(bytes).map_err(BadRecord::payload)?).map_err(BadRecord::payload)
 }
 
 /// Returns the object in a record that has its whole document.

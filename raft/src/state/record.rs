@@ -3,6 +3,7 @@
 //! Payloads are protobuf, so versions can add and remove fields. Only the envelope of log entries
 //! is frozen (docs/adr/0001).
 
+use bincode::Options;
 pub(crate) use journal::seal;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,21 @@ pub(crate) enum Step {
     Delete(Vec<u8>),
 }
 
+impl Step {
+    /// Returns the step that stores a record with this payload, or deletes the record for `None`.
+    pub(crate) fn set(key: Vec<u8>, payload: Option<impl AsRef<[u8]>>) -> Self {
+        match payload.map(|payload| seal(&key, payload.as_ref())) {
+            Some(record) => Self::Put(key, record),
+            None => Self::Delete(key),
+        }
+    }
+}
+
+/// Decodes the payload of a record.
+pub(crate) fn decode<M: Message + Default>(payload: &[u8]) -> Result<M, BadRecord> {
+    M::decode(payload).map_err(BadRecord::payload)
+}
+
 /// Returns the payload of the record with this key.
 pub(crate) fn open<'r>(key: &[u8], record: &'r [u8]) -> Result<&'r [u8], BadRecord> {
     Ok(journal::open(key, record)?)
@@ -30,7 +46,7 @@ pub(crate) fn seal_message(key: &[u8], message: &impl Message) -> Vec<u8> {
 
 /// Returns the message in the record with this key.
 pub(crate) fn open_message<M: Message + Default>(key: &[u8], record: &[u8]) -> Result<M, BadRecord> {
-    M::decode(open(key, record)?).map_err(|error| BadRecord::Payload(error.to_string()))
+    decode(open(key, record)?)
 }
 
 /// The envelope of a log entry, encoded with bincode 1.3. It must never change. The body is
@@ -52,8 +68,7 @@ pub(crate) const KIND_REQUEST: u8 = 1;
 /// An entry whose body is a `cluster_proto::raft::Membership`.
 pub(crate) const KIND_MEMBERSHIP: u8 = 2;
 
-fn bincode_options() -> impl bincode::Options {
-    use bincode::Options;
+fn bincode_options() -> impl Options {
     bincode::DefaultOptions::new()
         .with_fixint_encoding()
         .with_limit(cluster_proto::MESSAGE_BYTES_MAX as u64)
@@ -62,13 +77,11 @@ fn bincode_options() -> impl bincode::Options {
 
 impl EntryV1 {
     pub(crate) fn encode(&self) -> Result<Vec<u8>, BadRecord> {
-        use bincode::Options;
-        bincode_options().serialize(self).map_err(|error| BadRecord::Payload(error.to_string()))
+        bincode_options().serialize(self).map_err(BadRecord::payload)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadRecord> {
-        use bincode::Options;
-        bincode_options().deserialize(bytes).map_err(|error| BadRecord::Payload(error.to_string()))
+        bincode_options().deserialize(bytes).map_err(BadRecord::payload)
     }
 }
 

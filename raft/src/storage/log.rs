@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use cluster_proto::command;
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
@@ -17,7 +18,7 @@ use crate::{
     Error,
     error::BadRecord,
     state::{
-        record::{EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, LogIdRecord, VoteRecord},
+        record::{EntryV1, KIND_BLANK, KIND_MEMBERSHIP, KIND_REQUEST, LogIdRecord, VoteRecord, decode},
         types::{Entry, LogId, Request, Types, Vote, log_id, term},
         wire,
     },
@@ -50,9 +51,7 @@ impl From<LogIdRecord> for LogId {
 pub(crate) fn seal(entry: &Entry) -> EntryV1 {
     let (kind, body) = match &entry.payload {
         EntryPayload::Blank => (KIND_BLANK, Vec::new()),
-        EntryPayload::Normal(request) => {
-            (KIND_REQUEST, cluster_proto::command::Request::from(request).encode_to_vec())
-        }
+        EntryPayload::Normal(request) => (KIND_REQUEST, command::Request::from(request).encode_to_vec()),
         EntryPayload::Membership(membership) => {
             (KIND_MEMBERSHIP, wire::membership(membership).encode_to_vec())
         }
@@ -62,18 +61,13 @@ pub(crate) fn seal(entry: &Entry) -> EntryV1 {
 
 /// Reads the entry in an envelope.
 pub(crate) fn open(entry: EntryV1) -> Result<Entry, BadRecord> {
-    let bad = |error: &dyn std::fmt::Display| BadRecord::Payload(error.to_string());
     let payload = match entry.kind {
         KIND_BLANK => EntryPayload::Blank,
-        KIND_REQUEST => {
-            let request = cluster_proto::command::Request::decode(&entry.body[..]).map_err(|e| bad(&e))?;
-            EntryPayload::Normal(Request::try_from(request)?)
+        KIND_REQUEST => EntryPayload::Normal(Request::try_from(decode::<command::Request>(&entry.body)?)?),
+        KIND_MEMBERSHIP => EntryPayload::Membership(wire::read_membership(decode(&entry.body)?)?),
+        other => {
+            return Err(BadRecord::Payload(format!("entries of kind {other} are written by a newer version")));
         }
-        KIND_MEMBERSHIP => {
-            let membership = cluster_proto::raft::Membership::decode(&entry.body[..]).map_err(|e| bad(&e))?;
-            EntryPayload::Membership(wire::read_membership(membership).map_err(|e| bad(&e))?)
-        }
-        other => return Err(bad(&format!("entries of kind {other} are written by a newer version"))),
     };
     Ok(Entry { log_id: log_id(entry.term, entry.index), payload })
 }

@@ -25,7 +25,6 @@ use crate::{
         State,
         record::{self, AppliedRecord},
         types::LogId,
-        wire,
     },
 };
 
@@ -80,7 +79,7 @@ impl SnapshotFile {
 
     /// Reads a whole snapshot and checks every byte of it.
     pub(crate) fn read(&self) -> Result<State, Error> {
-        self.read_each(|state, space, rest, payload| state.load(space, rest, payload))
+        self.read_each(State::load)
     }
 
     /// Checks every byte of a snapshot. Returns a state that contains only the position of the
@@ -100,8 +99,7 @@ impl SnapshotFile {
 
 /// Reads a backup and checks every byte of it. Errors name `path`.
 pub(crate) fn read_backup(path: &Path, input: impl Read) -> Result<State, Error> {
-    let load = |state: &mut State, space, rest: &[u8], payload: &[u8]| state.load(space, rest, payload);
-    read_all(input, path, BACKUP_FRAME_BYTES_MAX, load)
+    read_all(input, path, BACKUP_FRAME_BYTES_MAX, State::load)
 }
 
 fn read_all(
@@ -173,7 +171,7 @@ impl Snapshots {
         let mut input = Sequential::new(self.current()?.open().ok()?);
         input.read_exact(&mut [0; MAGIC.len()]).ok()?;
         let applied = read_frame(&mut input, 0, FRAME_BYTES_MAX).ok()?;
-        <AppliedRecord as prost::Message>::decode(&applied[..]).ok()?.last.map(Into::into)
+        record::decode::<AppliedRecord>(&applied).ok()?.last.map(Into::into)
     }
 
     /// Writes `state` durably as the newest snapshot of this node.
@@ -205,14 +203,7 @@ impl Snapshots {
 fn write_frames(file: Arc<dyn OpenFile>, state: &State) -> std::io::Result<()> {
     let mut out = Writer { out: BufWriter::new(Sequential::new(file)), frames: 0 };
     out.out.write_all(MAGIC)?;
-    let applied = AppliedRecord {
-        last: state.applied.as_ref().map(Into::into),
-        membership: Some(wire::stored_membership(&state.membership)),
-        revision: state.config.revision.0,
-        generation: 0,
-        made_by: state.made_by,
-    };
-    out.frame(&prost::Message::encode_to_vec(&applied))?;
+    out.frame(&state.applied_payload(0))?;
     state.records(|space, rest, payload| {
         let length = u16::try_from(rest.len()).map_err(std::io::Error::other)?;
         out.frame(&[&[space][..], &length.to_le_bytes(), rest, payload].concat())
@@ -244,26 +235,21 @@ fn read_frames(
     frame_bytes_max: usize,
     mut each: impl FnMut(&mut State, u8, &[u8], &[u8]) -> Result<(), BadRecord>,
 ) -> Result<State, BadRecord> {
-    let bad = |what: &str| BadRecord::Payload(what.to_owned());
     let mut magic = [0; 8];
     input.read_exact(&mut magic).map_err(unreadable)?;
     if magic != *MAGIC {
-        return Err(bad("this is not a snapshot, or its format is unknown to this version"));
+        return Err(BadRecord::payload("this is not a snapshot, or its format is unknown to this version"));
     }
     let first = read_frame(input, *frames, frame_bytes_max)?;
-    let applied =
-        <AppliedRecord as prost::Message>::decode(&first[..]).map_err(|error| bad(&error.to_string()))?;
-    let mut state = State::begin(applied)?;
+    let mut state = State::begin(record::decode(&first)?)?;
     loop {
         *frames += 1;
         let frame = read_frame(input, *frames, frame_bytes_max)?;
         if let Some(count) = frame.strip_prefix(TRAILER) {
             let whole = count == frames.to_le_bytes() && input.read(&mut [0; 1]).is_ok_and(|read| read == 0);
-            return if whole {
-                Ok(state)
-            } else {
-                Err(bad("the trailer does not match the rest of the file"))
-            };
+            return whole
+                .then_some(state)
+                .ok_or_else(|| BadRecord::payload("the trailer does not match the rest of the file"));
         }
         let (space, frame) = frame.split_first().ok_or(journal::BadRecord::Short)?;
         let (length, frame) = frame.split_first_chunk::<2>().ok_or(journal::BadRecord::Short)?;

@@ -225,8 +225,7 @@ impl StateMachine {
     pub(crate) fn fill(store: &dyn Store, state: &State) -> Result<(), Error> {
         let mut steps = Vec::with_capacity(INSTALL_BATCH);
         state.records(|space, rest, payload| {
-            let at = key(space, state.generation, rest);
-            steps.push(Step::Put(at.clone(), crate::state::record::seal(&at, payload)));
+            steps.push(Step::set(key(space, state.generation, rest), Some(payload)));
             if steps.len() == INSTALL_BATCH {
                 return store.apply(std::mem::take(&mut steps));
             }

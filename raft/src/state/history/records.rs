@@ -6,7 +6,9 @@ use prost::Message;
 use super::{Head, History};
 use crate::{
     error::BadRecord,
-    state::{kind_byte, kind_of_byte, object_record, read_json, record::ObjectRecord, stored_object},
+    state::{
+        encoding::read_name, json, kind_byte, kind_of_byte, object_record, read_json, record, stored_object,
+    },
 };
 
 /// The key of a record of the history, after the generation.
@@ -37,7 +39,6 @@ impl HistoryKey {
     }
 
     fn parse(key: &[u8]) -> Result<Self, BadRecord> {
-        let bad = |error: &dyn std::fmt::Display| BadRecord::Payload(error.to_string());
         let (sort, rest) = key.split_first().ok_or(journal::BadRecord::Short)?;
         if (*sort, rest) == (HEAD, &[]) {
             return Ok(Self::Head);
@@ -47,11 +48,9 @@ impl HistoryKey {
         match (*sort, rest) {
             (EVENT, []) => Ok(Self::Event(number)),
             (OLD, [kind, name @ ..]) => {
-                let name = std::str::from_utf8(name).map_err(|error| bad(&error))?;
-                let name = Name::new(name).map_err(|error| bad(&error))?;
-                Ok(Self::Old(Revision(number), kind_of_byte(*kind)?, name))
+                Ok(Self::Old(Revision(number), kind_of_byte(*kind)?, read_name(name)?))
             }
-            _ => Err(bad(&"a part of the history that this version does not know")),
+            _ => Err(BadRecord::payload("a part of the history that this version does not know")),
         }
     }
 }
@@ -64,12 +63,9 @@ impl History {
 
     /// The payload of the record with this key; `None` if there is no such record.
     pub(crate) fn payload(&self, key: &HistoryKey) -> Option<Vec<u8>> {
-        let json = |value: serde_json::Result<Vec<u8>>| value.expect("the model's types are plain JSON");
         match key {
-            HistoryKey::Head => self.has_head().then(|| json(serde_json::to_vec(&self.head))),
-            HistoryKey::Event(number) => {
-                self.events.get(number).map(|event| json(serde_json::to_vec(&**event)))
-            }
+            HistoryKey::Head => self.has_head().then(|| json(&self.head)),
+            HistoryKey::Event(number) => self.events.get(number).map(|event| json(&**event)),
             HistoryKey::Old(revision, kind, name) => {
                 let old = self.old.get(&(*revision, *kind, name.clone()))?;
                 // An object that did not exist has an empty record.
@@ -92,13 +88,10 @@ impl History {
         match HistoryKey::parse(key)? {
             HistoryKey::Head => self.head = read_json(payload)?,
             HistoryKey::Event(_) => self.insert_event(read_json(payload)?),
-            HistoryKey::Old(revision, kind, name) if payload.is_empty() => {
-                self.insert_old(revision, kind, name, None);
-            }
             HistoryKey::Old(revision, kind, name) => {
-                let record = ObjectRecord::decode(payload);
-                let record = record.map_err(|error| BadRecord::Payload(error.to_string()))?;
-                self.insert_old(revision, kind, name, Some(stored_object(record)));
+                let old =
+                    if payload.is_empty() { None } else { Some(stored_object(record::decode(payload)?)) };
+                self.insert_old(revision, kind, name, old);
             }
         }
         Ok(())

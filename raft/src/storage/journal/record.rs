@@ -4,7 +4,7 @@ use prost::Message;
 
 use crate::{
     error::BadRecord,
-    state::record::{EntryV1, LogIdRecord, VoteRecord},
+    state::record::{EntryV1, LogIdRecord, VoteRecord, decode},
 };
 
 // Kind 0 is the header of a segment, which the crate `journal` writes.
@@ -55,15 +55,12 @@ impl Record {
 
     /// Decodes a record.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadRecord> {
-        fn message<M: Message + Default>(body: &[u8]) -> Result<M, BadRecord> {
-            M::decode(body).map_err(|error| BadRecord::Payload(error.to_string()))
-        }
         let (kind, body) = bytes.split_first().ok_or(journal::BadRecord::Short)?;
         Ok(match *kind {
             ENTRY => Self::Entry(EntryV1::decode(body)?),
-            VOTE => Self::Vote(message(body)?),
-            TRUNCATED => Self::Truncated(message::<Truncation>(body)?.last),
-            PURGED => Self::Purged(message(body)?),
+            VOTE => Self::Vote(decode(body)?),
+            TRUNCATED => Self::Truncated(decode::<Truncation>(body)?.last),
+            PURGED => Self::Purged(decode(body)?),
             other => {
                 let reason = format!("records of kind {other} are written by a newer version");
                 return Err(BadRecord::Payload(reason));
