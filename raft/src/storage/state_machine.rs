@@ -63,25 +63,18 @@ fn meta(state: &State) -> SnapshotMeta {
 
 impl StateMachine {
     pub(crate) fn new(store: Arc<dyn Store>, syncer: Syncer, snapshots: Snapshots, state: State) -> Self {
-        let config = watch::Sender::new(Arc::new(state.config.clone()));
-        let cluster = watch::Sender::new(state.cluster.clone());
-        let usage = watch::Sender::new(state.usage.clone());
-        let purges = watch::Sender::new(state.purges.clone());
-        let applied = watch::Sender::new(state.applied.as_ref().map(|id| id.index));
-        let waiting = watch::Sender::new(state.history.unconfirmed().map(Waiting::after_restart));
-        let (state, own_snapshot) = (Arc::new(Mutex::new(state)), Arc::default());
         Self {
             store,
             syncer,
             snapshots,
-            state,
-            own_snapshot,
-            config,
-            cluster,
-            usage,
-            purges,
-            applied,
-            waiting,
+            own_snapshot: Arc::default(),
+            config: watch::Sender::new(Arc::new(state.config.clone())),
+            cluster: watch::Sender::new(state.cluster.clone()),
+            usage: watch::Sender::new(state.usage.clone()),
+            purges: watch::Sender::new(state.purges.clone()),
+            applied: watch::Sender::new(state.applied.as_ref().map(|id| id.index)),
+            waiting: watch::Sender::new(state.history.unconfirmed().map(Waiting::after_restart)),
+            state: Arc::new(Mutex::new(state)),
         }
     }
 
@@ -142,10 +135,10 @@ impl StateMachine {
     /// Publishes a state whose records are already in the store.
     async fn publish(&self, state: State) -> Result<(), Error> {
         // Clients must not see a revision that could be lost in a power failure.
-        self.syncer.wait(Raise::Applied(state.applied.as_ref().map(|id| id.index))).await?;
+        let applied = state.applied.as_ref().map(|id| id.index);
+        self.syncer.wait(Raise::Applied(applied)).await?;
         let (config, cluster) = (Arc::new(state.config.clone()), state.cluster.clone());
         let (usage, purges) = (state.usage.clone(), state.purges.clone());
-        let applied = state.applied.as_ref().map(|id| id.index);
         let unconfirmed = state.history.unconfirmed().cloned();
         *self.lock() = state;
         self.waiting.send_if_modified(|old| {
@@ -155,22 +148,12 @@ impl StateMachine {
             }
             differs
         });
-        self.cluster.send_if_modified(|old| replace(old, cluster));
-        self.config.send_if_modified(|old| {
-            let differs = old.revision != config.revision || old.cluster_secrets != config.cluster_secrets;
-            *old = config;
-            differs
+        replace(&self.cluster, cluster, |old, new| old == new);
+        replace(&self.config, config, |old, new| {
+            old.revision == new.revision && old.cluster_secrets == new.cluster_secrets
         });
-        self.usage.send_if_modified(|old| {
-            let differs = !old.is_same(&usage);
-            *old = usage;
-            differs
-        });
-        self.purges.send_if_modified(|old| {
-            let differs = old.newest() != purges.newest();
-            *old = purges;
-            differs
-        });
+        replace(&self.usage, usage, Usage::is_same);
+        replace(&self.purges, purges, |old, new| old.newest() == new.newest());
         self.applied.send_replace(applied);
         Ok(())
     }
@@ -178,11 +161,9 @@ impl StateMachine {
     /// Deletes the records of all other generations.
     pub(crate) fn delete_other_generations(store: &dyn Store, generation: u32) -> Result<(), Error> {
         for space in SPACES {
-            let ranges = [(key(space, 0, b""), key(space, generation, b"")), {
-                let next = generation.checked_add(1).map_or(vec![space + 1], |next| key(space, next, b""));
-                (next, vec![space + 1])
-            }];
-            for (from, to) in ranges {
+            let older = (key(space, 0, b""), key(space, generation, b""));
+            let newer = (generation_end(space, generation), vec![space + 1]);
+            for (from, to) in [older, newer] {
                 loop {
                     let pairs = store.scan(&from, &to).take(INSTALL_BATCH);
                     let steps =
@@ -202,12 +183,7 @@ impl StateMachine {
     /// between, it finds that the snapshot is newer than its store, and uses the snapshot.
     async fn install(&self, file: SnapshotFile) -> Result<(), Error> {
         // On a blocking thread, because a large snapshot takes a while.
-        let (file, state) = blocking::run(move || {
-            let state = file.read();
-            (file, state)
-        })
-        .await?;
-        let mut state = state?;
+        let (mut state, file) = blocking::run(move || file.read().map(|state| (state, file))).await??;
         let own_snapshot = self.own_snapshot.lock().await;
         self.snapshots.adopt(file)?;
         drop(own_snapshot);
@@ -245,8 +221,7 @@ impl StateMachine {
         let generation = applied.generation;
         let mut state = State::begin(applied).map_err(|error| bad("the applied record", error))?;
         for space in SPACES {
-            let end = generation.checked_add(1).map_or(vec![space + 1], |next| key(space, next, b""));
-            for pair in store.scan(&key(space, generation, b""), &end) {
+            for pair in store.scan(&key(space, generation, b""), &generation_end(space, generation)) {
                 let (key, value) = pair?;
                 let location = || format!("record {}", String::from_utf8_lossy(&key[5..]));
                 let payload = record::open(&key, &value).map_err(|error| bad(&location(), error))?;
@@ -257,10 +232,14 @@ impl StateMachine {
     }
 }
 
-fn replace<T: PartialEq>(old: &mut T, new: T) -> bool {
-    let differs = *old != new;
-    *old = new;
-    differs
+/// Replaces the value of a channel. Wakes the receivers only if the new value differs.
+fn replace<T>(channel: &watch::Sender<T>, new: T, is_same: impl FnOnce(&T, &T) -> bool) {
+    channel.send_if_modified(|value| !is_same(&std::mem::replace(value, new), value));
+}
+
+/// Returns the first key after the records of this generation.
+fn generation_end(space: u8, generation: u32) -> Vec<u8> {
+    generation.checked_add(1).map_or(vec![space + 1], |next| key(space, next, b""))
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {
@@ -321,13 +300,8 @@ impl RaftStateMachine<Types> for StateMachine {
         let Some(file) = self.snapshots.current() else { return Ok(None) };
         // The snapshot is checked, but not kept in memory. openraft requests it at every start, and
         // a second copy of the state would double the memory.
-        let (file, checked) = blocking::run(move || {
-            let checked = file.check();
-            (file, checked)
-        })
-        .await?;
-        match checked {
-            Ok(state) => Ok(Some(Snapshot { meta: meta(&state), snapshot: file })),
+        match blocking::run(move || file.check().map(|state| (state, file))).await? {
+            Ok((state, file)) => Ok(Some(Snapshot { meta: meta(&state), snapshot: file })),
             // This node has the complete state, and the log may lack entries that only a snapshot
             // covers. So it writes a new snapshot.
             Err(error @ Error::Storage { .. }) => {
