@@ -59,8 +59,7 @@ pub(crate) async fn reconcile(consensus: Consensus, stop: CancellationToken) {
             changed = cluster.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(INTERVAL) => {}
         }
-        let step = next_step(&consensus, &mut healthy_since);
-        let Some(step) = step else { continue };
+        let Some(step) = next_step(&consensus, &mut healthy_since) else { continue };
         tracing::info!(?step, "changing the Raft membership");
         let result = tokio::time::timeout(STEP_TIMEOUT, run_step(&consensus, step)).await;
         if let Err(error) = result.unwrap_or_else(|_| Err("timed out".into())) {
@@ -141,14 +140,18 @@ fn is_answering(metrics: &Metrics, id: u64) -> bool {
     id == metrics.id || heard.is_some_and(|at| at.elapsed() < SILENT_AFTER)
 }
 
+/// On the leader: the index of the last entry that a member is known to have.
+fn matched_index(metrics: &Metrics, id: u64) -> Option<u64> {
+    Some(metrics.replication.as_ref()?.get(&id)?.as_ref()?.index)
+}
+
 /// Updates the time since which each learner has been up to date without interruption.
 fn note_health(metrics: &Metrics, healthy_since: &mut HashMap<u64, Instant>) {
     let last = metrics.last_log_index.unwrap_or_default();
     let learners: BTreeSet<u64> = metrics.membership_config.membership().learner_ids().collect();
     healthy_since.retain(|id, _| learners.contains(id));
     for id in learners {
-        let matched = metrics.replication.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|id| id.index));
-        let current = matched.is_some_and(|index| index + LAG_MAX >= last);
+        let current = matched_index(metrics, id).is_some_and(|index| index + LAG_MAX >= last);
         if current && is_answering(metrics, id) {
             healthy_since.entry(id).or_insert_with(Instant::now);
         } else {
@@ -184,10 +187,8 @@ async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
             return released.map(drop).map_err(|error| format!("{error:?}"));
         }
         Step::TransferLeadership => {
-            return transfer(consensus, None, STEP_TIMEOUT)
-                .await
-                .map(drop)
-                .map_err(|error| error.to_string());
+            let transferred = transfer(consensus, None, STEP_TIMEOUT).await;
+            return transferred.map(drop).map_err(|error| error.to_string());
         }
     };
     changed.map(drop).map_err(|error| error.to_string())
@@ -208,32 +209,24 @@ pub(crate) async fn transfer(
     timeout: Duration,
 ) -> Result<NodeId, Forwarded> {
     let me = consensus.identity().node_id;
-    let refused = |code, reason: String| Err(Forwarded::Failed(Error::Refused { code, reason }));
+    let refused = |code, reason: &str| Error::Refused { code, reason: reason.to_owned() };
     let metrics = consensus.inner.raft.metrics().borrow_watched().clone();
     if metrics.current_leader != Some(me.0) {
         return Err(Forwarded::NotReady);
     }
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-    let matched =
-        |id: u64| metrics.replication.as_ref().and_then(|all| all.get(&id)?.as_ref().map(|id| id.index));
     let stays = |id: &u64| consensus.cluster().borrow().nodes.contains_key(&NodeId(*id));
     let to = match to {
         Some(to) if to == me => return Ok(me),
         Some(to) if voters.contains(&to.0) => to,
         Some(to) => {
-            return refused(Code::Invalid, format!("node {to} has no vote, so it can't become the leader"));
+            let reason = format!("node {to} has no vote, so it can't become the leader");
+            return Err(refused(Code::Invalid, &reason).into());
         }
         None => {
             let others = voters.iter().filter(|id| **id != me.0 && stays(id));
-            match others.max_by_key(|id| matched(**id)) {
-                Some(id) => NodeId(*id),
-                None => {
-                    return refused(
-                        Code::Conflict,
-                        "no other node has a vote, so none can become the leader".into(),
-                    );
-                }
-            }
+            let none = || refused(Code::Conflict, "no other node has a vote, so none can become the leader");
+            NodeId(*others.max_by_key(|id| matched_index(&metrics, **id)).ok_or_else(none)?)
         }
     };
     let until = Instant::now() + timeout;

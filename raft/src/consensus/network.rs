@@ -153,8 +153,7 @@ impl RaftNetworkV2<Types> for Link {
         // acknowledge them.
         let disk = if sent == 0 { HEARTBEAT_TIMEOUT } else { DISK_TIMEOUT };
         let timeout = option.hard_ttl().max(disk) + Duration::from_millis(bytes as u64 / 4_096);
-        let mut client = self.client()?;
-        let reply = Self::call(timeout, client.append(request)).await?;
+        let reply = Self::call(timeout, self.client()?.append(request)).await?;
         Ok(match reply.outcome.ok_or_else(|| missing("outcome"))? {
             Outcome::Success(_) if sent < total => AppendEntriesResponse::PartialSuccess(last),
             Outcome::Success(_) => AppendEntriesResponse::Success,
@@ -169,9 +168,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        let request = self.vote_request(&rpc);
-        let mut client = self.client()?;
-        vote_response(Self::call(option.hard_ttl(), client.vote(request)).await?)
+        vote_response(Self::call(option.hard_ttl(), self.client()?.vote(self.vote_request(&rpc))).await?)
     }
 
     async fn pre_vote(
@@ -179,9 +176,7 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        let request = self.vote_request(&rpc);
-        let mut client = self.client()?;
-        vote_response(Self::call(option.hard_ttl(), client.pre_vote(request)).await?)
+        vote_response(Self::call(option.hard_ttl(), self.client()?.pre_vote(self.vote_request(&rpc))).await?)
     }
 
     async fn full_snapshot(
@@ -216,18 +211,15 @@ impl RaftNetworkV2<Types> for Link {
                 }
             }
         };
-        let mut client = self.client().map_err(StreamingError::from)?;
+        let mut client = self.client()?;
         let request = Request::new(tokio_stream::wrappers::ReceiverStream::new(stream));
         let sending = async { tokio::join!(client.snapshot(request), reading).0 };
         let reply = tokio::select! {
             biased;
-            reply = tokio::time::timeout(option.hard_ttl(), sending) => reply,
+            reply = Self::call(option.hard_ttl(), sending) => reply?,
             closed = cancel => return Err(closed.into()),
         };
-        let reply =
-            reply.map_err(|_| StreamingError::Network(NetworkError::from_string("no reply in time")))?;
-        let reply = reply.map_err(|status| StreamingError::from(network(&status)))?.into_inner();
-        let vote = reply.vote.ok_or_else(|| StreamingError::from(missing("vote")))?;
+        let vote = reply.vote.ok_or_else(|| missing("vote"))?;
         Ok(SnapshotResponse::new(wire::read_vote(vote)))
     }
 
@@ -242,8 +234,7 @@ impl RaftNetworkV2<Types> for Link {
             to: *rpc.to_node_id(),
             last: rpc.last_log_id().map(wire::log_id_message),
         };
-        let mut client = self.client()?;
-        let reply = Self::call(option.hard_ttl(), client.transfer_leader(request)).await?;
+        let reply = Self::call(option.hard_ttl(), self.client()?.transfer_leader(request)).await?;
         if reply.accepted {
             return Ok(Ok(()));
         }

@@ -108,13 +108,6 @@ pub(super) fn check(
     Checked { admitted, refused, revision: expected.config.revision }
 }
 
-fn check_freeze(cluster: &Cluster) -> Result<(), Error> {
-    let Some(ConfigFreeze { reason, by, .. }) = &cluster.freeze else { return Ok(()) };
-    let reason =
-        format!("the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze");
-    Err(Error::Refused { code: Code::Unavailable, reason })
-}
-
 /// Returns the violations that a change would cause.
 ///
 /// # Errors
@@ -197,9 +190,14 @@ impl Expected<'_> {
 
     /// Returns the request for an edit that may be made.
     fn admit(&mut self, edit: &Edit) -> Result<Request, Error> {
-        if edit.reverts_unconfirmed.is_none() && self.cluster.freeze.is_some() && !self.only_ends_access(edit)
+        if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
+            && edit.reverts_unconfirmed.is_none()
+            && !self.only_ends_access(edit)
         {
-            check_freeze(self.cluster)?;
+            let reason = format!(
+                "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze"
+            );
+            return Err(Error::Refused { code: Code::Unavailable, reason });
         }
         self.check_unconfirmed(edit)?;
         self.check_expectations(edit)?;
@@ -214,10 +212,8 @@ impl Expected<'_> {
         // An edit that creates and deletes the same object makes a revision that can't be reverted.
         // Waiting for its confirmation would block all other changes.
         let has_effect = before.is_some_and(|before| {
-            edit.ops
-                .iter()
-                .map(Op::target)
-                .any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name))
+            let mut targets = edit.ops.iter().map(Op::target);
+            targets.any(|(kind, name)| before.get(kind, name) != self.config.get(kind, name))
         });
         let confirm_within = edit.confirm_within.filter(|_| has_effect);
         let request = Request {
@@ -270,20 +266,17 @@ impl Expected<'_> {
         }
         for expect in &edit.expect {
             let (kind, name) = (expect.kind, &expect.name);
-            match (self.config.get(kind, name).map(|stored| stored.changed), expect.changed) {
+            let what = match (self.config.get(kind, name).map(|stored| stored.changed), expect.changed) {
                 (Some(changed), None) => {
-                    return conflict(format!(
-                        "{kind} {name} already exists, last changed in revision {changed}"
-                    ));
+                    format!("{kind} {name} already exists, last changed in revision {changed}")
                 }
-                (None, Some(_)) => return conflict(format!("there is no {kind} {name}")),
+                (None, Some(_)) => format!("there is no {kind} {name}"),
                 (Some(have), Some(want)) if have != want => {
-                    return conflict(format!(
-                        "{kind} {name} was last changed in revision {have}, not {want}"
-                    ));
+                    format!("{kind} {name} was last changed in revision {have}, not {want}")
                 }
-                _ => {}
-            }
+                _ => continue,
+            };
+            return conflict(what);
         }
         Ok(())
     }
