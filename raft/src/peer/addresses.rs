@@ -29,17 +29,20 @@ const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Addresses of members besides the replicated ones. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Addresses {
-    heard: Arc<Mutex<BTreeMap<NodeId, Heard>>>,
+pub(crate) struct Addresses(Arc<Mutex<Known>>);
+
+#[derive(Debug, Default)]
+struct Known {
+    heard: BTreeMap<NodeId, Heard>,
     /// Suggested by an operator, who does not say which member has which address.
-    suggested: Arc<Mutex<Vec<String>>>,
+    suggested: Vec<String>,
     /// The addresses of other members in the replicated list. Members may have exchanged their
     /// addresses.
-    listed: Arc<Mutex<Vec<String>>>,
+    listed: Vec<String>,
 }
 
 /// The addresses that were reported for one member.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Default)]
 struct Heard {
     /// The address that the member itself reported.
     own: Option<String>,
@@ -50,66 +53,59 @@ struct Heard {
 }
 
 impl Addresses {
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Heard>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn listed(&self) -> MutexGuard<'_, Vec<String>> {
-        self.listed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores the addresses in the replicated list of members.
     pub(crate) fn set_listed(&self, addresses: Vec<String>) {
-        *self.listed() = addresses;
+        self.lock().listed = addresses;
     }
 
     /// Stores the address that a member reports for itself.
     pub(crate) fn set_own(&self, node: NodeId, address: &str) {
         if is_host_port(address) {
-            self.heard().entry(node).or_default().own = Some(address.to_owned());
+            self.lock().heard.entry(node).or_default().own = Some(address.to_owned());
         }
     }
 
     /// Stores the address that a member reports for another one.
     pub(crate) fn set_passed_on(&self, node: NodeId, address: &str) {
         if is_host_port(address) {
-            self.heard().entry(node).or_default().passed_on = Some(address.to_owned());
+            self.lock().heard.entry(node).or_default().passed_on = Some(address.to_owned());
         }
     }
 
     /// Sets the addresses that are tried for every member. Replaces the earlier suggestions.
     pub(crate) fn suggest(&self, addresses: Vec<String>) {
-        *self.suggested.lock().unwrap_or_else(PoisonError::into_inner) = addresses;
+        self.lock().suggested = addresses;
     }
 
     /// Forgets all nodes but these.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
-        self.heard().retain(|node, _| is_member(*node));
+        self.lock().heard.retain(|node, _| is_member(*node));
     }
 
     /// The address that this member has announced for itself, if any.
     pub(crate) fn own(&self, node: NodeId) -> Option<String> {
-        self.heard().get(&node)?.own.clone()
+        self.lock().heard.get(&node)?.own.clone()
     }
 
     /// Every address at which this member may be, the most likely first. `replicated` is the one in
     /// the replicated list.
     pub(crate) fn candidates(&self, node: NodeId, replicated: &str) -> Vec<String> {
-        let (heard, tries_all) = {
-            let mut all = self.heard();
-            let heard = all.entry(node).or_default();
-            let tries_all = heard.tried_all_at.is_none_or(|at| at.elapsed() >= TRY_ALL_INTERVAL);
-            if tries_all {
-                heard.tried_all_at = Some(Instant::now());
-            }
-            (heard.clone(), tries_all)
-        };
-        let listed = if tries_all { self.listed().clone() } else { Vec::new() };
-        let suggested = self.suggested.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut known = self.lock();
+        let Known { heard, suggested, listed } = &mut *known;
+        let heard = heard.entry(node).or_default();
+        let tries_all = heard.tried_all_at.is_none_or(|at| at.elapsed() >= TRY_ALL_INTERVAL);
+        if tries_all {
+            heard.tried_all_at = Some(Instant::now());
+        }
+        let listed = listed.iter().filter(|_| tries_all);
         let mut addresses = vec![replicated.to_owned()];
-        for address in heard.own.into_iter().chain(heard.passed_on).chain(suggested).chain(listed) {
-            if !addresses.contains(&address) {
-                addresses.push(address);
+        for address in heard.own.iter().chain(&heard.passed_on).chain(&*suggested).chain(listed) {
+            if !addresses.contains(address) {
+                addresses.push(address.clone());
             }
         }
         addresses

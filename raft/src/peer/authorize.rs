@@ -3,7 +3,6 @@
 
 use std::{
     convert::Infallible,
-    future::Future,
     net::IpAddr,
     pin::Pin,
     sync::Arc,
@@ -11,6 +10,7 @@ use std::{
 };
 
 use cluster_proto::{peer::join_server, raft::raft_server};
+use futures::future::BoxFuture;
 use http::{Request, Response};
 use http_body::{Body, Frame};
 use model::NodeId;
@@ -75,7 +75,7 @@ where
 {
     type Response = Response<tonic::body::Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<tonic::body::Body>, Infallible>> + Send>>;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -109,12 +109,8 @@ where
                             Ok(false) => Err(raft_only_refusal(peer.0)),
                             Err(status) => Err(refuse(status)),
                         };
-                    let request = request.map(|body| {
-                        tonic::body::Body::new(CheckedBody {
-                            inner: Budgeted::new(body, budget, reserved.clone()),
-                            check,
-                        })
-                    });
+                    let request = request.map(|body| Budgeted::new(body, budget, reserved.clone()));
+                    let request = request.map(|inner| tonic::body::Body::new(CheckedBody { inner, check }));
                     let answer = dispatch(routes, request).await;
                     drop(reserved);
                     answer

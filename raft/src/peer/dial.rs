@@ -43,6 +43,7 @@ pub(crate) trait Dial: Send + Sync + 'static {
 }
 
 /// Dials the members of a cluster over TCP and TLS.
+#[derive(Clone)]
 pub(crate) struct TlsDial {
     cluster_id: String,
     tls: TlsConnector,
@@ -62,23 +63,27 @@ impl TlsDial {
         let tls = TlsConnector::from(std::sync::Arc::new(config));
         Self { cluster_id: cluster_id.to_owned(), tls, directory, addresses }
     }
-}
 
-/// Checks that the server is the node that was dialled.
-fn check_server(
-    stream: &TlsStream<TcpStream>,
-    node: NodeId,
-    cluster_id: &str,
-    directory: &Directory,
-) -> io::Result<()> {
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let shown = certificate.and_then(|certificate| PeerCertificate::read(certificate, cluster_id));
-    let known = directory.public_key(node);
-    if known.is_some() && shown.map(|shown| shown.public_key) == known {
-        return Ok(());
+    /// Connects to `address`, and checks that the server is the node `to`.
+    async fn connect(
+        &self,
+        to: NodeId,
+        name: ServerName<'static>,
+        address: String,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let tcp = TcpStream::connect(&address).await?;
+        tcp.set_nodelay(true)?;
+        self.directory.ips.record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
+        let stream = self.tls.connect(name, tcp).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let shown = certificate.and_then(|certificate| PeerCertificate::read(certificate, &self.cluster_id));
+        let known = self.directory.public_key(to);
+        if known.is_some() && shown.map(|shown| shown.public_key) == known {
+            return Ok(stream);
+        }
+        let reason = format!("the server does not have the public key that the cluster knows of node {to}");
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
     }
-    let reason = format!("the server does not have the public key that the cluster knows of node {node}");
-    Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
 }
 
 impl Dial for TlsDial {
@@ -95,21 +100,12 @@ impl Dial for TlsDial {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20);
-        let (tls, dialled) = (self.tls.clone(), address.to_owned());
-        let (cluster_id, directory) = (self.cluster_id.clone(), self.directory.clone());
-        let addresses = self.addresses.clone();
+        let (dial, dialled) = (self.clone(), address.to_owned());
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (tls, name, cluster_id) = (tls.clone(), name.clone(), cluster_id.clone());
-            let (directory, addresses) = (directory.clone(), addresses.candidates(to, &dialled));
+            let (dial, name, addresses) =
+                (dial.clone(), name.clone(), dial.addresses.candidates(to, &dialled));
             async move {
-                let connect = async |address: String| {
-                    let tcp = TcpStream::connect(&address).await?;
-                    tcp.set_nodelay(true)?;
-                    directory.ips.record(to, Direction::Outgoing, tcp.peer_addr()?.ip());
-                    let stream = tls.connect(name.clone(), tcp).await?;
-                    check_server(&stream, to, &cluster_id, &directory).map(|()| stream)
-                };
-                let connecting = connect_to_any(addresses, connect);
+                let connecting = connect_to_any(addresses, |address| dial.connect(to, name.clone(), address));
                 let stream = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
                 stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map(TokioIo::new)
             }

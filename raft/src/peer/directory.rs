@@ -223,10 +223,9 @@ impl Directory {
         let (known, status) = if is_reported(&reports.gone) {
             return PeerStatus::Removed(format!("the other members say that node {node_id} was removed"));
         } else if let Some(node) = cluster.nodes.get(node_id) {
-            (
-                node.public_key.clone(),
-                if is_reported(&reports.removed) { PeerStatus::RaftOnly } else { PeerStatus::Member },
-            )
+            let status =
+                if is_reported(&reports.removed) { PeerStatus::RaftOnly } else { PeerStatus::Member };
+            (node.public_key.clone(), status)
         } else if let Some(key) = cluster.leaving.get(node_id) {
             (key.clone(), PeerStatus::RaftOnly)
         } else if is_gone(&cluster, applied, *node_id) {
@@ -281,13 +280,8 @@ impl Directory {
     pub(crate) fn update(&self, answers: &[MemberReport], refusals: usize) {
         let cluster = self.cluster.borrow();
         let missing_from = |is_listed: fn(&MemberReport, NodeId) -> bool| -> BTreeSet<NodeId> {
-            cluster
-                .nodes
-                .keys()
-                .chain(cluster.leaving.keys())
-                .copied()
-                .filter(|node| is_missing_for_most(answers, *node, is_listed))
-                .collect()
+            let nodes = cluster.nodes.keys().chain(cluster.leaving.keys()).copied();
+            nodes.filter(|node| is_missing_for_most(answers, *node, is_listed)).collect()
         };
         let removed = missing_from(|answer, node| answer.members.contains_key(&node));
         let gone = missing_from(|answer, node| answer.public_key(node).is_some());

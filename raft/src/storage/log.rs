@@ -66,7 +66,9 @@ pub(crate) fn open(entry: EntryV1) -> Result<Entry, BadRecord> {
         KIND_REQUEST => EntryPayload::Normal(Request::try_from(decode::<command::Request>(&entry.body)?)?),
         KIND_MEMBERSHIP => EntryPayload::Membership(wire::read_membership(decode(&entry.body)?)?),
         other => {
-            return Err(BadRecord::Payload(format!("entries of kind {other} are written by a newer version")));
+            return Err(BadRecord::Payload(format!(
+                "entries of kind {other} are written by a newer version"
+            )));
         }
     };
     Ok(Entry { log_id: log_id(entry.term, entry.index), payload })
