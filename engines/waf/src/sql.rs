@@ -66,7 +66,7 @@ impl SqlSearch {
                     continue;
                 }
             };
-            fold.advance(work).inspect_err(|_| self.suspended = Some(Box::new(fold.yield_now())))?;
+            fold.advance(work).inspect_err(|_| self.suspended = Some(Box::new(fold.suspend())))?;
             let folded = fold.folded();
             if is_attack(value, &folded) {
                 let tokens = folded.tokens;

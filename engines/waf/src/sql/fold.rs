@@ -110,7 +110,7 @@ impl<'a> Fold<'a> {
         }
     }
 
-    pub(super) fn yield_now(&self) -> SuspendedFold {
+    pub(super) fn suspend(&self) -> SuspendedFold {
         let texts = self.tokens.iter().chain(&self.comment).map(|token| token.text().to_vec()).collect();
         SuspendedFold { fold: self.with_memory(&[], std::iter::empty()), texts }
     }
@@ -299,11 +299,7 @@ impl<'a> Fold<'a> {
                 Next::Stop
             }
             // `{d '2000-01-01'}` is a value.
-            (OpenBrace, Word) => {
-                self.len = self.len.saturating_sub(2);
-                self.done = 0;
-                Next::Again
-            }
+            (OpenBrace, Word) => self.drop_last_two(),
             (_, CloseBrace) => self.drop_right(0),
             _ => Next::Continue,
         }
@@ -323,9 +319,11 @@ impl<'a> Fold<'a> {
             | (Variable, Operator, Variable | Number | Word)
             | (Word | Number, Operator, Number | Word)
             | (Word | Number | Text | Variable, Comma, Number | Word | Text | Variable)
-            | (Word, Dot, Word) => self.keep_first(),
-            (Operator, middle, Operator) if middle != Open => self.keep_first(),
-            (Word | Number | Variable | Text, Operator, Type) if second.text() == b"::" => self.keep_first(),
+            | (Word, Dot, Word) => self.drop_last_two(),
+            (Operator, middle, Operator) if middle != Open => self.drop_last_two(),
+            (Word | Number | Variable | Text, Operator, Type) if second.text() == b"::" => {
+                self.drop_last_two()
+            }
             (Statement | Group | Comma, _, Open) if is_unary => self.drop_second(third),
             (Keyword | Statement | Group, _, Number | Word | Variable | Text | Function) if is_unary => {
                 self.drop_second(third)
@@ -404,8 +402,7 @@ impl<'a> Fold<'a> {
         self.drop_right(0)
     }
 
-    /// Removes the last two tokens.
-    fn keep_first(&mut self) -> Next {
+    fn drop_last_two(&mut self) -> Next {
         self.len = self.len.saturating_sub(2);
         self.done = 0;
         Next::Again

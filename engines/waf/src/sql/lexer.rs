@@ -371,33 +371,12 @@ fn ends_variable(byte: u8) -> bool {
 }
 
 const fn is_separator(byte: u8) -> bool {
-    matches!(
-        byte,
-        b' ' | b'<'
-            | b'>'
-            | b':'
-            | b'\\'
-            | b'?'
-            | b'='
-            | b'@'
-            | b'!'
-            | b'#'
-            | b'~'
-            | b'+'
-            | b'-'
-            | b'*'
-            | b'/'
-            | b'&'
-            | b'|'
-            | b'^'
-            | b'%'
-            | b'('
-            | b')'
-            | b','
-            | b'\''
-            | b';'
-            | b'"'
-            | b'`'
-            | 9..=13 | 0
-    )
+    let mut marks: &[u8] = b"<>:\\?=@!#~+-*/&|^%(),';\"`";
+    while let [mark, rest @ ..] = marks {
+        if *mark == byte {
+            return true;
+        }
+        marks = rest;
+    }
+    matches!(byte, b' ' | 9..=13 | 0)
 }
