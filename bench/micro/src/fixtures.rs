@@ -41,7 +41,7 @@ pub(crate) fn put(config: &mut Config, kind: Kind, name: &str, spec: &Value) {
 
 /// Compiles a config.
 pub(crate) fn compile(config: &Config) -> Plan {
-    Plan::new(gateway::standard_policies()).install(config).expect("the config compiles")
+    Plan::new(policies::standard()).install(config).expect("the config compiles")
 }
 
 /// Returns a config with this many routes from [`route`].

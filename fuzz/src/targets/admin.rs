@@ -61,7 +61,7 @@ fn explain(request: &api::ExplainRequest) {
         let document = Document::read(CONFIG).expect("the config can be read");
         let mut config = Config::default();
         config.apply(&document.change(&config, false));
-        Plan::new(gateway::standard_policies()).install(&config).expect("the config compiles")
+        Plan::new(policies::standard()).install(&config).expect("the config compiles")
     });
     let explanation = plan.explain(request);
     assert_eq!(explanation.revision, plan.revision());

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use gateway::fuzzing::Logins;
+use policies_auth::fuzzing::Logins;
 
 /// The maximum length of a text that is encrypted. The result has fewer than 256 characters, so one
 /// byte of the input can select any of them.

@@ -1,5 +1,5 @@
 //! Normalised paths. This is a second, different implementation of the rules in
-//! gateway/src/message/path.rs.
+//! gateway/core/src/message/path.rs.
 
 use std::borrow::Cow;
 

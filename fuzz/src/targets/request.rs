@@ -44,8 +44,7 @@ static GATEWAYS: LazyLock<[Gateway; 2]> = LazyLock::new(|| {
             settings.options.trusted_proxies = vec!["127.0.0.0/8".parse().expect("a valid network")];
         }
         let (_, configs) = watch::channel(config.clone());
-        let gateway =
-            Gateway::start(settings, gateway::standard_policies(), configs, &gateway::Registry::new());
+        let gateway = Gateway::start(settings, policies::standard(), configs, &gateway::Registry::new());
         let gateway = gateway.expect("the gateway can listen");
         assert_eq!(gateway.installed().borrow().error, None);
         gateway

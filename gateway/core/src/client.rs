@@ -1,15 +1,15 @@
 //! Client connections, and the requests that arrive on them.
 
-pub(crate) mod client_address;
-pub(crate) mod connection;
-pub(crate) mod connection_auth;
-pub(crate) mod filter;
-pub(crate) mod forged;
+pub mod client_address;
+pub mod connection;
+pub mod connection_auth;
+pub mod filter;
+pub mod forged;
 mod half_closed;
-pub(crate) mod incoming;
-pub(crate) mod proxy_protocol;
-pub(crate) mod replay;
-pub(crate) mod streams;
-pub(crate) mod upload;
-pub(crate) mod watched;
-pub(crate) mod wire;
+pub mod incoming;
+pub mod proxy_protocol;
+pub mod replay;
+pub mod streams;
+pub mod upload;
+pub mod watched;
+pub mod wire;

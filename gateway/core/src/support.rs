@@ -1,26 +1,30 @@
 //! Building blocks that are independent of HTTP: time, address ranges, counters and
 //! limits.
 
-pub(crate) mod addresses;
-pub(crate) mod budget;
-pub(crate) mod cancellations;
-pub(crate) mod cidr;
+pub mod addresses;
+pub mod budget;
+pub mod cancellations;
+pub mod cidr;
 pub(crate) mod client_lag;
-pub(crate) mod guard;
-pub(crate) mod helper;
-pub(crate) mod lease;
-pub(crate) mod limits;
-pub(crate) mod memory;
-pub(crate) mod packed;
-pub(crate) mod rate_limits;
-pub(crate) mod socket;
-pub(crate) mod stripes;
-pub(crate) mod task;
-pub(crate) mod timer;
-pub(crate) mod violations;
+pub mod guard;
+pub mod helper;
+pub mod lease;
+pub mod limits;
+pub mod memory;
+pub mod packed;
+pub mod rate_limits;
+pub mod socket;
+pub mod stripes;
+pub mod task;
+pub mod timer;
+pub mod violations;
 
 use ahash::RandomState;
 use imbl::{GenericHashMap, shared_ptr::DefaultSharedPtr};
 
+/// The log target for debug events that say why a request was not handled as configured, such as a
+/// failed expression. `gwctl route try` shows them. Put the cause into a field `error`.
+pub const DIAGNOSTIC: &str = "diagnostic";
+
 /// A hash map that shares structure with its clones, hashed with a random key.
-pub(crate) type Map<K, V> = GenericHashMap<K, V, RandomState, DefaultSharedPtr>;
+pub type Map<K, V> = GenericHashMap<K, V, RandomState, DefaultSharedPtr>;

@@ -1,25 +1,24 @@
 //! TLS: certificates of the gateway, session tickets, and the certificates of clients and targets.
 
-pub(crate) mod certificate;
-pub(crate) mod certificates;
+pub mod certificate;
+pub mod certificates;
 pub(crate) mod challenges;
-pub(crate) mod client;
-pub(crate) mod distinguished_name;
-pub(crate) mod roots;
-pub(crate) mod tickets;
-pub(crate) mod verify;
-
-use tickets::ClientAuthContext;
+pub mod client;
+pub mod distinguished_name;
+pub mod roots;
+pub mod tickets;
+pub mod verify;
 
 pub use certificate::CertificateInfo;
 pub use challenges::{ChallengeAnswer, Challenges};
 pub use client::ClientCertificate;
+use tickets::ClientAuthContext;
 
 /// The result of a TLS handshake.
 #[derive(Debug)]
-pub(crate) struct Handshake {
+pub struct Handshake {
     /// The requirements for client certificates that applied to the handshake.
-    pub(crate) context: ClientAuthContext,
+    pub context: ClientAuthContext,
     /// The client's certificate, if it sent one.
-    pub(crate) client: Option<Box<ClientCertificate>>,
+    pub client: Option<Box<ClientCertificate>>,
 }

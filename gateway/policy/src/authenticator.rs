@@ -5,7 +5,7 @@ use http::{HeaderName, HeaderValue};
 use super::{credential_source::CredentialSource, exchange::Exchange};
 
 /// A policy that checks a credential, and that `any-of` policies can name.
-pub(crate) trait Authenticator {
+pub trait Authenticator {
     /// Returns where clients send the credential.
     fn sources(&self) -> &[CredentialSource];
 
@@ -30,7 +30,7 @@ pub(crate) trait Authenticator {
 
 /// How well a credential fits a policy, as far as its form shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fit {
+pub enum Fit {
     /// The policy refuses such a credential.
     Foreign,
     /// The issuer of the credential is the right one, but it has issued it for another service.

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use gateway_core::support::Map as PersistentMap;
 use model::{Config, Name, Violation, document};
 use serde_json::{Map, Value};
 
 use super::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, stats::PolicyStats};
-use crate::support::Map as PersistentMap;
 
 /// Why a policy is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// To find the errors in a change. The policy gets no requests.
     Check,
     /// To serve clients.
@@ -23,29 +23,29 @@ pub(crate) enum Purpose {
 
 /// What a policy is compiled with besides its own config.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct BuildContext<'a> {
+pub struct BuildContext<'a> {
     /// The types of policies.
-    pub(crate) catalog: &'a Catalog,
+    pub catalog: &'a Catalog,
     /// Why the policy is compiled.
-    pub(crate) purpose: Purpose,
+    pub purpose: Purpose,
     /// The config with the policy, for the objects that the policy names.
-    pub(crate) config: Option<&'a Config>,
+    pub config: Option<&'a Config>,
     /// The group for which fields of the policy are overridden.
-    pub(crate) group: Option<&'a Name>,
+    pub group: Option<&'a Name>,
     /// The policies that are compiled already, for policies that contain others. `None`: these are
     /// compiled again.
-    pub(crate) compiled: Option<&'a PersistentMap<Name, Arc<GroupedPolicy>>>,
+    pub compiled: Option<&'a PersistentMap<Name, Arc<GroupedPolicy>>>,
     /// The statistics of the previous version of the policy.
-    pub(crate) previous_stats: Option<&'a Arc<PolicyStats>>,
+    pub previous_stats: Option<&'a Arc<PolicyStats>>,
     /// The state of the running data plane. `None` in a check.
-    pub(crate) node: Option<&'a StateMap>,
+    pub node: Option<&'a StateMap>,
     /// The fields of the policy, as the config has them.
-    pub(crate) fields: Option<&'a Map<String, Value>>,
+    pub fields: Option<&'a Map<String, Value>>,
 }
 
 impl<'a> BuildContext<'a> {
     /// Creates the context for checking the policies of a config.
-    pub(crate) fn check(catalog: &'a Catalog, config: &'a Config) -> Self {
+    pub fn check(catalog: &'a Catalog, config: &'a Config) -> Self {
         Self {
             catalog,
             purpose: Purpose::Check,
@@ -59,35 +59,35 @@ impl<'a> BuildContext<'a> {
     }
 
     /// True for requests of gwctl. No browser gets their responses, so its session must stay valid.
-    pub(crate) fn is_trial(self) -> bool {
+    pub fn is_trial(self) -> bool {
         matches!(self.purpose, Purpose::Trial | Purpose::Explain)
     }
 
     /// Returns the statistics of the policy's previous version, or new ones. Call this once, and
     /// return the result from [`Policy::stats`].
-    pub(crate) fn stats(self) -> Arc<PolicyStats> {
+    pub fn stats(self) -> Arc<PolicyStats> {
         self.previous_stats.cloned().unwrap_or_default()
     }
 
     /// Returns the state that [`PolicyType::start`](super::PolicyType::start) has created. Checks and
     /// explanations get a new default value, so they leave no trace in the running data plane.
-    pub(crate) fn state<T: Default + Send + Sync + 'static>(self) -> Arc<T> {
+    pub fn state<T: Default + Send + Sync + 'static>(self) -> Arc<T> {
         self.node_state().filter(|_| self.purpose != Purpose::Explain).unwrap_or_default()
     }
 
     /// Like [`state`](Self::state), but explanations also get the state of the running data plane.
     /// Returns `None` if no data plane runs.
-    pub(crate) fn node_state<T: Send + Sync + 'static>(self) -> Option<Arc<T>> {
+    pub fn node_state<T: Send + Sync + 'static>(self) -> Option<Arc<T>> {
         self.node?.get()
     }
 
     /// Returns the fields of the policy as JSON, from which a policy can derive a version.
-    pub(crate) fn fields_json(self) -> Vec<u8> {
+    pub fn fields_json(self) -> Vec<u8> {
         serde_json::to_vec(&self.fields).unwrap_or_default()
     }
 
     /// Returns another policy of the config, or `None` if it is missing or not valid.
-    pub(crate) fn policy(self, name: &Name) -> Option<Arc<dyn Policy>> {
+    pub fn policy(self, name: &Name) -> Option<Arc<dyn Policy>> {
         match self.compiled {
             Some(compiled) => compiled.get(name).map(|policy| policy.base.clone()),
             None => {
@@ -98,7 +98,7 @@ impl<'a> BuildContext<'a> {
     }
 
     /// Compiles a policy of any type, or returns the errors in its config.
-    pub(crate) fn build(self, name: &Name, policy: &model::Policy) -> BuildResult {
+    pub fn build(self, name: &Name, policy: &model::Policy) -> BuildResult {
         let Some(kind) = self.catalog.get(&policy.kind) else {
             let known: Vec<&str> = self.catalog.iter().map(|kind| kind.name).collect();
             let message = document::unknown_word(&policy.kind, &known);

@@ -4,36 +4,36 @@ use std::{borrow::Cow, sync::Arc};
 
 use compact_str::CompactString;
 use expression::Value;
+use gateway_core::message::reason::Reason;
 use model::{Consumer, Name};
 
 use super::{
     directory::Directory,
     revocations::{self, TokenGroup},
 };
-use crate::message::reason::Reason;
 
 /// Who sends a request. Policies that authenticate requests set it; limits, logs and later policies
 /// read it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Caller<'a> {
+pub struct Caller<'a> {
     /// The consumer in the config. `None` if only a token says who the caller is.
-    pub(crate) consumer: Option<Name>,
+    pub consumer: Option<Name>,
     /// The groups of the consumer in the order of its config, and then the groups of the token.
     /// All of them are in the config.
-    pub(crate) groups: Cow<'a, [Name]>,
+    pub groups: Cow<'a, [Name]>,
     /// The id of the API key in the request, if it has one.
-    pub(crate) key: Option<CompactString>,
+    pub key: Option<CompactString>,
     /// What the token in the request says, if it has one.
-    pub(crate) token: Option<Arc<AccessToken>>,
+    pub token: Option<Arc<AccessToken>>,
     /// The first policy that has accepted a credential of the request.
-    pub(crate) found_by: Option<Name>,
+    pub found_by: Option<Name>,
     /// True if a policy has checked the credential in `Authorization`. Otherwise it is for the target.
-    pub(crate) has_checked_authorization: bool,
+    pub has_checked_authorization: bool,
 }
 
 /// By what a caller has been accepted.
 #[derive(Debug, Clone)]
-pub(crate) struct CallerId {
+pub struct CallerId {
     consumer: Option<Name>,
     key: Option<CompactString>,
     token: Option<Arc<AccessToken>>,
@@ -47,7 +47,7 @@ impl From<Caller<'_>> for CallerId {
 
 impl CallerId {
     /// True if the caller would still be accepted with the same credential.
-    pub(crate) fn has_access(&self, directory: &dyn Directory, now_s: u64) -> bool {
+    pub fn has_access(&self, directory: &dyn Directory, now_s: u64) -> bool {
         let is_enabled =
             |name: &Name| directory.consumer(name.as_str()).is_some_and(|(_, consumer)| !consumer.disabled);
         let is_valid = |id: &str| directory.key_named(id).is_some_and(|key| !key.is_expired(now_s));
@@ -63,22 +63,22 @@ impl CallerId {
 
 /// What a verified token says about the caller.
 #[derive(Debug)]
-pub(crate) struct AccessToken {
+pub struct AccessToken {
     /// The permissions that the caller was given (`scope` or `scp`).
-    pub(crate) scopes: Box<[Box<str>]>,
+    pub scopes: Box<[Box<str>]>,
     /// When the token was issued (`iat`), in seconds since the Unix epoch; 0 if that is not known.
-    pub(crate) issued_s: u64,
+    pub issued_s: u64,
     /// The groups of tokens that a revocation could refuse and that this token belongs to.
-    pub(crate) groups: Box<[TokenGroup]>,
+    pub groups: Box<[TokenGroup]>,
     /// The id of the cluster's key that protects the token or session. Open streams end with this key.
-    pub(crate) rotating_key: Option<CompactString>,
+    pub rotating_key: Option<CompactString>,
     /// All claims.
-    pub(crate) claims: Value,
+    pub claims: Value,
 }
 
 /// A member of `caller` in expressions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CallerFact {
+pub enum CallerFact {
     Consumer,
     Groups,
     Key,
@@ -108,7 +108,7 @@ impl<'a> Caller<'a> {
     ///
     /// # Errors
     /// If the consumer is disabled, or another policy has found a different one.
-    pub(crate) fn identify(&mut self, name: &Name, consumer: &'a Consumer) -> Result<(), Reason> {
+    pub fn identify(&mut self, name: &Name, consumer: &'a Consumer) -> Result<(), Reason> {
         if consumer.disabled {
             return Err(Reason::ConsumerDisabled);
         }
@@ -122,7 +122,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Adds groups of the config that the caller is in, besides the consumer's groups.
-    pub(crate) fn add_groups<'n>(&mut self, groups: impl Iterator<Item = &'n Name>) {
+    pub fn add_groups<'n>(&mut self, groups: impl Iterator<Item = &'n Name>) {
         for group in groups {
             if !self.groups.contains(group) {
                 self.groups.to_mut().push(group.clone());
@@ -131,7 +131,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Returns a copy that borrows nothing.
-    pub(crate) fn detached(&self) -> Caller<'static> {
+    pub fn detached(&self) -> Caller<'static> {
         Caller {
             consumer: self.consumer.clone(),
             groups: Cow::Owned(self.groups.to_vec()),
@@ -143,7 +143,7 @@ impl<'a> Caller<'a> {
     }
 
     /// Returns what expressions see, or `None` if it is unknown.
-    pub(crate) fn fact(&self, fact: CallerFact) -> Option<Value> {
+    pub fn fact(&self, fact: CallerFact) -> Option<Value> {
         let name = |name: &Name| Value::from(name.as_str());
         match fact {
             CallerFact::Consumer => self.consumer.as_ref().map(name),
@@ -164,7 +164,7 @@ impl<'a> Caller<'a> {
 
 impl AccessToken {
     /// Reads the claims of a token of this issuer.
-    pub(crate) fn new(claims: Value, issuer: &str) -> Self {
+    pub fn new(claims: Value, issuer: &str) -> Self {
         let issued_s = claims.member("iat").and_then(|value| value.as_double()).unwrap_or_default();
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
         let issued_s = issued_s as u64;

@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use gateway_core::{
+    message::error::Error,
+    observe::access::{Field, LogField},
+    support::violations::Violations,
+};
 use model::{
     Config, Kind, Name, PolicyCatalog,
     policy::{CredentialUse, Reference},
@@ -12,11 +17,6 @@ use serde_json::{Map, Value};
 
 use super::{
     BuildContext, BuildResult, Explain, PolicyRoute, PolicySpec, PolicyType, RequestUse, Stage, StartContext,
-};
-use crate::{
-    message::error::Error,
-    observe::access::{Field, LogField},
-    support::violations::Violations,
 };
 
 /// The policy types of a data plane, in the order in which they run. A catalog has no state, and is
@@ -29,22 +29,22 @@ pub struct Catalog {
 
 /// The constants and functions of a [`PolicyType`], as a value.
 #[derive(Debug, Clone)]
-pub(crate) struct Registration {
-    pub(crate) name: &'static str,
-    pub(crate) stage: Stage,
+pub struct Registration {
+    pub name: &'static str,
+    pub stage: Stage,
     pub(crate) overridable: &'static [&'static str],
-    pub(crate) is_for_steps: bool,
-    pub(crate) is_one_per_route: bool,
-    pub(crate) offers_operations: bool,
-    pub(crate) needs_no_route: Option<&'static str>,
-    pub(crate) paths: &'static [&'static str],
-    pub(crate) private_cookies: Option<&'static str>,
-    pub(crate) explain: Explain,
-    pub(crate) routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
+    pub is_for_steps: bool,
+    pub is_one_per_route: bool,
+    pub offers_operations: bool,
+    pub needs_no_route: Option<&'static str>,
+    pub paths: &'static [&'static str],
+    pub private_cookies: Option<&'static str>,
+    pub explain: Explain,
+    pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
     pub(super) build: fn(&Name, &model::Policy, BuildContext<'_>) -> BuildResult,
-    pub(crate) request_use: fn(&Map<String, Value>) -> RequestUse,
-    pub(crate) check_object: fn(Kind, &Name, &Config, &mut Violations),
-    pub(crate) start: fn(&mut StartContext<'_>) -> Result<(), Error>,
+    pub request_use: fn(&Map<String, Value>) -> RequestUse,
+    pub check_object: fn(Kind, &Name, &Config, &mut Violations),
+    pub start: fn(&mut StartContext<'_>) -> Result<(), Error>,
     schema: fn(&mut SchemaGenerator) -> Schema,
     references: fn(&model::Policy) -> Option<Vec<Reference>>,
     credentials: fn(&Name, &model::Policy) -> Option<CredentialUse>,
@@ -57,7 +57,7 @@ impl Catalog {
     /// If the catalog has a type with the same name, if the name of a log field is taken or
     /// invalid, or if a path does not begin with `/.`.
     #[must_use]
-    pub(crate) fn with<T: PolicyType>(mut self) -> Self {
+    pub fn with<T: PolicyType>(mut self) -> Self {
         assert!(self.get(T::NAME).is_none(), "two policy types have the name {}", T::NAME);
         assert!(
             T::PATHS.iter().all(|path| path.starts_with("/.")),
@@ -107,28 +107,28 @@ impl Catalog {
     }
 
     /// Returns the fields that the types add to log lines.
-    pub(crate) fn log_fields(&self) -> &[LogField] {
+    pub fn log_fields(&self) -> &[LogField] {
         &self.log_fields
     }
 
     /// Returns the types in the order in which they run.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Registration> {
+    pub fn iter(&self) -> impl Iterator<Item = &Registration> {
         self.types.iter()
     }
 
     /// True if a path can belong to a route of a policy.
     #[inline]
-    pub(crate) fn has_path(&self, path: &str) -> bool {
+    pub fn has_path(&self, path: &str) -> bool {
         path.starts_with("/.") && self.iter().flat_map(|one| one.paths).any(|own| path.starts_with(own))
     }
 
     /// Returns the type with this name.
-    pub(crate) fn get(&self, name: &str) -> Option<&Registration> {
+    pub fn get(&self, name: &str) -> Option<&Registration> {
         self.iter().find(|one| one.name == name)
     }
 
     /// Returns the position of the type with this name in the order in which types run.
-    pub(crate) fn position(&self, name: &str) -> Option<usize> {
+    pub fn position(&self, name: &str) -> Option<usize> {
         self.iter().position(|one| one.name == name)
     }
 }
@@ -144,7 +144,7 @@ impl PolicyCatalog for Catalog {
 }
 
 /// Parses the config of a policy of the type `T`.
-pub(crate) fn parse_spec<T: PolicyType>(
+pub fn parse_spec<T: PolicyType>(
     name: &Name,
     policy: &model::Policy,
 ) -> Result<T::Spec, Vec<model::Violation>> {

@@ -4,22 +4,22 @@ use std::{borrow::Cow, fmt, slice};
 
 use base::{cookie, percent};
 use expression::Spelling;
+use gateway_core::{
+    message::{changes, headers, matcher::parameters, query_edit, reading, reason::Reason},
+    support::violations::Violations,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{exchange::Exchange, sentence::list};
-use crate::{
-    message::{changes, headers, matcher::parameters, query_edit, reading, reason::Reason},
-    support::violations::Violations,
-};
 
 /// The maximum number of sources in a list.
 const SOURCES_MAX: usize = 64;
 
 /// The part of a request that carries a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum CredentialSource {
+pub enum CredentialSource {
     /// `Authorization: Bearer` (RFC 6750, section 2.1).
     Bearer,
     /// `Authorization: Basic` (RFC 7617).
@@ -33,7 +33,7 @@ pub(crate) enum CredentialSource {
 
 /// Why a request has no credential that can be checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NotFound {
+pub enum NotFound {
     Missing,
     /// The request has several credentials. A target might use a different one than the gateway
     /// (RFC 6750, section 2).
@@ -44,7 +44,7 @@ pub(super) enum NotFound {
 
 impl NotFound {
     /// Returns the reason for a request that needs an API key.
-    pub(super) fn with_key(self) -> Reason {
+    pub fn with_key(self) -> Reason {
         match self {
             Self::Missing => Reason::KeyMissing,
             Self::Repeated => Reason::KeyRepeated,
@@ -53,7 +53,7 @@ impl NotFound {
     }
 
     /// Returns the reason for a request that needs a token.
-    pub(super) fn with_token(self) -> Reason {
+    pub fn with_token(self) -> Reason {
         match self {
             Self::Missing => Reason::TokenMissing,
             Self::Repeated => Reason::TokenRepeated,
@@ -66,7 +66,7 @@ impl NotFound {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(inline)]
-pub(super) enum SourceSpec {
+pub enum SourceSpec {
     /// In `Authorization: Bearer`.
     Bearer,
     /// In this header.
@@ -81,7 +81,7 @@ pub(super) enum SourceSpec {
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "a source such as bearer or {cookie: NAME}, or a list of sources")]
 #[schemars(inline)]
-pub(super) enum SourcesSpec {
+pub enum SourcesSpec {
     One(SourceSpec),
     Several(Vec<SourceSpec>),
 }
@@ -94,7 +94,7 @@ impl Default for SourcesSpec {
 
 impl SourceSpec {
     /// Compiles the source. Errors are reported below this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<CredentialSource> {
+    pub fn compile(self, path: &str, violations: &mut Violations) -> Option<CredentialSource> {
         let is_cookie_name = |name: &str| {
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
         };
@@ -127,7 +127,7 @@ impl SourceSpec {
 
 impl SourcesSpec {
     /// Compiles the sources. Errors are reported below this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Box<[CredentialSource]> {
+    pub fn compile(self, path: &str, violations: &mut Violations) -> Box<[CredentialSource]> {
         let specs = match self {
             Self::One(spec) => return spec.compile(path, violations).into_iter().collect(),
             Self::Several(specs) => specs,
@@ -151,7 +151,7 @@ impl SourcesSpec {
 impl CredentialSource {
     /// Returns the request header of this source. Cross-origin pages need CORS permission to send
     /// it.
-    pub(super) fn header(&self) -> Option<HeaderName> {
+    pub fn header(&self) -> Option<HeaderName> {
         match self {
             Self::Bearer | Self::Basic => Some(header::AUTHORIZATION),
             Self::Header(name) => Some(name.clone()),
@@ -160,7 +160,7 @@ impl CredentialSource {
     }
 
     /// True if the request has a credential in this source, even an invalid one.
-    pub(super) fn has_credential(&self, exchange: &Exchange<'_>) -> bool {
+    pub fn has_credential(&self, exchange: &Exchange<'_>) -> bool {
         match self {
             Self::Bearer => has_scheme(exchange.headers, BEARER),
             Self::Basic => has_scheme(exchange.headers, BASIC),
@@ -191,10 +191,7 @@ impl fmt::Display for CredentialSource {
 ///
 /// # Errors
 /// If there is none, or more than one.
-pub(super) fn find<'e>(
-    sources: &[CredentialSource],
-    exchange: &'e Exchange<'_>,
-) -> Result<Cow<'e, str>, NotFound> {
+pub fn find<'e>(sources: &[CredentialSource], exchange: &'e Exchange<'_>) -> Result<Cow<'e, str>, NotFound> {
     let mut found = None;
     let mut add = |text: Cow<'e, [u8]>| {
         if found.is_some() {
@@ -241,7 +238,7 @@ pub(super) fn find<'e>(
 
 /// Explains why the request has no usable credential, or returns `None` if it has one. `what` names
 /// the credential, such as "API key".
-pub(super) fn explain(sources: &[CredentialSource], exchange: &Exchange<'_>, what: &str) -> Option<String> {
+pub fn explain(sources: &[CredentialSource], exchange: &Exchange<'_>, what: &str) -> Option<String> {
     let problem = find(sources, exchange).err()?;
     let at = list(sources, "or");
     let scheme = sources.iter().find_map(|source| match source {
@@ -288,7 +285,7 @@ fn cookie_value<'c>(pair: &'c [u8], name: &str) -> Option<&'c [u8]> {
 }
 
 /// Removes the credential from the forwarded request.
-pub(super) fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+pub fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     for source in sources {
         match source {
             CredentialSource::Bearer | CredentialSource::Basic => {
@@ -308,7 +305,7 @@ pub(super) fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) 
 
 /// Removes the headers, trailers, cookies and parameters that some servers take for the credential.
 /// Nobody has checked them.
-pub(super) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
+pub fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     for source in sources {
         match source {
             CredentialSource::Header(name) => remove_header_lookalikes(exchange, slice::from_ref(name)),
@@ -320,7 +317,7 @@ pub(super) fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exc
 }
 
 /// Removes the other spellings of these headers, and all trailers with these names.
-pub(super) fn remove_header_lookalikes(exchange: &mut Exchange<'_>, names: &[HeaderName]) {
+pub fn remove_header_lookalikes(exchange: &mut Exchange<'_>, names: &[HeaderName]) {
     let others: Vec<HeaderName> = headers::other_spellings(exchange.headers, names).cloned().collect();
     for name in others {
         exchange.headers.remove(name);
@@ -331,7 +328,7 @@ pub(super) fn remove_header_lookalikes(exchange: &mut Exchange<'_>, names: &[Hea
 }
 
 /// Removes the other spellings of these cookies.
-pub(super) fn remove_cookie_lookalikes(headers: &mut HeaderMap, names: &[&str]) {
+pub fn remove_cookie_lookalikes(headers: &mut HeaderMap, names: &[&str]) {
     remove_cookies(headers, |pair| {
         names.iter().all(|name| cookie_value(pair, name).is_none())
             && names.iter().any(|name| resembles_cookie(pair, name))
@@ -350,7 +347,7 @@ fn resembles_cookie(pair: &[u8], name: &str) -> bool {
 }
 
 /// Removes the cookies whose names begin with this text.
-pub(crate) fn remove_cookies_with_prefix(headers: &mut HeaderMap, prefix: &str) {
+pub fn remove_cookies_with_prefix(headers: &mut HeaderMap, prefix: &str) {
     // Searching is faster than splitting, and most requests have no such cookie.
     let has_any = |line: &HeaderValue| memchr::memmem::find(line.as_bytes(), prefix.as_bytes()).is_some();
     if headers.get_all(header::COOKIE).iter().any(has_any) {

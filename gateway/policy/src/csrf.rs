@@ -2,17 +2,17 @@
 //! client certificates to a request by themselves, whichever page has caused it.
 
 use base::media_type;
+use gateway_core::message::{forwarded, reading, reason::Reason, refusal::Refusal};
 use http::{HeaderName, HeaderValue, Method, header};
 use model::{Code, route::Scheme};
 
 use super::{credential_source::CredentialSource, exchange::Exchange};
-use crate::message::{forwarded, reading, reason::Reason, refusal::Refusal};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// What the route permits the origin of a request, by CORS.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum OriginAccess {
+pub enum OriginAccess {
     /// Nothing.
     #[default]
     None,
@@ -27,7 +27,7 @@ pub(crate) enum OriginAccess {
 ///
 /// # Errors
 /// The response to a forged request.
-pub(super) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Result<(), Refusal> {
+pub fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Result<(), Refusal> {
     let is_forged = |source: &CredentialSource| {
         matches!(
             source,
@@ -46,7 +46,7 @@ pub(super) fn check(sources: &[CredentialSource], exchange: &Exchange<'_>) -> Re
 }
 
 /// True if a page of another origin has caused the request. That includes other hosts of the same site.
-pub(super) fn is_cross_origin(exchange: &Exchange<'_>) -> bool {
+pub fn is_cross_origin(exchange: &Exchange<'_>) -> bool {
     if let Some(site) = exchange.headers.get(SEC_FETCH_SITE) {
         // `none` means that the person has typed the address, or has opened a bookmark.
         return site != "same-origin" && site != "none";

@@ -6,7 +6,7 @@ use model::{Consumer, Name, key::StoredKey};
 use super::{caller::AccessToken, known_keys::KnownKey};
 
 /// What policies can look up in the config.
-pub(crate) trait Directory {
+pub trait Directory {
     /// The API key with this credential.
     fn key(&self, credential: &str) -> Option<&KnownKey>;
 

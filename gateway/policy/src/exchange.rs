@@ -3,6 +3,16 @@
 use std::{borrow::Cow, pin::Pin, sync::Arc};
 
 use base::clock;
+use gateway_core::{
+    client::{
+        client_address::ClientAddress,
+        forged,
+        upload::{Content, Upload},
+    },
+    message::{body::ResponseBody, matcher::Arrival, pattern::PathPattern, refusal::Refusal},
+    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
+    tls::client::ClientCertificate,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
@@ -15,104 +25,90 @@ use super::{
     outbound::Outbound,
     remaining_chain::{EmptyChain, RemainingChain},
 };
-use crate::{
-    client::{
-        client_address::ClientAddress,
-        forged,
-        upload::{Content, Upload},
-    },
-    message::{body::ResponseBody, matcher::Arrival, pattern::PathPattern, refusal::Refusal},
-    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
-    tls::client::ClientCertificate,
-};
 
 /// A request after it was routed and before it is forwarded.
 ///
 /// `headers` are the headers that will be forwarded. Hop-by-hop headers, `X-Forwarded-*` and
 /// identity headers of the client were already removed.
-pub(crate) struct Exchange<'a> {
+pub struct Exchange<'a> {
     /// The API keys and consumers of the config.
-    pub(crate) directory: &'a dyn Directory,
+    pub directory: &'a dyn Directory,
     /// The name of the route.
-    pub(crate) route: &'a Name,
+    pub route: &'a Name,
     /// The method.
-    pub(crate) method: &'a Method,
+    pub method: &'a Method,
     /// The method that is forwarded in place of it.
-    pub(crate) new_method: Option<Method>,
+    pub new_method: Option<Method>,
     /// The path that is forwarded in place of it, whatever the route changes.
-    pub(crate) new_path: Option<String>,
+    pub new_path: Option<String>,
     /// The host in its normal form.
-    pub(crate) host: &'a str,
+    pub host: &'a str,
     /// The path in its normal form.
-    pub(crate) path: &'a str,
+    pub path: &'a str,
     /// The path pattern of the route that the request has matched.
     pub(crate) pattern: &'a PathPattern,
     /// The query as it will be forwarded, without the `?`.
-    pub(crate) query: Option<Cow<'a, str>>,
+    pub query: Option<Cow<'a, str>>,
     /// The headers as they will be forwarded.
-    pub(crate) headers: &'a mut HeaderMap,
+    pub headers: &'a mut HeaderMap,
     /// The body, if the request has one.
-    pub(crate) body: &'a mut Option<Upload>,
+    pub body: &'a mut Option<Upload>,
     /// The listener and connection by which the request arrived.
-    pub(crate) arrival: Arrival,
+    pub arrival: Arrival,
     /// The id of the request.
-    pub(crate) id: &'a HeaderValue,
+    pub id: &'a HeaderValue,
     /// The client's address: the address of the connection, or the address that trusted proxies
     /// report.
-    pub(crate) client: ClientAddress,
+    pub client: ClientAddress,
     /// The client's certificate, signed by an authority that the listener trusts.
-    pub(crate) certificate: Option<&'a ClientCertificate>,
+    pub certificate: Option<&'a ClientCertificate>,
     /// The present time, in microseconds since the Unix epoch.
-    pub(crate) now_us: u64,
+    pub now_us: u64,
     /// When a majority last confirmed that the served config is the newest.
-    pub(crate) lease: &'a Lease,
+    pub lease: &'a Lease,
     /// The counters of rate limits.
-    pub(crate) rates: &'a RateLimits,
+    pub rates: &'a RateLimits,
     /// The memory budget for request bodies, and for trees that are built from them.
-    pub(crate) memory: &'a Arc<Memory>,
+    pub memory: &'a Arc<Memory>,
     /// Sends requests of the gateway itself.
-    pub(crate) outbound: &'a dyn Outbound,
+    pub outbound: &'a dyn Outbound,
     /// What happens to the request after the policies that have run.
-    pub(crate) remaining: &'a dyn RemainingChain,
+    pub remaining: &'a dyn RemainingChain,
     /// Who sends the request, once a policy has found out.
-    pub(crate) caller: Option<Caller<'a>>,
+    pub caller: Option<Caller<'a>>,
     /// The response hooks, and guards that are held until the exchange ends.
-    pub(crate) hooks: &'a mut Hooks,
+    pub hooks: &'a mut Hooks,
 }
 
 /// The parts of an [`Exchange`] that belong to the node and its config.
-pub(crate) struct Environment<'a> {
-    pub(crate) directory: &'a dyn Directory,
-    pub(crate) outbound: &'a dyn Outbound,
-    pub(crate) lease: &'a Lease,
-    pub(crate) rates: &'a RateLimits,
-    pub(crate) memory: &'a Arc<Memory>,
+pub struct Environment<'a> {
+    pub directory: &'a dyn Directory,
+    pub outbound: &'a dyn Outbound,
+    pub lease: &'a Lease,
+    pub rates: &'a RateLimits,
+    pub memory: &'a Arc<Memory>,
 }
 
 /// The parts of an [`Exchange`] that belong to the request.
-pub(crate) struct RoutedRequest<'a> {
-    pub(crate) route: &'a Name,
-    pub(crate) pattern: &'a PathPattern,
-    pub(crate) id: &'a HeaderValue,
-    pub(crate) method: &'a Method,
-    pub(crate) host: &'a str,
-    pub(crate) path: &'a str,
-    pub(crate) query: Option<&'a str>,
-    pub(crate) headers: &'a mut HeaderMap,
-    pub(crate) body: &'a mut Option<Upload>,
-    pub(crate) arrival: Arrival,
-    pub(crate) client: ClientAddress,
-    pub(crate) certificate: Option<&'a ClientCertificate>,
+pub struct RoutedRequest<'a> {
+    pub route: &'a Name,
+    pub pattern: &'a PathPattern,
+    pub id: &'a HeaderValue,
+    pub method: &'a Method,
+    pub host: &'a str,
+    pub path: &'a str,
+    pub query: Option<&'a str>,
+    pub headers: &'a mut HeaderMap,
+    pub body: &'a mut Option<Upload>,
+    pub arrival: Arrival,
+    pub client: ClientAddress,
+    pub certificate: Option<&'a ClientCertificate>,
 }
 
 impl<'a> Exchange<'a> {
     /// Creates the exchange for a request that begins now. It has no caller, and nothing can run after it.
     #[inline]
-    pub(crate) fn new(
-        environment: Environment<'a>,
-        request: RoutedRequest<'a>,
-        hooks: &'a mut Hooks,
-    ) -> Self {
+    pub fn new(environment: Environment<'a>, request: RoutedRequest<'a>, hooks: &'a mut Hooks) -> Self {
         Self {
             directory: environment.directory,
             route: request.route,
@@ -141,7 +137,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// Records who sends the request according to this policy, and tells the target the name of the consumer.
-    pub(crate) fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
+    pub fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
         caller.found_by.get_or_insert_with(|| policy.clone());
         let consumer = caller.consumer.as_ref().and_then(|name| HeaderValue::from_str(name.as_str()).ok());
         if let Some(value) = consumer {
@@ -152,30 +148,30 @@ impl<'a> Exchange<'a> {
 
     /// Removes these headers in every spelling, and trailers with these names. A policy calls this
     /// for each header that it may set, so that the target never gets a value of the client.
-    pub(crate) fn remove_headers(&mut self, names: &[HeaderName]) {
+    pub fn remove_headers(&mut self, names: &[HeaderName]) {
         forged::remove(self.headers, self.body.as_ref(), names);
     }
 
     /// Records that a policy has accepted this API key.
-    pub(crate) fn record_use(&self, key: &KnownKey) {
+    pub fn record_use(&self, key: &KnownKey) {
         if !self.directory.is_trial() {
             key.record_use(self.now_s());
         }
     }
 
     /// The present time, in seconds since the Unix epoch.
-    pub(crate) fn now_s(&self) -> u64 {
+    pub fn now_s(&self) -> u64 {
         self.now_us / 1_000_000
     }
 
     /// The groups of the caller. Empty as long as the caller is not known.
-    pub(crate) fn groups(&self) -> &[Name] {
+    pub fn groups(&self) -> &[Name] {
         self.caller.as_ref().map_or(&[], |caller| &*caller.groups)
     }
 
     /// The content of the request's body if it has up to this number of bytes, and if a policy has had
     /// it read with [`Verdict::ReadBody`].
-    pub(crate) fn body_content(&self, bytes_max: usize) -> Content {
+    pub fn body_content(&self, bytes_max: usize) -> Content {
         match &*self.body {
             Some(body) => body.content(bytes_max),
             None => Content::Whole(bytes::Bytes::new()),
@@ -184,7 +180,7 @@ impl<'a> Exchange<'a> {
 }
 
 /// The decision of a policy that does not refuse the request.
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// The request continues with the next policy, and is then forwarded.
     Pass,
     /// The policy answers the request with this response.
@@ -208,7 +204,7 @@ pub(crate) type Resume = Box<dyn FnOnce(&mut Exchange<'_>) -> Result<Verdict, Re
 impl Verdict {
     /// Waits for a future, whose output then decides about the request. The future can't borrow the
     /// exchange, so it owns its input. The gateway limits how long it may take.
-    pub(crate) fn wait<F, R>(future: F) -> Self
+    pub fn wait<F, R>(future: F) -> Self
     where
         F: Future<Output = R> + 'static,
         R: FnOnce(&mut Exchange<'_>) -> Result<Self, Refusal> + 'static,
@@ -217,7 +213,7 @@ impl Verdict {
     }
 
     /// Has up to this number of bytes of the body read, and then continues.
-    pub(crate) fn read_body(
+    pub fn read_body(
         bytes_max: usize,
         resume: impl FnOnce(&mut Exchange<'_>) -> Result<Self, Refusal> + 'static,
     ) -> Self {
@@ -225,7 +221,7 @@ impl Verdict {
     }
 
     /// Answers the request with this response.
-    pub(crate) fn respond(response: Response<ResponseBody>) -> Self {
+    pub fn respond(response: Response<ResponseBody>) -> Self {
         Self::Respond(Box::new(response))
     }
 }

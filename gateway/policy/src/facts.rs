@@ -6,17 +6,16 @@ mod request;
 use std::sync::LazyLock;
 
 use expression::{Facts, Failure, Name, Scope, Value};
+use gateway_core::support::budget::Budget;
 use http::{HeaderMap, StatusCode};
 
-pub(crate) use decision::Decision;
-pub(crate) use request::{FactSet, Params, RequestCopy, RequestView};
-
 use super::caller::CallerFact;
-use crate::support::budget::Budget;
+pub use decision::Decision;
+pub use request::{FactSet, Params, RequestCopy, RequestView};
 
 /// A name of [`request_scope`] or [`response_scope`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fact {
+pub enum Fact {
     Method,
     Scheme,
     Host,
@@ -64,7 +63,7 @@ fn fact(name: &Name) -> Option<Fact> {
 
 /// True if authentication can change the value of any of these names. Authentication finds the
 /// caller, and sets and removes headers.
-pub(crate) fn needs_authentication(names: &[Name]) -> bool {
+pub fn needs_authentication(names: &[Name]) -> bool {
     names.iter().any(|name| matches!(fact(name), Some(Fact::Caller(_) | Fact::Headers)))
 }
 
@@ -77,34 +76,34 @@ static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
 static RESPONSE: LazyLock<Scope> = LazyLock::new(|| REQUEST.clone().response());
 
 /// The names for an expression about a request whose body is not read.
-pub(crate) fn head_scope() -> &'static Scope {
+pub fn head_scope() -> &'static Scope {
     &HEAD
 }
 
 /// The names for an expression about a response whose body is not read.
-pub(crate) fn response_head_scope() -> &'static Scope {
+pub fn response_head_scope() -> &'static Scope {
     &RESPONSE_HEAD
 }
 
 /// The names for an expression about a request.
-pub(crate) fn request_scope() -> &'static Scope {
+pub fn request_scope() -> &'static Scope {
     &REQUEST
 }
 
 /// Returns the facts of the names in [`request_scope`], in their order.
-pub(crate) fn request_facts() -> impl Iterator<Item = Fact> {
+pub fn request_facts() -> impl Iterator<Item = Fact> {
     FACTS.iter().map(|(_, fact)| *fact).take_while(|fact| *fact != Fact::Status)
 }
 
 /// The names for an expression about a response.
-pub(crate) fn response_scope() -> &'static Scope {
+pub fn response_scope() -> &'static Scope {
     &RESPONSE
 }
 
 /// Returns the value of a response header. Several lines become one, separated by commas. `Set-Cookie`
 /// is a list, because its values contain commas (RFC 9110, section 5.3). Bytes that are not UTF-8
 /// become U+FFFD.
-pub(crate) fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
+pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
     let mut lines =
         headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).peekable();
     if name.eq_ignore_ascii_case("set-cookie") {
@@ -120,18 +119,18 @@ pub(crate) fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
 
 /// A request, and possibly its response, as expressions see them.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct MessageFacts<'r> {
-    pub(crate) request: RequestView<'r>,
-    pub(crate) response: Option<(StatusCode, &'r HeaderMap)>,
+pub struct MessageFacts<'r> {
+    pub request: RequestView<'r>,
+    pub response: Option<(StatusCode, &'r HeaderMap)>,
     /// The body that is being changed.
-    pub(crate) body: Option<&'r Value>,
+    pub body: Option<&'r Value>,
     /// Set on a helper thread.
-    pub(crate) budget: Option<&'r Budget>,
+    pub budget: Option<&'r Budget>,
 }
 
 impl<'r> MessageFacts<'r> {
     /// Returns the facts about the head of a request.
-    pub(crate) fn head(request: RequestView<'r>) -> Self {
+    pub fn head(request: RequestView<'r>) -> Self {
         Self { request, response: None, body: None, budget: None }
     }
 }
@@ -167,7 +166,7 @@ impl Facts for MessageFacts<'_> {
 }
 
 /// Knows nothing, so that every expression fails.
-pub(crate) struct NoFacts;
+pub struct NoFacts;
 
 impl Facts for NoFacts {
     fn value(&self, _: &Name) -> Option<Value> {

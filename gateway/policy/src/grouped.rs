@@ -17,13 +17,13 @@ pub struct GroupedPolicy {
     pub(super) base: Arc<dyn Policy>,
     by_group: BTreeMap<Name, Arc<dyn Policy>>,
     /// When the policy runs.
-    pub(crate) stage: Stage,
+    pub stage: Stage,
 }
 
 impl GroupedPolicy {
     /// Compiles the policy and its variants for groups. Continues the counts of its previous
     /// version.
-    pub(crate) fn build(
+    pub fn build(
         name: &Name,
         policy: &model::Policy,
         before: Option<&Self>,
@@ -47,7 +47,7 @@ impl GroupedPolicy {
     }
 
     /// Returns the variant for the first of these groups that has one.
-    pub(crate) fn for_groups(&self, groups: &[Name]) -> &dyn Policy {
+    pub fn for_groups(&self, groups: &[Name]) -> &dyn Policy {
         if self.by_group.is_empty() {
             return &*self.base;
         }
@@ -55,29 +55,29 @@ impl GroupedPolicy {
     }
 
     /// Returns the request headers that the policy reads.
-    pub(crate) fn reads(&self) -> &[HeaderName] {
+    pub fn reads(&self) -> &[HeaderName] {
         self.base.reads()
     }
 
     /// Returns the request headers that can have credentials.
-    pub(crate) fn credential_headers(&self) -> &[HeaderName] {
+    pub fn credential_headers(&self) -> &[HeaderName] {
         self.base.credential_headers()
     }
 
     /// Returns how the policy changes messages.
-    pub(crate) fn effect(&self) -> Effect {
+    pub fn effect(&self) -> Effect {
         self.base.effect()
     }
 
     /// Returns the policy's counts.
-    pub(crate) fn stats(&self) -> Option<&Arc<PolicyStats>> {
+    pub fn stats(&self) -> Option<&Arc<PolicyStats>> {
         self.base.stats()
     }
 }
 
 /// Compiles the variant of a policy for a group that overrides these fields. Errors in the fields
 /// are reported at their place in the group.
-pub(crate) fn build_override(
+pub fn build_override(
     name: &Name,
     policy: &model::Policy,
     group: &Name,

@@ -7,20 +7,20 @@ use std::{
     sync::Arc,
 };
 
-use http::{HeaderName, HeaderValue, Response};
-use smallvec::SmallVec;
-
-use super::csrf::OriginAccess;
-use crate::{
+use gateway_core::{
     message::{body::ResponseBody, error::ErrorResponse, headers},
     observe::access::PolicyFields,
     support::{guard::Guard, memory::Memory, rate_limits::RateLimits},
 };
+use http::{HeaderName, HeaderValue, Response};
+use smallvec::SmallVec;
+
+use super::csrf::OriginAccess;
 
 /// What policies leave to be done with the response, and when the exchange ends.
 #[derive(Debug, Default)]
-pub(crate) struct Hooks {
-    pub(super) headers: SmallVec<[(HeaderName, HeaderValue); 2]>,
+pub struct Hooks {
+    headers: SmallVec<[(HeaderName, HeaderValue); 2]>,
     /// In the order in which they were registered.
     responses: Vec<Box<dyn ResponseHook>>,
     /// The number of hooks whose charges stay, because work was done after them.
@@ -30,7 +30,7 @@ pub(crate) struct Hooks {
     /// caller.
     own_responses: Option<usize>,
     /// The fields that policies add to the log line.
-    pub(crate) log_fields: PolicyFields,
+    pub log_fields: PolicyFields,
     guards: Vec<Box<dyn Guard>>,
     is_compressed: bool,
     origin_access: OriginAccess,
@@ -40,7 +40,7 @@ pub(crate) struct Hooks {
 ///
 /// Hooks run in reverse order: the policy that saw the request first sees the response last. They
 /// also see responses of the gateway itself, such as refusals of later policies.
-pub(crate) trait ResponseHook: std::fmt::Debug {
+pub trait ResponseHook: std::fmt::Debug {
     /// The number of bytes of the body that [`respond`](Self::respond) needs in memory. A longer
     /// body remains a stream.
     fn reads_body(&self, _response: &Response<ResponseBody>) -> Option<usize> {
@@ -77,56 +77,56 @@ pub(crate) trait ResponseHook: std::fmt::Debug {
 }
 
 /// Facts that response hooks can use.
-pub(crate) struct ResponseFacts<'a> {
+pub struct ResponseFacts<'a> {
     /// The code of the problem document that the gateway has made. `None` for other responses.
-    pub(crate) problem: Option<&'static str>,
+    pub problem: Option<&'static str>,
     /// The id of the request.
-    pub(crate) id: &'a HeaderValue,
+    pub id: &'a HeaderValue,
     /// The counters of rate limits.
-    pub(crate) rates: &'a RateLimits,
+    pub rates: &'a RateLimits,
     /// True if a policy has answered the request, and not the action of the route.
-    pub(crate) is_from_policy: bool,
+    pub is_from_policy: bool,
     /// Reads the clock, in microseconds since the Unix epoch.
-    pub(crate) now_us: &'a dyn Fn() -> u64,
+    pub now_us: &'a dyn Fn() -> u64,
     /// The memory budget for response bodies, and for trees that are built from them.
-    pub(crate) memory: &'a Arc<Memory>,
+    pub memory: &'a Arc<Memory>,
     /// The number of the worker thread, for state that each worker has for itself.
-    pub(crate) worker: usize,
+    pub worker: usize,
     /// True if a hook has replaced an error of the gateway by a good response.
-    pub(crate) has_recovered: Cell<bool>,
+    pub has_recovered: Cell<bool>,
     /// The fields that the hook adds to the log line.
-    pub(crate) log_fields: RefCell<PolicyFields>,
+    pub log_fields: RefCell<PolicyFields>,
 }
 
 impl Hooks {
     /// Adds a header to the response for this caller. It replaces the header of the same name that the
     /// target has sent. A cache does not store it.
-    pub(crate) fn add_header(&mut self, name: HeaderName, value: HeaderValue) {
+    pub fn add_header(&mut self, name: HeaderName, value: HeaderValue) {
         self.headers.push((name, value));
     }
 
     /// Registers a hook for the response.
-    pub(crate) fn on_response(&mut self, hook: impl ResponseHook + 'static) {
+    pub fn on_response(&mut self, hook: impl ResponseHook + 'static) {
         self.on_boxed_response(Box::new(hook));
     }
 
     /// Registers a hook that is already in a box.
-    pub(crate) fn on_boxed_response(&mut self, hook: Box<dyn ResponseHook>) {
+    pub fn on_boxed_response(&mut self, hook: Box<dyn ResponseHook>) {
         self.responses.push(hook);
     }
 
     /// Records that the response may be compressed.
-    pub(crate) fn set_compressed(&mut self) {
+    pub fn set_compressed(&mut self) {
         self.is_compressed = true;
     }
 
     /// True if the response may be compressed.
-    pub(crate) fn is_compressed(&self) -> bool {
+    pub fn is_compressed(&self) -> bool {
         self.is_compressed
     }
 
     /// Records that the route gives the origin of the request this access.
-    pub(crate) fn allow_origin(&mut self, access: OriginAccess) {
+    pub fn allow_origin(&mut self, access: OriginAccess) {
         self.origin_access = self.origin_access.max(access);
     }
 
@@ -137,23 +137,23 @@ impl Hooks {
 
     /// Records that other callers get the response too, after the hooks that are registered from now on
     /// have changed it. If this caller loses the access, only its own copy ends.
-    pub(crate) fn share_response(&mut self) {
+    pub fn share_response(&mut self) {
         self.own_responses = Some(self.responses.len());
     }
 
     /// True if other callers also get the response.
-    pub(crate) fn is_response_shared(&self) -> bool {
+    pub fn is_response_shared(&self) -> bool {
         self.own_responses.is_some()
     }
 
     /// Holds this until the exchange ends.
-    pub(crate) fn hold(&mut self, guard: impl Guard + 'static) {
+    pub fn hold(&mut self, guard: impl Guard + 'static) {
         self.guards.push(Box::new(guard));
     }
 
     /// Records that the request causes work, so that the charges until now are never refunded. The
     /// proxy calls this for each policy that waits or reads the body.
-    pub(crate) fn settle_charges(&mut self) {
+    pub fn settle_charges(&mut self) {
         self.settled = self.responses.len();
     }
 
@@ -166,7 +166,7 @@ impl Hooks {
     }
 
     /// Tells the guards that the target has responded, or has taken too long.
-    pub(crate) fn responded(&self, now_us: impl FnOnce() -> u64) {
+    pub fn responded(&self, now_us: impl FnOnce() -> u64) {
         if !self.guards.is_empty() {
             let now_us = now_us();
             self.guards.iter().for_each(|guard| guard.responded(now_us));
@@ -174,13 +174,13 @@ impl Hooks {
     }
 
     /// Takes what the exchange holds until it ends.
-    pub(crate) fn take_guards(&mut self) -> Vec<Box<dyn Guard>> {
+    pub fn take_guards(&mut self) -> Vec<Box<dyn Guard>> {
         std::mem::take(&mut self.guards)
     }
 
     /// Takes the next hook. The response gets the headers before the first hook for the copy of this
     /// caller.
-    pub(crate) fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
+    pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
         let is_shared = self.own_responses.is_some_and(|own| own < self.responses.len());
         if !is_shared && !self.has_added_headers {
             self.has_added_headers = true;
@@ -189,8 +189,13 @@ impl Hooks {
         self.responses.pop()
     }
 
+    /// Returns the headers that the response gets.
+    pub fn headers(&self) -> &[(HeaderName, HeaderValue)] {
+        &self.headers
+    }
+
     /// Adds the headers again after an error has replaced the response.
-    pub(crate) fn add_headers_again(&self, response: &mut Response<ResponseBody>) {
+    pub fn add_headers_again(&self, response: &mut Response<ResponseBody>) {
         if self.has_added_headers {
             self.add_headers(response);
         }

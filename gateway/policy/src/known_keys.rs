@@ -6,17 +6,16 @@ use std::sync::{
 };
 
 use ahash::RandomState;
+use gateway_core::support::Map;
 use model::key::{KeyChange, Keys, StoredKey};
 
-use crate::support::Map;
-
 /// The HMAC-SHA256 of an API key, with a pepper as its key.
-pub(crate) type Digest = [u8; 32];
+pub type Digest = [u8; 32];
 
 /// An API key of the config.
 #[derive(Debug)]
-pub(crate) struct KnownKey {
-    pub(crate) stored: Arc<StoredKey>,
+pub struct KnownKey {
+    pub stored: Arc<StoredKey>,
     /// A part of the digest. It saves reading other keys of the same bucket from memory.
     tag: u32,
     /// When this node last accepted the key, in seconds since the Unix epoch; 0 if it never did.
@@ -40,7 +39,7 @@ impl KnownKey {
 /// The API keys of a config, in buckets by the first two bytes of their digests. With a million keys,
 /// a bucket has some 15. Nobody can fill one bucket on purpose without knowing the pepper.
 #[derive(Clone)]
-pub(crate) struct KnownKeys(Map<u16, Arc<[KnownKey]>>);
+pub struct KnownKeys(Map<u16, Arc<[KnownKey]>>);
 
 fn bucket(digest: &Digest) -> u16 {
     u16::from_le_bytes([digest[0], digest[1]])
@@ -51,24 +50,24 @@ fn tag(digest: &Digest) -> u32 {
 }
 
 impl KnownKeys {
-    pub(crate) fn new(hasher: RandomState) -> Self {
+    pub fn new(hasher: RandomState) -> Self {
         Self(Map::with_hasher(hasher))
     }
 
     /// Returns the key with this digest.
-    pub(crate) fn get(&self, digest: &Digest) -> Option<&KnownKey> {
+    pub fn get(&self, digest: &Digest) -> Option<&KnownKey> {
         let tag = tag(digest);
         self.0.get(&bucket(digest))?.iter().find(|key| key.tag == tag && key.stored.digest == *digest)
     }
 
     /// Returns when this node last accepted a key, in seconds since the Unix epoch. `None` if it never
     /// did.
-    pub(crate) fn last_used_s(&self, key: &StoredKey) -> Option<u64> {
+    pub fn last_used_s(&self, key: &StoredKey) -> Option<u64> {
         Some(self.get(&key.digest)?.last_used_s.load(Relaxed).into()).filter(|at_s| *at_s > 0)
     }
 
     /// Replaces the keys of one config by the keys of the next. Only buckets with changes are copied.
-    pub(crate) fn update(&mut self, old: &Keys, new: &Keys) {
+    pub fn update(&mut self, old: &Keys, new: &Keys) {
         let with_bucket = |change| match change {
             KeyChange::Removed(key) => (bucket(&key.digest), false, key),
             KeyChange::Added(key) => (bucket(&key.digest), true, key),

@@ -1,92 +1,57 @@
 //! Policies: their interface, and the catalog of their types in the order in which they run.
 
+#![allow(missing_docs)]
+#![warn(clippy::too_many_lines)]
+
+pub mod authenticator;
 mod build_context;
-pub(crate) mod caller;
+pub mod caller;
 mod catalog;
-pub(crate) mod directory;
-pub(crate) mod exchange;
-pub(crate) mod facts;
+pub mod credential_source;
+pub mod csrf;
+pub mod directory;
+pub mod exchange;
+pub mod facts;
 mod grouped;
-pub(crate) mod hooks;
-pub(crate) mod known_keys;
-pub(crate) mod outbound;
+pub mod hooks;
+pub mod known_keys;
+pub mod outbound;
 mod policy_type;
-pub(crate) mod remaining_chain;
+pub mod refused;
+pub mod remaining_chain;
+pub mod revocations;
 mod route;
+pub mod sentence;
 mod start_context;
-pub(crate) mod stats;
+pub mod stats;
 
 use std::sync::Arc;
 
+use gateway_core::message::{pattern::Address, reason::Reason, refusal::Refusal};
 use http::HeaderName;
 use model::Name;
 
-pub(crate) use self::{
+pub use self::{
     build_context::{BuildContext, Purpose},
-    catalog::{Registration, parse_spec},
+    catalog::{Catalog, Registration, parse_spec},
     grouped::{GroupedPolicy, build_override},
     policy_type::{BuildResult, Explain, FieldNames, PolicySpec, PolicyType, RequestUse, Stage, parse_part},
     route::PolicyRoute,
     start_context::{InstalledPolicies, StartContext, StateMap},
 };
-pub use self::{catalog::Catalog, standard::standard_policies};
 use crate::{
-    message::{pattern::Address, reason::Reason, refusal::Refusal},
-    policy::{
-        authenticator::Authenticator,
-        exchange::{Exchange, Verdict},
-        remaining_chain::Effect,
-        stats::PolicyStats,
-    },
+    authenticator::Authenticator,
+    exchange::{Exchange, Verdict},
+    remaining_chain::Effect,
+    stats::PolicyStats,
 };
-
-pub(crate) mod any_of;
-pub(crate) mod api_key;
-mod authenticator;
-pub(crate) mod authorize;
-mod basic;
-mod body_digest;
-mod body_limit;
-pub(crate) mod cache;
-pub(crate) mod client_certificate;
-mod compress;
-mod concurrency;
-mod cors;
-pub(crate) mod credential_source;
-mod csrf;
-mod error_pages;
-mod fault;
-pub(crate) mod forward_auth;
-mod grpc_web;
-mod identity;
-mod introspect;
-mod ip;
-pub(crate) mod jwt;
-pub(crate) mod oidc;
-mod partition;
-pub(crate) mod provider;
-mod rate_limit;
-mod refused;
-mod request_id;
-pub(crate) mod revocations;
-mod scope;
-mod sentence;
-mod soap;
-mod standard;
-#[cfg(test)]
-pub(crate) mod test;
-pub(crate) mod token_issuer;
-mod transcode;
-mod transform;
-mod validate;
-pub(crate) mod waf;
 
 /// The header with the consumer's name for the target. If a client sends it, the header is removed,
 /// also under its aliases.
 pub(crate) const CONSUMER_HEADER: &str = "x-consumer";
 
 /// A policy of the config, compiled. It handles one kind of traffic behavior, such as a rate limit.
-pub(crate) trait Policy: Send + Sync + std::fmt::Debug {
+pub trait Policy: Send + Sync + std::fmt::Debug {
     /// Returns the name of the policy in the config.
     fn name(&self) -> &Name;
 

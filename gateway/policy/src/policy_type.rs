@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use gateway_core::{message::error::Error, observe::access::LogField, support::violations::Violations};
 use model::{
     Config, Kind, Name, Violation, document,
     policy::{CredentialUse, Reference},
@@ -11,16 +12,15 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{BuildContext, Policy, PolicyRoute, StartContext};
-use crate::{message::error::Error, observe::access::LogField, support::violations::Violations};
 
 /// A compiled policy, or the errors in its config.
-pub(crate) type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
+pub type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
 
 /// A type of policy, such as `rate-limit`. Add it to a [`Catalog`](super::Catalog) to make it
 /// available in configs.
 ///
 /// The trait has no `self`, so it is usually implemented on the struct of the compiled policy.
-pub(crate) trait PolicyType: 'static {
+pub trait PolicyType: 'static {
     /// The value of `type` in the config.
     const NAME: &'static str;
     /// When policies of this type run.
@@ -100,7 +100,7 @@ pub(crate) trait PolicyType: 'static {
 }
 
 /// The config of a policy. Each type that derives `Deserialize` and `JsonSchema` is one.
-pub(crate) trait PolicySpec: Sized {
+pub trait PolicySpec: Sized {
     /// Parses the fields of the policy at `path`. Unknown fields are errors.
     fn parse(path: &str, fields: &Map<String, Value>) -> Result<Self, Vec<Violation>>;
 
@@ -121,7 +121,7 @@ impl<T: DeserializeOwned + JsonSchema> PolicySpec for T {
 /// When a policy runs. A request passes the stages in this order, and its response in the reverse
 /// order. Within a stage, types run in the order in which they were added to the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Stage {
+pub enum Stage {
     /// Adapts the exchange to the client. These policies also shape all later refusals.
     Edge,
     /// Refuses clients by their connection, such as their address.
@@ -146,14 +146,14 @@ pub(crate) enum Stage {
 
 impl Stage {
     /// True if policies of this stage decide which clients may send requests.
-    pub(crate) fn controls_access(self) -> bool {
+    pub fn controls_access(self) -> bool {
         matches!(self, Self::Filter | Self::Authenticate | Self::Authorize)
     }
 }
 
 /// What `route explain` does with a policy. It must not count a request or send one to a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Explain {
+pub enum Explain {
     /// Runs a separate copy of the policy, and shows its decision. If the policy has `shadow: true`, the
     /// copy first runs with `shadow: false`, to show whether it would refuse the request.
     Run,
@@ -165,16 +165,16 @@ pub(crate) enum Explain {
 
 /// What a policy reads of a request in order to judge or change it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct RequestUse {
+pub struct RequestUse {
     /// True if the policy reads the method, the path, the query or the body.
-    pub(crate) reads_content: bool,
+    pub reads_content: bool,
     /// How the policy finds query parameters and members of the body.
-    pub(crate) field_names: FieldNames,
+    pub field_names: FieldNames,
 }
 
 /// How a policy finds query parameters and members of a body by their names.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum FieldNames {
+pub enum FieldNames {
     /// The policy does not look for names.
     #[default]
     Unused,
@@ -186,17 +186,17 @@ pub(crate) enum FieldNames {
 
 impl RequestUse {
     /// The policy reads the content of a request, and does not look for names.
-    pub(crate) const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
+    pub const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
 
     /// True if the fields of a policy contain any of these texts, such as the name of a variable.
-    pub(crate) fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
+    pub fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
         let json = serde_json::to_string(fields).unwrap_or_default();
         texts.iter().any(|text| json.contains(text))
     }
 }
 
 /// Parses a part of a config that can have several forms, after its form is known.
-pub(crate) fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Result<T, E> {
+pub fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Result<T, E> {
     document::read_as("", value).map_err(|violations| {
         E::custom(violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; "))
     })

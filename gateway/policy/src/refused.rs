@@ -3,20 +3,20 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
+use gateway_core::{
+    message::{
+        changes, header_map,
+        refusal::{Form, Refusal},
+    },
+    support::violations::Violations,
+};
 use http::{HeaderName, HeaderValue, StatusCode, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::{
-    message::{
-        changes, header_map,
-        refusal::{Form, Refusal},
-    },
-    policy::{
-        exchange::{Exchange, Verdict},
-        stats::PolicyStats,
-    },
-    support::violations::Violations,
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
 };
 
 /// The longest text of a refusal, in bytes.
@@ -28,7 +28,7 @@ const DEFAULT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
 #[derive(Deserialize, Default, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Refusal")]
-pub(super) struct RefusalSpec {
+pub struct RefusalSpec {
     /// The status, from 400 to 599. By default, 429.
     #[schemars(range(min = 400, max = 599))]
     status: Option<u16>,
@@ -49,14 +49,14 @@ pub(super) struct RefusalSpec {
 
 /// The compiled form of a refusal.
 #[derive(Debug)]
-pub(super) struct CustomRefusal {
+pub struct CustomRefusal {
     detail: Cow<'static, str>,
     form: Form,
     headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 /// Refuses a request. In shadow mode, only counts the refusal and lets the request pass.
-pub(super) fn refuse(
+pub fn refuse(
     stats: &PolicyStats,
     is_shadow: bool,
     refusal: impl FnOnce() -> Refusal,
@@ -70,7 +70,7 @@ pub(super) fn refuse(
 }
 
 /// Refuses a request that exceeds a limit, like [`refuse`]. Earlier limits get their refund.
-pub(super) fn refuse_by_limit(
+pub fn refuse_by_limit(
     exchange: &mut Exchange<'_>,
     stats: &PolicyStats,
     is_shadow: bool,
@@ -81,7 +81,7 @@ pub(super) fn refuse_by_limit(
 
 impl CustomRefusal {
     /// Applies the configured status, texts and headers to a refusal.
-    pub(super) fn customize(&self, mut refusal: Refusal) -> Refusal {
+    pub fn customize(&self, mut refusal: Refusal) -> Refusal {
         refusal.headers.extend(self.headers.iter().cloned());
         if !self.detail.is_empty() {
             refusal.detail = self.detail.clone();
@@ -95,7 +95,7 @@ impl CustomRefusal {
 
 impl RefusalSpec {
     /// Compiles the config. Errors are reported at this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Option<CustomRefusal> {
+    pub fn compile(self, path: &str, violations: &mut Violations) -> Option<CustomRefusal> {
         let before = violations.len();
         let mut error =
             |field: &str, message: &str| violations.add(format!("{path}.{field}"), message.to_owned());

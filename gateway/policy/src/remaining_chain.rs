@@ -2,25 +2,25 @@
 
 use std::pin::Pin;
 
+use gateway_core::message::{matcher::Head, pattern::Address};
 use http::{HeaderMap, HeaderName};
 use model::Name;
 
 use super::{caller::Caller, hooks::ResponseHook};
-use crate::message::{matcher::Head, pattern::Address};
 
 /// How a policy or a chain changes messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Effect {
+pub struct Effect {
     /// Another number if the config changes what clients get.
-    pub(crate) version: u64,
+    pub version: u64,
     /// True if the gateway computes a part of a message from the caller or from request headers, so
     /// that the response can depend on them.
-    pub(crate) is_personal: bool,
+    pub is_personal: bool,
 }
 
 impl Effect {
     /// Combines the effects of two parts.
-    pub(crate) fn and(self, other: Self) -> Self {
+    pub fn and(self, other: Self) -> Self {
         Self {
             version: self.version.rotate_left(5).wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ other.version,
             is_personal: self.is_personal || other.is_personal,
@@ -29,18 +29,18 @@ impl Effect {
 }
 
 /// A request of the gateway itself, which begins after a policy.
-pub(crate) struct BackgroundRequest {
+pub struct BackgroundRequest {
     /// The policy after which the request begins.
-    pub(crate) after: Name,
-    pub(crate) headers: HeaderMap,
-    pub(crate) query: Option<String>,
-    pub(crate) caller: Option<Caller<'static>>,
+    pub after: Name,
+    pub headers: HeaderMap,
+    pub query: Option<String>,
+    pub caller: Option<Caller<'static>>,
     /// Sees the response after the hooks of all later policies.
-    pub(crate) hook: Box<dyn ResponseHook>,
+    pub hook: Box<dyn ResponseHook>,
 }
 
 /// The policies that run after a policy, and the action of the route.
-pub(crate) trait RemainingChain {
+pub trait RemainingChain {
     /// Returns how the chain changes messages after this policy.
     fn effect(&self, after: &Name) -> Effect;
 

@@ -4,10 +4,10 @@ use std::sync::LazyLock;
 
 use ahash::RandomState;
 use expression::Value;
+use gateway_core::support::Map;
 use model::{Name, Revocation, revocation::RevokedTokens};
 
 use super::caller::AccessToken;
-use crate::support::Map;
 
 /// A hash of an issuer and a claim by which a revocation can select tokens.
 pub(crate) type TokenGroup = u64;
@@ -17,7 +17,7 @@ static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// The revocations of a config.
 #[derive(Clone)]
-pub(crate) struct Revocations(Map<TokenGroup, Vec<Entry>>);
+pub struct Revocations(Map<TokenGroup, Vec<Entry>>);
 
 #[derive(Clone)]
 struct Entry {
@@ -26,18 +26,18 @@ struct Entry {
 }
 
 impl Revocations {
-    pub(crate) fn new(hasher: RandomState) -> Self {
+    pub fn new(hasher: RandomState) -> Self {
         Self(Map::with_hasher(hasher))
     }
 
     /// Adds a revocation.
-    pub(crate) fn insert(&mut self, name: &Name, revocation: &Revocation) {
+    pub fn insert(&mut self, name: &Name, revocation: &Revocation) {
         let entry = Entry { name: name.clone(), issued_before_s: revocation.issued_before_s };
         self.0.entry(group(&revocation.issuer, &revocation.tokens)).or_default().push(entry);
     }
 
     /// Removes a revocation.
-    pub(crate) fn remove(&mut self, name: &Name, revocation: &Revocation) {
+    pub fn remove(&mut self, name: &Name, revocation: &Revocation) {
         let group = group(&revocation.issuer, &revocation.tokens);
         let Some(entries) = self.0.get_mut(&group) else { return };
         entries.retain(|entry| entry.name != *name);
@@ -47,7 +47,7 @@ impl Revocations {
     }
 
     /// True if a revocation refuses this token.
-    pub(crate) fn refuse(&self, token: &AccessToken) -> bool {
+    pub fn refuse(&self, token: &AccessToken) -> bool {
         let is_refused = |group: &TokenGroup| {
             let entries = self.0.get(group).into_iter().flatten();
             entries.into_iter().any(|entry| token.issued_s < entry.issued_before_s)
@@ -57,7 +57,7 @@ impl Revocations {
 }
 
 /// Returns the group of tokens that a revocation with this issuer and claim refuses.
-pub(super) fn group(issuer: &str, tokens: &RevokedTokens) -> TokenGroup {
+pub fn group(issuer: &str, tokens: &RevokedTokens) -> TokenGroup {
     HASHER.hash_one((issuer, tokens))
 }
 

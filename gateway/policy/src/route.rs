@@ -8,17 +8,17 @@ use serde_json::Value;
 
 /// A route of a policy. It is found before the routes of the config.
 #[derive(Debug)]
-pub(crate) struct PolicyRoute {
+pub struct PolicyRoute {
     /// The route. Its paths must begin with one of the [`PATHS`](super::PolicyType::PATHS) of the type.
-    pub(crate) route: Route,
+    pub route: Route,
     /// True if a request also counts for the early limits of the route of the config that would
     /// take it otherwise. Users can't add policies to this route, so nothing else protects it.
-    pub(crate) is_limited: bool,
+    pub is_limited: bool,
 }
 
 impl PolicyRoute {
     /// Creates a route that responds with 404. Without a host, it takes requests for all hosts.
-    pub(crate) fn not_found(host: Option<&str>, paths: impl IntoIterator<Item = PathMatch>) -> Self {
+    pub fn not_found(host: Option<&str>, paths: impl IntoIterator<Item = PathMatch>) -> Self {
         let route = Route {
             hosts: host.into_iter().map(str::to_owned).collect(),
             matches: paths.into_iter().map(|path| Match { path: Some(path), ..Match::ANY }).collect(),
@@ -29,14 +29,14 @@ impl PolicyRoute {
     }
 
     /// Creates a route on which only this policy runs, so that it can answer the requests.
-    pub(crate) fn answered_by(policy: &Name, host: Option<&str>, paths: &[String]) -> Self {
+    pub fn answered_by(policy: &Name, host: Option<&str>, paths: &[String]) -> Self {
         let mut own = Self::not_found(host, paths.iter().cloned().map(PathMatch::Exact));
         own.route.policies.push(policy.clone());
         own
     }
 
     /// Creates a route that responds with a public JSON document.
-    pub(crate) fn document(host: &str, paths: &[String], document: &Value) -> Self {
+    pub fn document(host: &str, paths: &[String], document: &Value) -> Self {
         let mut own = Self::not_found(Some(host), paths.iter().cloned().map(PathMatch::Exact));
         own.route.matches.iter_mut().for_each(|one| one.methods = vec!["GET".into(), "HEAD".into()]);
         let headers = [
@@ -51,7 +51,7 @@ impl PolicyRoute {
 
     /// Sets [`is_limited`](Self::is_limited).
     #[must_use]
-    pub(crate) fn limited(self) -> Self {
+    pub fn limited(self) -> Self {
         Self { is_limited: true, ..self }
     }
 }

@@ -2,50 +2,51 @@
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
+use gateway_core::{observe::metrics::Registry, support::limits::Limits};
 use http::Extensions;
 use model::Name;
 use tokio::sync::watch;
+use upstream::token::TokenSource;
 
 use super::stats::PolicyStats;
-use crate::{observe::metrics::Registry, support::limits::Limits, upstream::token::TokenSource};
 
 /// The data plane, as [`PolicyType::start`](super::PolicyType::start) sees it.
-pub(crate) struct StartContext<'a> {
+pub struct StartContext<'a> {
     /// The limits for clients and memory.
-    pub(crate) limits: &'a Limits,
+    pub limits: &'a Limits,
     /// The number of worker threads.
-    pub(crate) workers: usize,
+    pub workers: usize,
     /// The DNS servers. If the list is empty, those of the system are used.
-    pub(crate) dns_servers: &'a [SocketAddr],
+    pub dns_servers: &'a [SocketAddr],
     /// The data directory of the node. `None`: nothing may be stored.
-    pub(crate) data: Option<&'a Path>,
+    pub data: Option<&'a Path>,
     /// Its sender is dropped when the data plane stops. Threads of the type must end then.
-    pub(crate) shutdown: watch::Receiver<()>,
+    pub shutdown: watch::Receiver<()>,
     /// Gets the access tokens of upstreams. A type that talks to identity providers sets it.
-    pub(crate) token_source: Option<Arc<dyn TokenSource>>,
+    pub token_source: Option<Arc<dyn TokenSource>>,
     /// Values that the owner of the data plane has set for policy types, such as channels to other nodes.
-    pub(crate) inputs: &'a Extensions,
+    pub inputs: &'a Extensions,
     /// The registry for the metrics of the type.
-    pub(crate) registry: &'a Registry,
+    pub registry: &'a Registry,
     /// The policies that are installed, for metrics with a value for each policy.
-    pub(crate) policies: InstalledPolicies,
+    pub policies: InstalledPolicies,
     /// The state that policy types share with their policies, with each other and with the owner of
     /// the data plane.
-    pub(crate) state: &'a mut StateMap,
+    pub state: &'a mut StateMap,
 }
 
 /// A map of shared values, whose keys are their Rust types.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct StateMap(Extensions);
+pub struct StateMap(Extensions);
 
 impl StateMap {
     /// Adds a value, or replaces the value of the same type.
-    pub(crate) fn insert<T: Send + Sync + 'static>(&mut self, value: Arc<T>) {
+    pub fn insert<T: Send + Sync + 'static>(&mut self, value: Arc<T>) {
         self.0.insert(value);
     }
 
     /// Returns the value of this type.
-    pub(crate) fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+    pub fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         self.0.get().cloned()
     }
 }
@@ -55,7 +56,7 @@ pub(crate) type StatsVisitor<'v> = &'v mut dyn FnMut(&Name, &PolicyStats);
 
 /// A handle to the policies of the config that is installed at the time of each call.
 #[derive(Clone)]
-pub(crate) struct InstalledPolicies(Arc<dyn Fn(StatsVisitor<'_>) + Send + Sync>);
+pub struct InstalledPolicies(Arc<dyn Fn(StatsVisitor<'_>) + Send + Sync>);
 
 impl std::fmt::Debug for InstalledPolicies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -65,12 +66,12 @@ impl std::fmt::Debug for InstalledPolicies {
 
 impl InstalledPolicies {
     /// Creates a handle from a function that visits all installed policies with statistics.
-    pub(crate) fn new(visit_all: impl Fn(StatsVisitor<'_>) + Send + Sync + 'static) -> Self {
+    pub fn new(visit_all: impl Fn(StatsVisitor<'_>) + Send + Sync + 'static) -> Self {
         Self(Arc::new(visit_all))
     }
 
     /// Returns the policies that have an [extension](PolicyStats::extension) of this type, and its value.
-    pub(crate) fn with<T: Send + Sync + 'static>(&self) -> Vec<(Name, Arc<T>)> {
+    pub fn with<T: Send + Sync + 'static>(&self) -> Vec<(Name, Arc<T>)> {
         let mut found = Vec::new();
         (self.0)(&mut |name, stats| found.extend(stats.find_extension().map(|value| (name.clone(), value))));
         found

@@ -6,15 +6,16 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use super::StateMap;
-use crate::{
+use gateway_core::{
     message::reason::Reason,
     support::stripes::{self, STRIPES},
 };
 
+use super::StateMap;
+
 /// The statistics of a policy.
 #[derive(Debug, Default)]
-pub(crate) struct PolicyStats {
+pub struct PolicyStats {
     // Separate cache lines, so that threads rarely write to the same one.
     stripes: [Stripe; STRIPES],
     extensions: Mutex<StateMap>,
@@ -32,28 +33,28 @@ struct Stripe {
 
 impl PolicyStats {
     /// Counts an admitted request.
-    pub(crate) fn admit(&self) {
+    pub fn admit(&self) {
         self.stripe().admitted.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a refused request.
-    pub(crate) fn refuse(&self) {
+    pub fn refuse(&self) {
         self.stripe().refused.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a request that was admitted only because the policy is in shadow mode.
-    pub(crate) fn would_refuse(&self) {
+    pub fn would_refuse(&self) {
         self.stripe().would_refuse.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts why a caller was refused, or would be refused without shadow mode.
-    pub(crate) fn count_reason(&self, reason: Reason) {
+    pub fn count_reason(&self, reason: Reason) {
         let counts = self.reasons.get_or_init(|| Box::new(std::array::from_fn(|_| AtomicU64::new(0))));
         counts[reason.index()].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns the reasons that were counted, and how often.
-    pub(crate) fn reasons(&self) -> impl Iterator<Item = (Reason, u64)> {
+    pub fn reasons(&self) -> impl Iterator<Item = (Reason, u64)> {
         let counts = self.reasons.get().into_iter().flat_map(|counts| counts.iter());
         let counts = counts.map(|count| count.load(Ordering::Relaxed));
         Reason::all().zip(counts).filter(|(_, count)| *count > 0)
@@ -61,7 +62,7 @@ impl PolicyStats {
 
     /// Returns the policy's own counters or state of this type, and creates them at the first call. They
     /// last through changes of the policy. This takes a lock, so call it while the policy is compiled.
-    pub(crate) fn extension<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
+    pub fn extension<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         let mut extensions = self.extensions.lock().unwrap_or_else(PoisonError::into_inner);
         let value = extensions.get::<T>().unwrap_or_default();
         extensions.insert(value.clone());
@@ -75,7 +76,7 @@ impl PolicyStats {
 
     /// Returns the number of requests that were admitted, refused, and admitted because of shadow
     /// mode.
-    pub(crate) fn sums(&self) -> [u64; 3] {
+    pub fn sums(&self) -> [u64; 3] {
         self.stripes.iter().fold([0; 3], |[admitted, refused, would_refuse], stripe| {
             [
                 admitted.wrapping_add(stripe.admitted.load(Ordering::Relaxed)),

@@ -5,9 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use bytes::BytesMut;
-use http::{HeaderMap, HeaderValue, StatusCode, Version};
-
-use crate::{
+use gateway_core::{
     message::{
         forwarded,
         h1::{
@@ -17,10 +15,11 @@ use crate::{
         headers,
     },
     support::limits::Limits,
-    upstream::{
-        balance::{Affinity, Choice},
-        compiled::CompiledUpstream,
-    },
+};
+use http::{HeaderMap, HeaderValue, StatusCode, Version};
+use upstream::{
+    balance::{Affinity, Choice},
+    compiled::CompiledUpstream,
 };
 
 /// Reads request heads like a client connection.

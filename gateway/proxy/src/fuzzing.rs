@@ -3,9 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Method, Version};
-
-use crate::{
+use gateway_core::{
     client::proxy_protocol::{self, Parsed, ProxyProtocol},
     message::{
         decoding, forwarded,
@@ -15,26 +13,11 @@ use crate::{
         },
         headers,
     },
-    policy::jwt::{
-        key_set::{KeySet, Signature},
-        token::Token,
-    },
     support::limits::Limits,
     tls::tickets::{ClientAuthContext, Tickets},
 };
-
+use http::{HeaderMap, HeaderValue, Method, Version};
 pub use rustls::server::ProducesTickets;
-
-pub use crate::policy::oidc::fuzzing::Logins;
-
-/// True if the token has a valid signature of a key in this set, and its claims can be read.
-#[must_use]
-pub fn is_signed_token(keys: &[u8], token: &str) -> bool {
-    let Ok((keys, _)) = KeySet::read(keys) else { return false };
-    let Ok(mut token) = Token::read(token) else { return false };
-    let signature = keys.verify(token.algorithm, token.key_id.as_deref(), token.message, &token.signature);
-    signature == Signature::Valid && token.claims().is_ok()
-}
 
 /// Removes request headers that are not forwarded. Returns whether the client requests an upgrade,
 /// and whether it accepts trailers.

@@ -8,6 +8,12 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc
 
 use arc_swap::ArcSwap;
 use base::clock;
+use gateway_core::{
+    message::error::Error,
+    observe::metrics::{Collected, Exported, Metrics, Registry, gauge},
+    support::memory::Memory,
+    tls::tickets::Tickets,
+};
 use model::{
     Config, Name, Revision,
     api::{ExplainRequest, Explanation, TargetHealthReport, TcpExplainRequest, TcpExplanation},
@@ -15,32 +21,28 @@ use model::{
     tcp_route::PROXY_TLS,
 };
 use panics::{Operation, STACK_BYTES};
+use policy::{Catalog, InstalledPolicies, StartContext, StateMap};
 use prometheus::{
     IntCounter,
     core::{AtomicU64, GenericGauge},
     proto::MetricType,
 };
 use tokio::{sync::watch, task::JoinError};
+use upstream::{
+    compiled::CompileContext,
+    health::view,
+    names::{self, Names},
+};
 
 use crate::{
-    message::error::Error,
-    observe::metrics::{Collected, Exported, Metrics, Registry, gauge},
     plan::{
         Plan,
         install::CompileError,
         metrics::{self, RouteCounts},
     },
-    policy::{Catalog, InstalledPolicies, StartContext, StateMap},
     proxy::services::WorkerCounts,
     server::Server,
     settings::Settings,
-    support::memory::Memory,
-    tls::tickets::Tickets,
-    upstream::{
-        compiled::CompileContext,
-        health::view,
-        names::{self, Names},
-    },
 };
 
 const INSTALL_THREAD: &str = "gateway-install";

@@ -2,64 +2,48 @@
 //! cluster.
 //!
 //! [`Gateway::start`] takes settings and a stream of configs, and starts a worker thread for each
-//! core. The modules are layers, and each uses only the layers below it, from top to bottom:
-//! `server` accepts connections, `proxy` handles a request, `plan` compiles configs and finds
-//! routes, `policy` contains the policies, `upstream` sends requests to targets, `client`, `tls`
-//! and `observe` contain what belongs to client connections, certificates and logs, `message`
-//! contains HTTP messages, and `support` contains general building blocks.
+//! core. The modules are layers, from top to bottom: `server` accepts connections, `proxy` handles
+//! a request, and `plan` compiles configs and finds routes. Policy types come from a [`Catalog`].
 
 #![warn(clippy::too_many_lines)]
 
 #[doc(hidden)]
 pub mod benching;
-mod client;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
-mod message;
-mod observe;
 mod plan;
-mod policy;
 mod proxy;
 mod server;
 mod settings;
-mod support;
-mod tls;
-mod upstream;
 
-pub use client::proxy_protocol::ProxyProtocol;
-pub use gateway::{Gateway, Installed, trial};
-pub use message::{
-    error::Error,
-    matcher::{Arrival, Head},
-    path,
-    reason::{AddedReason, Reason},
-};
-pub use observe::access::{AccessLog, Destination};
-pub use observe::metrics::Registry;
-pub use observe::samples::{MatchedNames, RecentRequest, Samples};
-pub use observe::{
-    queue::SinkState,
-    tap::{TapBatch, TapError},
-};
-pub use plan::{Plan, check::check};
-pub use policy::{
-    Catalog,
-    cache::{ChangedPages, Mark, NodeCache, PageAddress, PurgeKind, Purges},
-    provider::{
-        Logout, Providers, SessionChannels,
-        refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},
+pub use gateway_core::{
+    client::proxy_protocol::ProxyProtocol,
+    message::{
+        error::Error,
+        matcher::{Arrival, Head},
+        path,
+        reason::{AddedReason, Reason},
     },
-    standard_policies,
-    waf::AttackLog,
+    observe::{
+        access::{AccessLog, Destination},
+        metrics::Registry,
+        queue::SinkState,
+        samples::{MatchedNames, RecentRequest, Samples},
+        tap::{TapBatch, TapError},
+    },
+    support::{
+        cidr::Cidr,
+        lease::{Lease, Moment},
+        limits::{Http2Limits, Limits},
+        packed::{pack, unpack},
+        rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
+    },
+    tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate},
 };
-pub use settings::{AuditLog, Options, Settings};
-pub use support::{
-    cidr::Cidr,
-    lease::{Lease, Moment},
-    limits::{Http2Limits, Limits},
-    packed::{pack, unpack},
-    rate_limits::{KeyName, Pushers, QuotaPeriod, RateLimits},
-};
-pub use tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate};
+pub use policy::Catalog;
 pub use upstream::checks::{CheckResult, Checks};
+
+pub use gateway::{Gateway, Installed, trial};
+pub use plan::{Plan, check::check};
+pub use settings::{AuditLog, Options, Settings};

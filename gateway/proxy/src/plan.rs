@@ -25,31 +25,30 @@ use std::{
 
 use ahash::RandomState;
 use aws_lc_rs::hmac;
+use gateway_core::{
+    message::{matcher::Head, reading::Reading},
+    support::{Map, limits::Limits},
+    tls::{certificates::Certificates, tickets::Tickets},
+};
 use http::{HeaderMap, HeaderName};
 use imbl::{OrdMap, OrdSet};
 use model::{Config, Consumer, Name, Revision, key::StoredKey};
-
-use crate::{
-    message::{matcher::Head, reading::Reading},
-    plan::{metrics::RouteCounts, own_routes::OwnRoutes, router::Router},
-    policy::{
-        BuildContext, Catalog, GroupedPolicy, Purpose, StateMap,
-        caller::AccessToken,
-        credential_source,
-        directory::Directory,
-        known_keys::{Digest, KnownKey, KnownKeys},
-        revocations::Revocations,
-        stats::PolicyStats,
-    },
-    support::{Map, limits::Limits},
-    tls::{certificates::Certificates, tickets::Tickets},
-    upstream::{
-        compiled::{CompileContext, CompiledUpstream},
-        endpoint::Endpoint,
-        names::Names,
-    },
+use policy::{
+    BuildContext, Catalog, GroupedPolicy, Purpose, StateMap,
+    caller::AccessToken,
+    credential_source,
+    directory::Directory,
+    known_keys::{Digest, KnownKey, KnownKeys},
+    revocations::Revocations,
+    stats::PolicyStats,
+};
+use upstream::{
+    compiled::{CompileContext, CompiledUpstream},
+    endpoint::Endpoint,
+    names::Names,
 };
 
+use crate::plan::{metrics::RouteCounts, own_routes::OwnRoutes, router::Router};
 pub(crate) use route::{Action, CompiledRoute};
 
 /// A config compiled for the data plane. [`Plan::install`] creates the next Plan from it.
@@ -65,7 +64,8 @@ pub struct Plan {
     pub(crate) upstreams: Map<Name, Arc<CompiledUpstream>>,
     /// The upstreams with active health checks.
     pub(crate) checked: OrdSet<Name>,
-    pub(crate) policies: Map<Name, Arc<GroupedPolicy>>,
+    /// The compiled policies, with their overrides for groups.
+    pub policies: Map<Name, Arc<GroupedPolicy>>,
     /// The types that policies can have.
     pub(crate) catalog: Catalog,
     /// The state that the policy types have created when the data plane started.
@@ -122,7 +122,7 @@ impl Plan {
     /// Creates the Plan of an empty config, with the standard policy types.
     #[cfg(test)]
     pub(crate) fn empty() -> Self {
-        Self::new(crate::policy::standard_policies())
+        Self::new(policies::standard())
     }
 
     /// Creates the Plan of an empty config with these session tickets and dependencies of
@@ -234,7 +234,7 @@ impl Plan {
     }
 
     /// Returns the counters of all policies that have them, with the policies' names.
-    pub(crate) fn stats(&self) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
+    pub fn stats(&self) -> impl Iterator<Item = (&Name, &Arc<PolicyStats>)> {
         self.policies.iter().filter_map(|(name, policy)| Some((name, policy.stats()?)))
     }
 }

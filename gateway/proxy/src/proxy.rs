@@ -20,20 +20,7 @@ pub(crate) mod upgrade;
 use std::{borrow::Cow, net::IpAddr, pin::pin, rc::Rc, sync::Arc};
 
 use expression::COST_ON_WORKER;
-use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
-use http_body::Body;
-use model::{Code, Name, route::Scheme};
-
-use self::{
-    client_body::{ClientBody, Ending},
-    compose::ComposedRequest,
-    forward::Forwarding,
-    redirect::redirected,
-    services::{PinnedPlan, Services},
-    stream::OpenStream,
-    upgrade::Tunnel,
-};
-use crate::{
+use gateway_core::{
     client::{client_address::ClientAddress, connection::Connection, incoming::Incoming, upload::Upload},
     message::{
         authority::{self, RequestHost},
@@ -55,20 +42,33 @@ use crate::{
         access::{ExchangeRecord, LogRule},
         metrics::CountedResponse,
     },
-    plan::{
-        Action, CompiledRoute, Matched,
-        new_path::PathText,
-        paths::Unrouted,
-        route::{SplitChanges, Weighted},
-    },
-    policy::{
-        caller::{Caller, CallerId},
-        directory::Directory,
-        facts::{MessageFacts, NoFacts, RequestCopy},
-        hooks::{Hooks, ResponseFacts},
-    },
     support::limits::Limit,
-    upstream::compiled::CompiledUpstream,
+};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use http_body::Body;
+use model::{Code, Name, route::Scheme};
+use policy::{
+    caller::{Caller, CallerId},
+    directory::Directory,
+    facts::{MessageFacts, NoFacts, RequestCopy},
+    hooks::{Hooks, ResponseFacts},
+};
+use upstream::compiled::CompiledUpstream;
+
+use self::{
+    client_body::{ClientBody, Ending},
+    compose::ComposedRequest,
+    forward::Forwarding,
+    redirect::redirected,
+    services::{PinnedPlan, Services},
+    stream::OpenStream,
+    upgrade::Tunnel,
+};
+use crate::plan::{
+    Action, CompiledRoute, Matched,
+    new_path::PathText,
+    paths::Unrouted,
+    route::{SplitChanges, Weighted},
 };
 
 /// Why the gateway answers a request with an error.

@@ -9,24 +9,26 @@ pub(crate) mod worker;
 
 use std::{net::SocketAddr, sync::Arc, thread::JoinHandle, time::Duration};
 
+use gateway_core::{
+    message::error::Error,
+    observe::{access, metrics::Metrics, tap::Taps},
+    support::{
+        addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory,
+        socket::KEEPALIVE,
+    },
+};
 use model::Name;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
-    message::error::Error,
-    observe::{access, metrics::Metrics, tap::Taps},
     proxy::{
         services::{self, WorkerCounts},
         sinks,
     },
     server::worker::{Listeners, Phase, Shared},
     settings::Settings,
-    support::{
-        addresses::ConnectionsByAddress, cancellations::CancellationsByAddress, memory::Memory,
-        socket::KEEPALIVE,
-    },
 };
 
 /// The length of the kernel's queue of connections that a worker has not accepted yet.

@@ -9,19 +9,19 @@ use std::{
     sync::{Arc, mpsc::SyncSender},
 };
 
-use model::{Name, event::Event};
-use tokio::sync::watch;
-
-pub use self::options::Options;
-use crate::{
+use gateway_core::{
     observe::{
         access::{AccessLog, Destination},
         samples::Samples,
     },
     support::{lease::Lease, limits::Limits, rate_limits::RateLimits},
     tls::Challenges,
-    upstream::checks::Checks,
 };
+use model::{Name, event::Event};
+use tokio::sync::watch;
+use upstream::checks::Checks;
+
+pub use self::options::Options;
 
 /// Records of the audit log, the oldest first.
 pub type AuditLog = Arc<[Arc<Event>]>;

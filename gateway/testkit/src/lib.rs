@@ -1,67 +1,109 @@
 //! Helpers for the tests of policies: compile a policy from JSON, and run it on a request.
 
+#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
+
 use std::{
     net::IpAddr,
     pin::Pin,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
 use base::clock;
 use boon::{Compiler, SchemaIndex, Schemas};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
+use gateway::Plan;
+use gateway_core::{
+    message::{
+        body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern, reason::Reason,
+        refusal::Refusal,
+    },
+    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
+};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use model::{Config, Kind, Name, Violation};
-use serde_json::{Value, json};
-
-use super::{
+use policy::{
     BuildContext, Catalog, Policy,
     caller::Caller,
     exchange::{Environment, Exchange, RoutedRequest, Verdict},
     hooks::{Hooks, ResponseFacts},
     outbound::{Outbound, Outcome},
 };
-use crate::{
-    message::{
-        body::ResponseBody, error::ErrorResponse, matcher::Arrival, pattern::PathPattern, reason::Reason,
-        refusal::Refusal,
-    },
-    plan::Plan,
-    support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
-};
+use serde_json::{Value, json};
 
 static GET: Method = Method::GET;
 static ANY_PATH: PathPattern = PathPattern::ANY;
 /// The id of every request here.
 static ID: HeaderValue = HeaderValue::from_static("id");
 /// A memory budget without a limit.
-pub(crate) static MEMORY: LazyLock<Arc<Memory>> = LazyLock::new(|| Memory::new(usize::MAX));
+pub static MEMORY: LazyLock<Arc<Memory>> = LazyLock::new(|| Memory::new(usize::MAX));
 
-/// The context for a policy that is not part of a config.
-pub(crate) fn context() -> BuildContext<'static> {
-    static EMPTY: LazyLock<(Catalog, Config)> =
-        LazyLock::new(|| (super::standard_policies(), Config::default()));
-    BuildContext { config: None, ..BuildContext::check(&EMPTY.0, &EMPTY.1) }
+/// Compiles policies and configs with the policy types under test.
+#[derive(Debug)]
+pub struct Kit {
+    register: fn(Catalog) -> Catalog,
+    catalog: OnceLock<Catalog>,
+    schema: OnceLock<Schema>,
 }
 
-/// The policy `p` of this JSON. If it is good, its schema must accept it too.
-pub(crate) fn policy(doc: &str) -> Result<Arc<dyn Policy>, Vec<Violation>> {
-    let policy = context().build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
-    let document = json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
-    let (schemas, index) = &*SCHEMA;
-    schemas.validate(&document, *index).unwrap_or_else(|error| panic!("{doc}: {error}"));
-    Ok(policy)
+/// The compiled JSON schema of the config document.
+struct Schema(Schemas, SchemaIndex);
+
+impl std::fmt::Debug for Schema {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Schema")
+    }
 }
 
-/// The schema of the config document.
-static SCHEMA: LazyLock<(Schemas, SchemaIndex)> = LazyLock::new(|| {
-    let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
-    compiler.add_resource("config.json", model::schema::document(&context().catalog.schemas())).unwrap();
-    let index = compiler.compile("config.json", &mut schemas).unwrap();
-    (schemas, index)
-});
+impl Kit {
+    /// Creates a kit for the types that `register` adds to a catalog. Keep it in a `static`.
+    pub const fn new(register: fn(Catalog) -> Catalog) -> Self {
+        Self { register, catalog: OnceLock::new(), schema: OnceLock::new() }
+    }
+
+    /// Returns the catalog of the types under test.
+    pub fn catalog(&self) -> &Catalog {
+        self.catalog.get_or_init(|| (self.register)(Catalog::default()))
+    }
+
+    /// Returns the Plan of an empty config, on which a test installs its own.
+    pub fn plan(&self) -> Plan {
+        Plan::new(self.catalog().clone())
+    }
+
+    /// Returns the context for a policy that is not part of a config.
+    pub fn context(&self) -> BuildContext<'_> {
+        static EMPTY: LazyLock<Config> = LazyLock::new(Config::default);
+        BuildContext { config: None, ..BuildContext::check(self.catalog(), &EMPTY) }
+    }
+
+    /// Compiles this JSON as the policy `p`.
+    ///
+    /// # Errors
+    /// The errors in the config of the policy.
+    ///
+    /// # Panics
+    /// If the text is not JSON with a `type`, or if the policy compiles but violates its JSON schema.
+    pub fn policy(&self, doc: &str) -> Result<Arc<dyn Policy>, Vec<Violation>> {
+        let policy = self.context().build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
+        let document = json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
+        let Schema(schemas, index) = self.schema.get_or_init(|| {
+            let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
+            compiler.add_resource("config.json", model::schema::document(&self.catalog().schemas())).unwrap();
+            let index = compiler.compile("config.json", &mut schemas).unwrap();
+            Schema(schemas, index)
+        });
+        schemas.validate(&document, *index).unwrap_or_else(|error| panic!("{doc}: {error}"));
+        Ok(policy)
+    }
+}
+
+/// Returns a Plan with the route `all` and no policies.
+fn empty_plan() -> Plan {
+    Plan::new(Catalog::default()).install(&config(&[])).unwrap()
+}
 
 /// A config of these objects, in which the route `all` takes every request.
-pub(crate) fn config(objects: &[(Kind, &str, &str)]) -> Config {
+pub fn config(objects: &[(Kind, &str, &str)]) -> Config {
     let mut config = Config::default();
     let route = (Kind::Route, "all", r#"{"respond":{"status":200}}"#);
     for (kind, name, doc) in objects.iter().chain([&route]) {
@@ -76,15 +118,17 @@ pub(crate) fn config(objects: &[(Kind, &str, &str)]) -> Config {
 }
 
 /// The caller for this consumer, in no group and without a key.
-pub(crate) fn caller(consumer: &str) -> Option<Caller<'static>> {
+pub fn caller(consumer: &str) -> Option<Caller<'static>> {
     Some(Caller { consumer: Some(Name::new(consumer).unwrap()), ..Caller::default() })
 }
 
 /// The state of a process that policies use besides the config.
 #[derive(Default)]
-pub(crate) struct World {
-    pub(crate) lease: Lease,
-    pub(crate) rates: Option<Arc<RateLimits>>,
+pub struct World {
+    /// When the config was last confirmed to be the latest.
+    pub lease: Lease,
+    /// The counters of rate limits. `None`: each request gets new ones.
+    pub rates: Option<Arc<RateLimits>>,
 }
 
 /// An upstream that nobody can reach.
@@ -97,13 +141,13 @@ impl Outbound for Unreachable {
 }
 
 /// Runs the policy on `GET /`, after `prepare`.
-pub(crate) fn run(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Refusal> {
-    let plan = Plan::empty().install(&config(&[])).unwrap();
+pub fn run(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Refusal> {
+    let plan = empty_plan();
     run_in(&plan, policy, prepare, |_| ())
 }
 
 /// Runs the policy in this Plan. `inspect` gets the exchange afterwards.
-pub(crate) fn run_in(
+pub fn run_in(
     plan: &Plan,
     policy: &dyn Policy,
     prepare: impl FnOnce(&mut Exchange<'_>),
@@ -114,7 +158,7 @@ pub(crate) fn run_in(
 
 /// Runs the policy in this process and Plan. It may wait: on a busy machine, the firewall passes
 /// even small requests to a helper thread.
-pub(crate) fn run_under(
+pub fn run_under(
     world: &World,
     plan: &Plan,
     policy: &dyn Policy,
@@ -136,15 +180,15 @@ pub(crate) fn run_under(
 }
 
 /// Runs the policy on `GET /`, and returns `true` if it waits for something.
-pub(crate) fn waits(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> bool {
-    let plan = Plan::empty().install(&config(&[])).unwrap();
+pub fn waits(policy: &dyn Policy, prepare: impl FnOnce(&mut Exchange<'_>)) -> bool {
+    let plan = empty_plan();
     let verdict = decide(&World::default(), &plan, policy, prepare, |_| ());
     matches!(verdict, Ok(Verdict::Wait(_)))
 }
 
 /// Returns the response that a client gets if the target sends this response, or the policy's own
 /// response.
-pub(crate) fn respond(
+pub fn respond(
     policy: &dyn Policy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     response: Response<ResponseBody>,
@@ -153,13 +197,13 @@ pub(crate) fn respond(
 }
 
 /// The same for a response that is a problem document of the gateway with this code.
-pub(crate) fn respond_to(
+pub fn respond_to(
     policy: &dyn Policy,
     prepare: impl FnOnce(&mut Exchange<'_>),
     response: Response<ResponseBody>,
     problem: Option<&'static str>,
 ) -> Response<ResponseBody> {
-    let plan = Plan::empty().install(&config(&[])).unwrap();
+    let plan = empty_plan();
     let mut hooks = Hooks::default();
     let inspect = |exchange: &mut Exchange<'_>| std::mem::swap(exchange.hooks, &mut hooks);
     let verdict = decide(&World::default(), &plan, policy, prepare, inspect);
@@ -182,22 +226,15 @@ pub(crate) fn respond_to(
         has_recovered: Default::default(),
         log_fields: Default::default(),
     };
-    hooks.apply(&mut response, &facts);
+    apply_hooks(&mut hooks, &mut response, &facts);
     response
 }
 
-impl Hooks {
-    /// The headers that the response gets.
-    pub(crate) fn headers(&self) -> &[(HeaderName, HeaderValue)] {
-        &self.headers
-    }
-
-    /// Adds the headers and runs the hooks, none of which may need the body in memory.
-    pub(crate) fn apply(&mut self, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
-        while let Some(hook) = self.next(response) {
-            assert_eq!(hook.reads_body(response), None);
-            hook.respond(response, facts);
-        }
+/// Adds the headers and runs the hooks, none of which may need the body in memory.
+pub fn apply_hooks(hooks: &mut Hooks, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
+    while let Some(hook) = hooks.next(response) {
+        assert_eq!(hook.reads_body(response), None);
+        hook.respond(response, facts);
     }
 }
 

@@ -6,6 +6,18 @@ use std::{
     time::Duration,
 };
 
+use gateway_core::{
+    client::{
+        connection_auth,
+        replay::Replay,
+        upload::{Progress, RequestBody},
+    },
+    message::{error::ErrorResponse, h1::response::Head, headers, reason::Reason, websocket},
+    support::{
+        limits::{Limit, Limits},
+        timer,
+    },
+};
 use http::{Request, Response, StatusCode};
 
 use super::{
@@ -19,22 +31,12 @@ use super::{
     retry::{self, FailureKind, SavedBody},
     switch::open_websocket,
 };
-use crate::client::connection_auth;
-use crate::client::replay::Replay;
 use crate::{
-    client::upload::{Progress, RequestBody},
-    message::{error::ErrorResponse, h1::response::Head, headers, reason::Reason, websocket},
-    support::{
-        limits::{Limit, Limits},
-        timer,
-    },
-    upstream::{
-        Client,
-        compiled::CompiledUpstream,
-        endpoint::Endpoint,
-        http1::{Exchange, ExchangeError, ResponseBytes},
-        transport::Protocols,
-    },
+    Client,
+    compiled::CompiledUpstream,
+    endpoint::Endpoint,
+    http1::{Exchange, ExchangeError, ResponseBytes},
+    transport::Protocols,
 };
 
 /// How many bytes of a request body are saved in case an HTTP/2 target refuses the request without

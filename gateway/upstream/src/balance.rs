@@ -11,27 +11,23 @@ mod maglev;
 mod slow_start;
 
 use base::random;
+use gateway_core::{message::header_map::AppendLine, support::timer};
 use http::{HeaderValue, Request, Response, header};
 use model::upstream::Balance;
 use smallvec::SmallVec;
 
-pub(crate) use affinity::{Affinity, AffinityRules};
+use self::levels::LevelHealth;
+use super::health;
+use crate::{
+    compiled::CompiledUpstream,
+    endpoint::{Endpoint, Level},
+};
+pub use affinity::{Affinity, AffinityRules};
 pub(crate) use draw::WeightedChoice;
 pub(crate) use latency::Latency;
 pub(crate) use levels::LevelShares;
 pub(crate) use load::Load;
 pub(crate) use maglev::Table;
-
-use self::levels::LevelHealth;
-use super::health;
-use crate::{
-    message::header_map::AppendLine,
-    support::timer,
-    upstream::{
-        compiled::CompiledUpstream,
-        endpoint::{Endpoint, Level},
-    },
-};
 
 /// After this many choices of unavailable endpoints, the next available one is taken, whatever its
 /// weight.
@@ -39,7 +35,7 @@ const DRAWS_MAX: usize = 16;
 
 /// Chooses the endpoints for one request. Each attempt gets another endpoint.
 #[derive(Debug)]
-pub(crate) struct Choice<'u> {
+pub struct Choice<'u> {
     upstream: &'u CompiledUpstream,
     affinity: Affinity,
     /// The index of the endpoint at which the client is logged in.
@@ -49,9 +45,9 @@ pub(crate) struct Choice<'u> {
 
 /// The endpoint for an attempt.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PickedEndpoint<'u> {
+pub struct PickedEndpoint<'u> {
     /// The endpoint.
-    pub(crate) endpoint: &'u Endpoint,
+    pub endpoint: &'u Endpoint,
     /// True if an earlier attempt used it.
     pub(crate) was_tried: bool,
 }
@@ -67,7 +63,7 @@ impl<'u> Choice<'u> {
     }
 
     /// For a request with this affinity.
-    pub(crate) fn with_affinity(upstream: &'u CompiledUpstream, affinity: Affinity) -> Self {
+    pub fn with_affinity(upstream: &'u CompiledUpstream, affinity: Affinity) -> Self {
         Self { upstream, affinity, login: None, tried: SmallVec::new() }
     }
 
@@ -79,7 +75,7 @@ impl<'u> Choice<'u> {
 
     /// Returns the next endpoint. Available, untried endpoints come first, then other untried ones,
     /// then any. Returns `None` if the upstream has no endpoints.
-    pub(crate) fn next(&mut self) -> Option<PickedEndpoint<'u>> {
+    pub fn next(&mut self) -> Option<PickedEndpoint<'u>> {
         let endpoints = &self.upstream.endpoints;
         let at = match (endpoints.all(), endpoints.levels()) {
             ([], _) => return None,

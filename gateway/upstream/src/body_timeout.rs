@@ -2,10 +2,10 @@
 
 use std::{rc::Rc, task::Context, time::Duration};
 
-use crate::support::timer::{self, Deadlines};
+use gateway_core::support::timer::{self, Deadlines};
 
 /// The time limits of one response body.
-pub(crate) struct BodyTimeout {
+pub struct BodyTimeout {
     deadlines: Rc<Deadlines>,
     idle_ms: u64,
     /// The deadline of the whole exchange, on the clock of [`timer::now_ms`].
@@ -18,7 +18,7 @@ pub(crate) struct BodyTimeout {
 impl BodyTimeout {
     /// `idle` is the idle timeout; zero means no limit. `end_ms` is the deadline of the whole
     /// exchange, on the clock of [`timer::now_ms`].
-    pub(crate) fn new(deadlines: Rc<Deadlines>, idle: Duration, end_ms: Option<u64>) -> Self {
+    pub fn new(deadlines: Rc<Deadlines>, idle: Duration, end_ms: Option<u64>) -> Self {
         let idle_ms = if idle.is_zero() { u64::MAX } else { timer::millis(idle) };
         Self { deadlines, idle_ms, end_ms: end_ms.unwrap_or(u64::MAX), until_ms: 0, slot: None }
     }

@@ -10,17 +10,14 @@ use std::{
     },
 };
 
+use gateway_core::{message::reason::Reason, support::timer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
     connect::{Offer, connect},
     pool::{Pool, Reservation, TargetConnection},
 };
-use crate::{
-    message::reason::Reason,
-    support::timer,
-    upstream::{Client, attempt::Destination, compiled::CompiledUpstream, http1::Http1Connection},
-};
+use crate::{Client, attempt::Destination, compiled::CompiledUpstream, http1::Http1Connection};
 
 /// The connections to an upstream that limits them.
 #[derive(Debug)]
@@ -36,7 +33,7 @@ pub(crate) struct Connections {
 
 /// The permit for one connection to an upstream. Dropping it releases it.
 #[derive(Debug)]
-pub(crate) struct ConnectionPermit {
+pub struct ConnectionPermit {
     connections: Arc<Connections>,
     _permit: OwnedSemaphorePermit,
 }
@@ -216,7 +213,7 @@ mod tests {
     use model::Name;
 
     use super::*;
-    use crate::upstream::{compiled::CompileContext, names::Names};
+    use crate::{compiled::CompileContext, names::Names};
 
     fn upstream(text: &str, old: Option<&CompiledUpstream>) -> CompiledUpstream {
         let spec = Arc::new(serde_json::from_str(text).unwrap());

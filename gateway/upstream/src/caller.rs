@@ -3,18 +3,20 @@
 
 use std::net::IpAddr;
 
+use gateway_core::{
+    client::{
+        connection::Connection,
+        connection_auth::{self, LoginOwner},
+    },
+    message::{h1::encode, headers},
+};
 use http::{HeaderMap, StatusCode, Version, response::Parts};
 
-use crate::client::connection_auth::{self, LoginOwner};
-use crate::{
-    client::connection::Connection,
-    message::{h1::encode, headers},
-    upstream::{Client, compiled::CompiledUpstream},
-};
+use crate::{Client, compiled::CompiledUpstream};
 
 /// The sender of a request to a target: a client or the gateway itself.
 #[derive(Debug)]
-pub(crate) struct Caller<'a> {
+pub struct Caller<'a> {
     /// The client connection on which the request arrived.
     pub(crate) connection: &'a Connection,
     /// The client's address, as reported by trusted proxies.
@@ -29,12 +31,12 @@ impl<'a> Caller<'a> {
     /// A client that sent a request in this version of HTTP. Only HTTP/1.1 clients get interim
     /// responses: HTTP/1.0 has none (RFC 9110, section 15.2), and hyper can't send them over
     /// HTTP/2.
-    pub(crate) fn client(connection: &'a Connection, address: IpAddr, version: Version) -> Self {
+    pub fn client(connection: &'a Connection, address: IpAddr, version: Version) -> Self {
         Self { connection, address, gets_interim_responses: version == Version::HTTP_11, is_client: true }
     }
 
     /// The gateway itself, which sends a request because of this client connection.
-    pub(crate) fn gateway(connection: &'a Connection) -> Self {
+    pub fn gateway(connection: &'a Connection) -> Self {
         Self { connection, address: connection.peer.ip(), gets_interim_responses: false, is_client: false }
     }
 

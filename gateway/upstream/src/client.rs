@@ -10,6 +10,12 @@ use std::{
     },
 };
 
+use gateway_core::{
+    client::{connection::Connection, replay::KeptBytes, upload::RequestBody},
+    message::{body::ResponseBody, error::ErrorResponse},
+    observe::{access::ExchangeRecord, metrics::Metrics, traffic::Traffic},
+    support::{limits::Limits, timer::Deadlines},
+};
 use http::{Request, Response};
 use model::route::RouteTimeout;
 
@@ -17,33 +23,27 @@ use super::{
     TargetResponse, Timeouts, body_timeout::BodyTimeout, caller::Caller, forward, metrics::ClientCounts,
     mirror, pool::Pools, response_body::TargetBody,
 };
-use crate::{
-    client::{connection::Connection, replay::KeptBytes, upload::RequestBody},
-    message::{body::ResponseBody, error::ErrorResponse},
-    observe::{access::ExchangeRecord, metrics::Metrics, traffic::Traffic},
-    support::{limits::Limits, timer::Deadlines},
-    upstream::compiled::CompiledUpstream,
-};
+use crate::compiled::CompiledUpstream;
 
 /// Sends requests to upstreams from one worker thread: for clients, and for the gateway
 /// itself.
-pub(crate) struct Client {
+pub struct Client {
     /// The number of the worker, from 0.
-    pub(crate) number: usize,
+    pub number: usize,
     /// How many threads have a client: the workers, and the thread of the sinks.
-    pub(crate) worker_count: usize,
+    pub worker_count: usize,
     pub(crate) limits: Limits,
-    pub(crate) deadlines: Rc<Deadlines>,
-    pub(crate) pools: Pools,
+    pub deadlines: Rc<Deadlines>,
+    pub pools: Pools,
     /// The memory of request bodies that are kept for retries.
     pub(crate) kept_bytes: KeptBytes,
     pub(crate) mirrors: mirror::InFlight,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) counts: Arc<ClientCounts>,
     /// Counts requests by route, consumer and target.
-    pub(crate) traffic: Traffic,
+    pub traffic: Traffic,
     /// True if the names of headers are sent as `Content-Length`.
-    pub(crate) has_title_case: bool,
+    pub has_title_case: bool,
     /// Stands for the client's connection in requests of the gateway itself.
     pub(crate) own_connection: Rc<Connection>,
     /// How often a worker without idle connections has run out of file descriptors.
@@ -52,12 +52,12 @@ pub(crate) struct Client {
 
 /// State that the clients of all workers share.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SharedState {
+pub struct SharedState {
     descriptor_shortages: Arc<AtomicUsize>,
 }
 
 impl Client {
-    pub(crate) fn new(
+    pub fn new(
         (number, worker_count): (usize, usize),
         limits: Limits,
         metrics: Arc<Metrics>,
@@ -83,7 +83,7 @@ impl Client {
 
     /// Sends a request of the gateway itself to an upstream, with the timeouts, retries and TLS
     /// settings of that upstream.
-    pub(crate) async fn send(
+    pub async fn send(
         self: &Rc<Self>,
         upstream: &CompiledUpstream,
         request: Request<RequestBody>,
@@ -97,7 +97,7 @@ impl Client {
 
     /// Sends a request to an upstream. The request counts as in flight until its response ends.
     /// `record` gets the target and its time.
-    pub(crate) async fn request(
+    pub async fn request(
         self: &Rc<Self>,
         upstream: &CompiledUpstream,
         times: Timeouts,
@@ -114,13 +114,13 @@ impl Client {
 
     /// True if the gateway may keep this new socket. Above the gateway's share of file descriptors,
     /// an idle connection to a target is closed in exchange.
-    pub(crate) fn has_descriptor(&self, socket: &impl AsRawFd) -> bool {
+    pub fn has_descriptor(&self, socket: &impl AsRawFd) -> bool {
         socket.as_raw_fd() < self.limits.descriptors_end || self.free_descriptor()
     }
 
     /// Closes an idle connection to a target. Returns `false` if this worker has none; the other
     /// workers then close theirs soon.
-    pub(crate) fn free_descriptor(&self) -> bool {
+    pub fn free_descriptor(&self) -> bool {
         let is_freed = self.pools.close_oldest();
         if !is_freed {
             self.descriptor_shortages.fetch_add(1, Relaxed);
@@ -130,7 +130,7 @@ impl Client {
 
     /// How often a worker has found no idle connection to close. When this number changes, every
     /// worker closes its idle connections.
-    pub(crate) fn descriptor_shortages(&self) -> usize {
+    pub fn descriptor_shortages(&self) -> usize {
         self.descriptor_shortages.load(Relaxed)
     }
 }

@@ -11,7 +11,7 @@ use super::{
     token::{self, Token, TokenSource},
     transport::Transport,
 };
-use crate::upstream::{
+use crate::{
     balance::AffinityRules,
     breaker::Connections,
     names::{Names, WatchedName},
@@ -38,7 +38,7 @@ pub struct CompiledUpstream {
     /// True if there are no endpoints yet, because no DNS query was answered.
     pub is_resolving: bool,
     /// How to read the session affinity of requests, if it is configured.
-    pub(crate) affinity: Option<Box<AffinityRules>>,
+    pub affinity: Option<Box<AffinityRules>>,
     /// The state that is kept when the config changes.
     pub state: Arc<UpstreamState>,
     /// The rule for retries.
@@ -48,14 +48,14 @@ pub struct CompiledUpstream {
     /// The connections, if the upstream limits them.
     pub(crate) connections: Option<Arc<Connections>>,
     /// The access token for requests to the targets.
-    pub(crate) token: Option<Arc<Token>>,
+    pub token: Option<Arc<Token>>,
     /// The DNS names of the targets, each with the version of the result that was used.
     names: Box<[(Arc<WatchedName>, u64)]>,
 }
 
 /// The address of a target as in the config.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum TargetHost {
+pub enum TargetHost {
     /// An IP address and port.
     Address(SocketAddr),
     /// A DNS name and port.
@@ -67,7 +67,7 @@ pub(crate) enum TargetHost {
 impl TargetHost {
     /// Parses `host:port`, where the host is an IPv4 address, an IPv6 address in brackets, or a DNS
     /// name. Also parses the name of a service, which begins with `_` and has no port.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if let Ok(address) = text.parse() {
             return Some(Self::Address(address));
         }
@@ -82,7 +82,7 @@ impl TargetHost {
     }
 
     /// Returns the error message for an address that can't be parsed.
-    pub(crate) fn error_message(text: &str) -> String {
+    pub fn error_message(text: &str) -> String {
         format!("{text:?} is neither host:port nor the name of a service like _http._tcp.orders")
     }
 }
@@ -90,7 +90,7 @@ impl TargetHost {
 impl CompiledUpstream {
     /// Compiles an upstream. Everything that is also in `old` keeps its state. `certificates`
     /// returns the client certificate with a name.
-    pub(crate) fn compile(
+    pub fn compile(
         name: &Name,
         spec: &Arc<model::Upstream>,
         old: Option<&Self>,
@@ -133,13 +133,13 @@ impl CompiledUpstream {
     }
 
     /// True if the upstream uses any of these client certificates.
-    pub(crate) fn uses_certificate(&self, certificates: &BTreeSet<Name>) -> bool {
+    pub fn uses_certificate(&self, certificates: &BTreeSet<Name>) -> bool {
         let certificate = self.spec.tls.as_ref().and_then(|tls| tls.certificate.as_ref());
         certificate.is_some_and(|certificate| certificates.contains(certificate))
     }
 
     /// True if a DNS name has changed since the upstream was compiled.
-    pub(crate) fn is_outdated(&self) -> bool {
+    pub fn is_outdated(&self) -> bool {
         self.names.iter().any(|(name, version)| name.version() != *version)
     }
 }
@@ -149,23 +149,23 @@ mod tests;
 
 /// The inputs for compiling an upstream, besides its config.
 #[derive(Clone)]
-pub(crate) struct CompileContext {
+pub struct CompileContext {
     /// The resolved DNS names.
     pub(crate) names: Arc<Names>,
     /// The zone of this node.
     pub(crate) zone: Option<String>,
     /// The secret for hash keys and sticky cookies. It is derived from the cluster's pepper, so it
     /// is the same on all nodes.
-    pub(crate) secret: (u64, u64),
+    pub secret: (u64, u64),
     /// The secrets of the config.
-    pub(crate) secrets: Objects<NamedSecret>,
+    pub secrets: Objects<NamedSecret>,
     /// Gets the access tokens of upstreams. Without it, upstreams that need a token refuse requests.
-    pub(crate) tokens: Option<Arc<dyn TokenSource>>,
+    pub tokens: Option<Arc<dyn TokenSource>>,
 }
 
 impl CompileContext {
     /// Without secrets, which are set later.
-    pub(crate) fn new(names: Arc<Names>, zone: Option<String>) -> Self {
+    pub fn new(names: Arc<Names>, zone: Option<String>) -> Self {
         Self { names, zone, secret: (0, 0), secrets: Objects::default(), tokens: None }
     }
 }

@@ -3,6 +3,13 @@
 
 use std::{io, net::SocketAddr, pin::pin, rc::Rc, sync::Arc};
 
+use gateway_core::{
+    message::{
+        h1::{self, io::Io},
+        reason::Reason,
+    },
+    support::socket::KEEPALIVE,
+};
 use hyper_util::rt::TokioIo;
 use rustix::io::Errno;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
@@ -23,19 +30,12 @@ use super::{
     proxy_header,
 };
 use crate::{
-    message::{
-        h1::{self, io::Io},
-        reason::Reason,
-    },
-    support::socket::KEEPALIVE,
-    upstream::{
-        Client,
-        attempt::Destination,
-        compiled::CompiledUpstream,
-        endpoint::Endpoint,
-        http1::Http1Connection,
-        transport::{self, Protocols, Sni, Tls},
-    },
+    Client,
+    attempt::Destination,
+    compiled::CompiledUpstream,
+    endpoint::Endpoint,
+    http1::Http1Connection,
+    transport::{self, Protocols, Sni, Tls},
 };
 
 /// Why a connection to a target could not be opened or used.

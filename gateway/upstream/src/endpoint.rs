@@ -4,12 +4,11 @@ mod gather;
 
 use std::{net::SocketAddr, sync::Arc};
 
-pub(crate) use gather::{Gathered, gather};
-
-use crate::upstream::{
+use crate::{
     balance::{LevelShares, Table, WeightedChoice},
     state::TargetState,
 };
+pub(crate) use gather::{Gathered, gather};
 
 /// One address of a target, to which requests can be sent.
 #[derive(Debug)]
@@ -66,7 +65,7 @@ pub(crate) struct Level {
 
 impl Endpoints {
     /// Returns the index of the endpoint whose target has this id.
-    pub(crate) fn index_of_target(&self, id: u64) -> Option<usize> {
+    pub fn index_of_target(&self, id: u64) -> Option<usize> {
         self.all().iter().position(|endpoint| endpoint.state.id == id)
     }
 

@@ -1,20 +1,18 @@
 //! The health of targets: passive, from the outcomes of their requests, and active, from health
 //! checks. A target that is ejected or unhealthy gets no requests from any worker.
 
-pub(crate) mod active;
+pub mod active;
 pub(crate) mod check_history;
 mod checked_target;
 mod probe;
-pub(crate) mod view;
+pub mod view;
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use gateway_core::support::timer;
 use model::upstream::{FailureRate, Passive};
 
-use crate::{
-    support::timer,
-    upstream::{compiled::CompiledUpstream, state::TargetState},
-};
+use crate::{compiled::CompiledUpstream, state::TargetState};
 
 /// Each ejection in a row is twice as long as the one before, up to 2^4 = 16 times the configured
 /// duration.
@@ -25,7 +23,7 @@ const COUNT_BITS: u32 = 24;
 const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
 
 /// True if the target is ejected, or its health checks fail.
-pub(crate) fn is_unavailable(target: &TargetState) -> bool {
+pub fn is_unavailable(target: &TargetState) -> bool {
     target.unhealthy.load(Relaxed) || is_ejected(target)
 }
 

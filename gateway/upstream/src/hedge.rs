@@ -13,6 +13,11 @@ use std::{
     time::Instant,
 };
 
+use gateway_core::{
+    client::{connection_auth, upload::RequestBody},
+    observe::access::ExchangeRecord,
+    support::timer,
+};
 use http::{Request, header};
 use model::upstream::{After, Hedge};
 use smallvec::SmallVec;
@@ -24,12 +29,7 @@ use super::{
     caller::Caller,
     retry::{self, FailureKind},
 };
-use crate::{
-    client::{connection_auth, upload::RequestBody},
-    observe::access::ExchangeRecord,
-    support::timer,
-    upstream::{NextTarget, compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight},
-};
+use crate::{NextTarget, compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight};
 
 mod histogram;
 
@@ -285,7 +285,7 @@ mod tests {
     use model::Name;
 
     use super::*;
-    use crate::upstream::{compiled::CompileContext, names::Names};
+    use crate::{compiled::CompileContext, names::Names};
 
     #[test]
     fn a_hedge_counts_as_a_request_if_the_upstream_limits_them() {

@@ -10,27 +10,29 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use gateway_core::{
+    client::{connection_auth::LoginOwner, upload::RequestBody},
+    message::{
+        body::BodyError,
+        h1::{
+            ParseError, buffers,
+            decoder::{Decoded, Decoder},
+            encode::{self, Framing},
+            io::{Io, WithFirstBytes},
+            lines::Lines,
+            outbox::{Outbox, SendError},
+            response::{self, Head},
+        },
+    },
+    support::timer,
+};
 use http::{HeaderMap, Method, Request, header};
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::message::h1::{
-    ParseError, buffers,
-    decoder::{Decoded, Decoder},
-    encode::{self, Framing},
-    io::{Io, WithFirstBytes},
-    lines::Lines,
-    outbox::{Outbox, SendError},
-    response::{self, Head},
-};
 use crate::{
-    client::{connection_auth::LoginOwner, upload::RequestBody},
-    message::body::BodyError,
-    support::timer,
-    upstream::{
-        breaker::ConnectionPermit,
-        pool::{Pool, Reservation},
-    },
+    breaker::ConnectionPermit,
+    pool::{Pool, Reservation},
 };
 
 /// The maximum number of interim responses to one request (RFC 9110, section 15.2).
@@ -323,7 +325,7 @@ impl Exchange {
 /// The body of an HTTP/1.1 response, read from the connection on demand. At the end of the body the
 /// connection returns to the pool. If the body is dropped before, the connection is closed.
 #[derive(Debug)]
-pub(crate) struct ResponseBytes {
+pub struct ResponseBytes {
     /// `None` after the end of both the request and the response.
     exchange: Option<Box<Exchange>>,
     decoder: Decoder,
@@ -348,7 +350,7 @@ impl ResponseBytes {
     }
 
     /// Continues to send a request that was answered early. Ready when nothing is left to send.
-    pub(crate) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(exchange) = &mut self.exchange else { return Poll::Ready(()) };
         if ready!(exchange.poll_upload(cx)).is_err() {
             exchange.is_reusable = false;
@@ -359,7 +361,7 @@ impl ResponseBytes {
 
     /// Returns the connection after a `101 Switching Protocols`. Returns `None` if the request was not
     /// sent completely.
-    pub(crate) fn into_tunnel(mut self) -> Option<(WithFirstBytes, Option<Rc<ConnectionPermit>>)> {
+    pub fn into_tunnel(mut self) -> Option<(WithFirstBytes, Option<Rc<ConnectionPermit>>)> {
         let exchange = self.exchange.take()?;
         // Without its complete body, the target would take other data for the rest of the request.
         (exchange.outbox.is_none() && exchange.is_reusable).then(|| exchange.into_tunnel())

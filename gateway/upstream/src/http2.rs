@@ -2,6 +2,10 @@
 
 use std::error::Error;
 
+use gateway_core::{
+    client::upload::RequestBody,
+    support::{limits::Limits, task},
+};
 use h2::Reason;
 use http::{
     HeaderValue, Request, Uri, Version, header,
@@ -13,10 +17,6 @@ use model::upstream::Http2;
 use panics::Operation;
 
 use super::peer_settings::STREAMS_UNKNOWN;
-use crate::{
-    client::upload::RequestBody,
-    support::{limits::Limits, task},
-};
 
 /// The permitted sizes of flow-control windows and frames (RFC 9113, sections 6.9.1 and 6.5.2).
 const WINDOWS: (u32, u32) = (1, (1 << 31) - 1);

@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use gateway_core::{client::upload::RequestBody, message::reason::Reason, support::timer};
 use http::{Request, Response};
 use hyper::{
     body::Incoming,
@@ -20,9 +21,7 @@ use super::{
     peer_settings::PeerSettings,
     pool::{Pool, Reservation, TargetConnection},
 };
-use crate::{
-    client::upload::RequestBody, message::reason::Reason, support::timer, upstream::attempt::Destination,
-};
+use crate::attempt::Destination;
 
 /// The assumed number of concurrent streams that a target permits, until it has announced one.
 const STREAMS_ASSUMED: usize = 128;

@@ -1,14 +1,17 @@
 //! Forwards requests to upstreams: chooses a target, obtains a connection, sends the request, and
 //! retries if that is safe.
 
-pub(crate) mod checks;
-pub(crate) mod client;
-pub(crate) mod compiled;
-pub(crate) mod endpoint;
+#![allow(missing_docs)]
+#![warn(clippy::too_many_lines)]
+
+pub mod checks;
+pub mod client;
+pub mod compiled;
+pub mod endpoint;
 pub(crate) mod http1;
-pub(crate) mod names;
+pub mod names;
 pub(crate) mod state;
-pub(crate) mod transport;
+pub mod transport;
 
 use std::{
     cell::Cell,
@@ -17,71 +20,71 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use gateway_core::{
+    client::upload::{Progress, RequestBody},
+    message::{error::ErrorResponse, reason::Reason},
+    observe::access::ExchangeRecord,
+    support::timer,
+};
 use http::{Request, StatusCode};
 use http_body::Body;
 use model::route::RouteTimeout;
 use smallvec::SmallVec;
 
-use crate::{
-    client::upload::{Progress, RequestBody},
-    message::{error::ErrorResponse, reason::Reason},
-    observe::access::ExchangeRecord,
-    support::timer,
-    upstream::{compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight},
-};
+use crate::{compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight};
 
 mod attempt;
-pub(crate) mod balance;
-pub(crate) mod breaker;
+pub mod balance;
+pub mod breaker;
 pub(crate) mod budget;
-pub(crate) mod caller;
+pub mod caller;
 pub(crate) mod connect;
-pub(crate) mod health;
+pub mod health;
 pub(crate) mod hedge;
 pub(crate) mod http2;
 mod idle_limit;
 mod proxy_header;
-pub(crate) mod raw_body;
-pub(crate) mod stats;
+pub mod raw_body;
+pub mod stats;
 mod target_response;
 
-pub(crate) mod body_timeout;
-pub(crate) mod metrics;
-pub(crate) mod mirror;
-pub(crate) mod pool;
+pub mod body_timeout;
+pub mod metrics;
+pub mod mirror;
+pub mod pool;
 
 mod http2_pool;
 mod peer_settings;
-pub(crate) mod response_body;
-pub(crate) mod retry;
-pub(crate) mod stream;
+pub mod response_body;
+pub mod retry;
+pub mod stream;
 mod switch;
-pub(crate) mod token;
+pub mod token;
 
-pub(crate) use client::Client;
-pub(crate) use target_response::TargetResponse;
+use gateway_core::client::replay::Replay;
 
-use crate::client::replay::Replay;
 use attempt::{Destination, FailedAttempt, attempt};
 use balance::{Choice, Load};
 use caller::Caller;
+pub use client::Client;
 use retry::{FailureKind, SavedBody};
 use stats::UpstreamStats;
+pub use target_response::TargetResponse;
 
 /// The time limits for forwarding one request.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Timeouts {
+pub struct Timeouts {
     /// From the start of an attempt to the head of its response.
     attempt: Option<Duration>,
     /// From the start of forwarding to the end of the response, including all retries.
     total: Option<Duration>,
     /// The deadline that follows from `total`, on the clock of [`timer::now_ms`].
-    pub(crate) end_ms: Option<u64>,
+    pub end_ms: Option<u64>,
 }
 
 impl Timeouts {
     /// Starts the clock. The route's limits take precedence over the limits of the upstream.
-    pub(crate) fn new(upstream: &CompiledUpstream, route: &RouteTimeout) -> Self {
+    pub fn new(upstream: &CompiledUpstream, route: &RouteTimeout) -> Self {
         let spec = &upstream.spec.timeout;
         let limit = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
         let total = limit(route.request.unwrap_or(spec.request));
@@ -91,7 +94,7 @@ impl Timeouts {
 
     /// Shortens the total time to `given`, a limit that the request itself asks for. Never
     /// lengthens it.
-    pub(crate) fn capped_at(self, given: Option<Duration>) -> Self {
+    pub fn capped_at(self, given: Option<Duration>) -> Self {
         match given.filter(|given| self.total.is_none_or(|total| *given < total)) {
             None => self,
             Some(given) => {
@@ -105,7 +108,7 @@ impl Timeouts {
 /// Counts the request as in flight until the returned guard is dropped. Fails if the upstream
 /// already has as many requests in flight as its `limits` allow. Returns `None` if the upstream has
 /// no such limit.
-pub(crate) fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFlight>, ErrorResponse> {
+pub fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFlight>, ErrorResponse> {
     let limit = upstream.spec.limits.requests;
     if limit == 0 {
         return Ok(None);
@@ -123,7 +126,7 @@ fn stats<'u>(client: &Client, upstream: &'u CompiledUpstream) -> &'u UpstreamSta
 /// Sends the request to a target of the upstream. After a failure it is sent again as the
 /// upstream's `retry` allows: only if nothing of it was sent, or if it may be sent twice and its
 /// body was saved.
-pub(crate) async fn forward(
+pub async fn forward(
     client: &Rc<Client>,
     upstream: &CompiledUpstream,
     times: Timeouts,

@@ -1,14 +1,14 @@
 //! Metrics of requests to upstreams, summed over all upstreams.
 
+use gateway_core::observe::metrics::{Count, Counts, Workers};
 use prometheus::proto::MetricFamily;
 
 use super::connect::ConnectError;
-use crate::observe::metrics::{Count, Counts, Workers};
 
 /// The counts of one worker.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct ClientCounts {
+pub struct ClientCounts {
     pub(crate) failures: Count,
     pub(crate) connections: Count,
     connect_failures: [Count; ConnectError::REASONS.len()],

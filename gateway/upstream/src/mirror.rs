@@ -3,6 +3,11 @@
 use std::{cell::Cell, rc::Rc, sync::Arc};
 
 use base::random;
+use gateway_core::{
+    client::{connection::Connection, connection_auth, replay::Replay, upload::RequestBody},
+    observe::access::ExchangeRecord,
+    support::task,
+};
 use http::{Request, header};
 use http_body::Body;
 use model::{
@@ -13,12 +18,7 @@ use panics::Operation;
 use smallvec::SmallVec;
 
 use super::{Timeouts, admit, caller::Caller, forward, retry, stats};
-use crate::{
-    client::{connection::Connection, connection_auth, replay::Replay, upload::RequestBody},
-    observe::access::ExchangeRecord,
-    support::task,
-    upstream::{Client, compiled::CompiledUpstream},
-};
+use crate::{Client, compiled::CompiledUpstream};
 
 /// The maximum size of a body that is mirrored, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -49,7 +49,7 @@ impl Drop for MirrorPermit {
 }
 
 /// The copies of one request.
-pub(crate) struct Copies {
+pub struct Copies {
     to: SmallVec<[Arc<CompiledUpstream>; 1]>,
     /// The request without its body.
     request: Box<Request<RequestBody>>,
@@ -59,7 +59,7 @@ pub(crate) struct Copies {
 impl Copies {
     /// Decides which of the route's mirrors get a copy, and starts to save the request's body for
     /// them. Returns `None` if there is none.
-    pub(crate) fn prepare<'p>(
+    pub fn prepare<'p>(
         client: &Client,
         upstream: impl Fn(&Name) -> Option<&'p Arc<CompiledUpstream>>,
         mirrors: &[Mirror],
@@ -93,13 +93,13 @@ impl Copies {
     }
 
     /// True if the copies can be sent before the request's body has ended.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.body.is_none()
     }
 
     /// Sends each copy in the background. Copies whose body is too large or incomplete are only
     /// counted.
-    pub(crate) fn send(self, client: &Rc<Client>, connection: &Rc<Connection>) {
+    pub fn send(self, client: &Rc<Client>, connection: &Rc<Connection>) {
         let body = self.body.as_ref().map(|body| body.copy());
         for upstream in self.to {
             let body = match &body {

@@ -5,24 +5,27 @@
 //! other addresses.
 
 mod lookup;
-pub(crate) mod resolver;
+pub mod resolver;
 
 use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicU64, Ordering::AcqRel, Ordering::Acquire},
+        atomic::{
+            AtomicU64,
+            Ordering::{AcqRel, Acquire},
+        },
     },
 };
 
 use tokio::sync::{mpsc, watch};
 
-pub(crate) use lookup::{DnsMetrics, start};
+pub use lookup::{DnsMetrics, start};
 
 /// A DNS query.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum DnsQuery {
+pub enum DnsQuery {
     /// For the addresses of a host (A and AAAA records).
     Host(Box<str>),
     /// For the hosts and ports of a service (SRV records, RFC 2782), and their addresses.
@@ -39,9 +42,9 @@ impl DnsQuery {
 
 /// One address that a name resolves to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ResolvedAddress {
+pub struct ResolvedAddress {
     /// The IP address.
-    pub(crate) ip: IpAddr,
+    pub ip: IpAddr,
     /// The SRV record from which it comes, for services.
     pub(crate) record: Option<SrvRecord>,
 }
@@ -61,7 +64,7 @@ pub(crate) struct SrvRecord {
 
 /// The result of resolving a name.
 #[derive(Debug, Clone, Default)]
-pub(crate) enum Resolution {
+pub enum Resolution {
     /// The first query is not answered yet.
     #[default]
     Pending,
@@ -73,7 +76,7 @@ pub(crate) enum Resolution {
 
 /// A name that at least one upstream uses.
 #[derive(Debug)]
-pub(crate) struct WatchedName {
+pub struct WatchedName {
     query: DnsQuery,
     resolution: Mutex<Resolution>,
     /// Increases with each change of the answer.
@@ -113,7 +116,7 @@ impl WatchedName {
 
 /// All names that upstreams use.
 #[derive(Debug)]
-pub(crate) struct Names {
+pub struct Names {
     known: Mutex<HashMap<DnsQuery, Weak<WatchedName>>>,
     unresolved: mpsc::UnboundedSender<Weak<WatchedName>>,
     changed: watch::Sender<()>,
@@ -121,7 +124,7 @@ pub(crate) struct Names {
 
 impl Names {
     /// Returns an empty registry, and the receiver of names that must be resolved.
-    pub(crate) fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Weak<WatchedName>>) {
+    pub fn new() -> (Arc<Self>, mpsc::UnboundedReceiver<Weak<WatchedName>>) {
         let (unresolved, receiver) = mpsc::unbounded_channel();
         (Arc::new(Self { known: Mutex::default(), unresolved, changed: watch::Sender::new(()) }), receiver)
     }
@@ -144,7 +147,7 @@ impl Names {
     }
 
     /// Notified when a name resolves to other addresses.
-    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+    pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 

@@ -7,6 +7,10 @@ use std::{
     rc::Rc,
 };
 
+use gateway_core::{
+    client::connection_auth::LoginOwner,
+    support::{limits::Limits, timer},
+};
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::{
@@ -14,11 +18,7 @@ use super::{
     http2_pool::{Http2Connections, StreamSlot},
     idle_limit::IdleLimit,
 };
-use crate::client::connection_auth::LoginOwner;
-use crate::{
-    support::{limits::Limits, timer},
-    upstream::http1::Http1Connection,
-};
+use crate::http1::Http1Connection;
 
 /// How often a worker warns that it can't connect to a target, in milliseconds.
 const WARNING_INTERVAL_MS: u64 = 10_000;
@@ -71,7 +71,7 @@ impl Reservation {
 
 /// A worker's idle connections, by target and transport.
 #[derive(Debug)]
-pub(crate) struct Pools {
+pub struct Pools {
     by_target: RefCell<HashMap<(u64, u64), Rc<Pool>, ahash::RandomState>>,
     idle_max: usize,
 }
@@ -134,7 +134,7 @@ impl Pools {
     }
 
     /// Closes connections that have been idle for too long, and forgets targets with no connection.
-    pub(crate) fn sweep(&self, now_ms: u64) {
+    pub fn sweep(&self, now_ms: u64) {
         self.by_target.borrow_mut().retain(|_, pool| {
             let mut idle = pool.idle.borrow_mut();
             pool.idle_limit.expire(now_ms);
@@ -149,7 +149,7 @@ impl Pools {
 
     /// Closes the connection that has been idle for longest, reserved or not. Returns `false` if
     /// none is idle.
-    pub(crate) fn close_oldest(&self) -> bool {
+    pub fn close_oldest(&self) -> bool {
         let pools = self.by_target.borrow();
         let since_ms = |pool: &&Rc<Pool>| pool.idle.borrow().first().map(|idle| idle.since_ms);
         let idle = pools.values().filter(|pool| since_ms(pool).is_some());
@@ -274,7 +274,7 @@ impl Pool {
 
 /// Counts a request at its target until the response has ended.
 #[derive(Debug, Default)]
-pub(crate) struct Lease {
+pub struct Lease {
     /// The stream of an HTTP/2 connection.
     #[expect(dead_code, reason = "released when dropped")]
     pub(super) stream: Option<StreamSlot>,
@@ -286,8 +286,9 @@ pub(crate) struct Lease {
 mod tests {
     use std::{net::IpAddr, time::Duration};
 
+    use gateway_core::{client::connection_auth::Logins, message::h1::io::Io};
+
     use super::*;
-    use crate::{client::connection_auth::Logins, message::h1::io::Io};
 
     const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 

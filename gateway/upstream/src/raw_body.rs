@@ -6,15 +6,16 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::message::body::BodyError;
 use http_body::{Body, Frame, SizeHint};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 
-use crate::{message::body::BodyError, upstream::http1::ResponseBytes};
+use crate::http1::ResponseBytes;
 
 /// The body of a target's response, by protocol.
 #[derive(Debug)]
-pub(crate) enum RawBody {
+pub enum RawBody {
     /// HTTP/1.1.
     Http1(ResponseBytes),
     /// HTTP/2.

@@ -6,17 +6,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body::{Body, Frame, SizeHint};
-
-use super::{body_timeout::BodyTimeout, pool::Lease, raw_body::RawBody, state::InFlight};
-use crate::message::{
+use gateway_core::message::{
     body::{BodyError, BodyStream},
     headers,
 };
+use http_body::{Body, Frame, SizeHint};
+
+use super::{body_timeout::BodyTimeout, pool::Lease, raw_body::RawBody, state::InFlight};
 
 /// The body of a target's response, with its time limits. Trailers that clients must not see are
 /// removed.
-pub(crate) struct TargetBody {
+pub struct TargetBody {
     body: RawBody,
     timeout: BodyTimeout,
     /// Counts the request at its target, and at the upstream if that limits requests.
@@ -24,7 +24,7 @@ pub(crate) struct TargetBody {
 }
 
 impl TargetBody {
-    pub(crate) fn new(body: RawBody, timeout: BodyTimeout, in_flight: (Lease, Option<InFlight>)) -> Self {
+    pub fn new(body: RawBody, timeout: BodyTimeout, in_flight: (Lease, Option<InFlight>)) -> Self {
         Self { body, timeout, _in_flight: in_flight }
     }
 }

@@ -7,11 +7,12 @@ use std::{
 };
 
 use base::random;
+use gateway_core::{
+    client::{replay::Replay, upload::RequestBody},
+    message::reason::Reason,
+};
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use model::upstream::{Backoff, Condition, Retry};
-
-use crate::client::replay::Replay;
-use crate::{client::upload::RequestBody, message::reason::Reason};
 
 /// The kinds of failures that a list of conditions in the config names.
 #[derive(Debug)]
@@ -89,7 +90,7 @@ impl RetryRule {
 
 /// The kinds of failed attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum FailureKind {
+pub enum FailureKind {
     /// No connection could be opened.
     Connect,
     /// The gateway itself lacked file descriptors, ports or memory for a connection.

@@ -7,18 +7,16 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwapOption;
+use gateway_core::support::{
+    guard::Guard,
+    stripes::{self, STRIPES},
+    timer,
+};
 use tokio::sync::Notify;
 
 use crate::{
-    support::{
-        guard::Guard,
-        stripes::{self, STRIPES},
-        timer,
-    },
-    upstream::{
-        balance::Latency, budget::Budget, health::check_history::NodeResult, hedge::ResponseTimes,
-        stats::ByWorker,
-    },
+    balance::Latency, budget::Budget, health::check_history::NodeResult, hedge::ResponseTimes,
+    stats::ByWorker,
 };
 
 /// The state of one upstream, for as long as the upstream exists.
@@ -33,14 +31,14 @@ pub struct UpstreamState {
     /// Its recent response times. Recorded only if hedging needs it.
     pub(crate) response_times: OnceLock<Box<ResponseTimes>>,
     /// The counts for its metrics.
-    pub(crate) stats: ByWorker,
+    pub stats: ByWorker,
     /// Notified when the first target of the upstream is resolved.
     pub resolved: Notify,
 }
 
 /// A permit for a request in flight, at an upstream with a limit. Dropping it releases the permit.
 #[derive(Debug)]
-pub(crate) struct InFlight(Arc<UpstreamState>);
+pub struct InFlight(Arc<UpstreamState>);
 
 impl InFlight {
     /// Counts a request. Returns `None` if the limit is reached.

@@ -3,47 +3,47 @@
 
 use std::sync::OnceLock;
 
-use crate::observe::metrics::{Count, ResponseCounts};
+use gateway_core::observe::metrics::{Count, ResponseCounts};
 
 use super::retry::FailureKind;
 
 /// The values of the label `reason` of retries.
-pub(crate) const REASONS: [&str; 4] = ["connect", "reset", "timeout", "status"];
+pub const REASONS: [&str; 4] = ["connect", "reset", "timeout", "status"];
 
 /// The counts of one upstream on one worker.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct UpstreamStats {
+pub struct UpstreamStats {
     /// Requests to forward.
-    pub(crate) requests: Count,
+    pub requests: Count,
     /// Responses, including the gateway's own errors.
-    pub(crate) responses: ResponseCounts,
+    pub responses: ResponseCounts,
     /// Attempts at targets.
-    pub(crate) attempts: Count,
+    pub attempts: Count,
     /// Attempts that failed because of the target.
-    pub(crate) failures: Count,
+    pub failures: Count,
     /// Retries, by [`REASONS`].
-    pub(crate) retries: [Count; REASONS.len()],
+    pub retries: [Count; REASONS.len()],
     /// Retries that the budget did not allow.
-    pub(crate) retries_refused: Count,
+    pub retries_refused: Count,
     /// Hedges: second attempts that were sent before the first had been answered.
-    pub(crate) hedges: Count,
+    pub hedges: Count,
     /// Hedges whose response was used.
-    pub(crate) hedges_won: Count,
+    pub hedges_won: Count,
     /// Hedges that the retry budget did not allow.
-    pub(crate) hedges_refused: Count,
+    pub hedges_refused: Count,
     /// Requests that were rejected because of the upstream's `limits`.
-    pub(crate) overflows: Count,
+    pub overflows: Count,
     /// Ejections of targets.
-    pub(crate) ejections: Count,
+    pub ejections: Count,
     /// Mirrored requests that were sent to this upstream.
-    pub(crate) mirrors: Count,
+    pub mirrors: Count,
     /// Mirrored requests that could not be sent.
-    pub(crate) mirrors_dropped: Count,
+    pub mirrors_dropped: Count,
     /// Health checks.
-    pub(crate) checks: Count,
+    pub checks: Count,
     /// Health checks that failed.
-    pub(crate) checks_failed: Count,
+    pub checks_failed: Count,
 }
 
 impl UpstreamStats {
@@ -64,7 +64,7 @@ impl UpstreamStats {
 
 /// A set of counts for each worker. Takes no memory until the first use.
 #[derive(Debug)]
-pub(crate) struct ByWorker<T = UpstreamStats>(OnceLock<Box<[T]>>);
+pub struct ByWorker<T = UpstreamStats>(OnceLock<Box<[T]>>);
 
 impl<T> Default for ByWorker<T> {
     fn default() -> Self {
@@ -74,23 +74,23 @@ impl<T> Default for ByWorker<T> {
 
 impl<T: Default> ByWorker<T> {
     /// Returns the counts of one worker. `workers` returns the number of workers.
-    pub(crate) fn worker(&self, worker: usize, workers: impl FnOnce() -> usize) -> &T {
+    pub fn worker(&self, worker: usize, workers: impl FnOnce() -> usize) -> &T {
         let all = self.0.get_or_init(|| (0..workers().max(1)).map(|_| T::default()).collect());
         &all[worker % all.len()]
     }
 
     /// Reads the statistics of each worker.
-    pub(crate) fn each(&self, read: impl FnMut(&T)) {
+    pub fn each(&self, read: impl FnMut(&T)) {
         self.0.get().into_iter().flatten().for_each(read);
     }
 
     /// Returns the sum over all workers.
-    pub(crate) fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
+    pub fn sum(&self, read: impl Fn(&T) -> u64) -> u64 {
         self.0.get().into_iter().flatten().fold(0, |sum, stats| sum.wrapping_add(read(stats)))
     }
 
     /// True if anything was ever counted.
-    pub(crate) fn is_used(&self) -> bool {
+    pub fn is_used(&self) -> bool {
         self.0.get().is_some()
     }
 }

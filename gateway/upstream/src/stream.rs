@@ -7,6 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use gateway_core::{
+    client::connection::Connection,
+    message::{h1::io::Io, reason::Reason},
+};
 use http::HeaderMap;
 use model::Name;
 use tokio::net::TcpStream;
@@ -18,36 +22,32 @@ use super::{
     retry::{self, FailureKind},
     stats,
 };
-use crate::{
-    client::connection::Connection,
-    message::{h1::io::Io, reason::Reason},
-    upstream::{Client, attempt::Destination, compiled::CompiledUpstream, endpoint::Endpoint},
-};
+use crate::{Client, attempt::Destination, compiled::CompiledUpstream, endpoint::Endpoint};
 
 /// The upstream, the target and the attempts of a connection, for the access log.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionRecord {
-    pub(crate) upstream: Option<Name>,
+pub struct ConnectionRecord {
+    pub upstream: Option<Name>,
     /// The last target that was tried.
-    pub(crate) target: Option<Box<str>>,
-    pub(crate) attempts: u32,
+    pub target: Option<Box<str>>,
+    pub attempts: u32,
     /// How long the last attempt took.
-    pub(crate) took: Option<Duration>,
+    pub took: Option<Duration>,
 }
 
 /// An open connection to a target.
-pub(crate) struct TargetStream {
-    pub(crate) stream: TcpStream,
+pub struct TargetStream {
+    pub stream: TcpStream,
     /// The header of the PROXY protocol, to be sent first. Empty if the upstream does not use it.
-    pub(crate) proxy_header: Vec<u8>,
+    pub proxy_header: Vec<u8>,
     /// Counts the connection at its target.
-    pub(crate) load: Load,
+    pub load: Load,
     /// The permit, if the upstream limits its connections.
-    pub(crate) permit: Option<Rc<ConnectionPermit>>,
+    pub permit: Option<Rc<ConnectionPermit>>,
 }
 
 /// Opens a connection to a target of this upstream, for this client connection.
-pub(crate) async fn open(
+pub async fn open(
     client: &Rc<Client>,
     upstream: Arc<CompiledUpstream>,
     connection: &Connection,
@@ -102,7 +102,7 @@ pub(crate) async fn open(
 
 /// Opens a connection to a target of this upstream for data of the gateway itself, over TLS if the upstream
 /// uses it. Tries each target once.
-pub(crate) async fn open_for_gateway(client: &Rc<Client>, upstream: &CompiledUpstream) -> Result<Io, Reason> {
+pub async fn open_for_gateway(client: &Rc<Client>, upstream: &CompiledUpstream) -> Result<Io, Reason> {
     let mut choice = Choice::with_affinity(upstream, Affinity::default());
     loop {
         let target = choice.next().ok_or(Reason::NoTarget)?.endpoint;

@@ -1,5 +1,9 @@
 //! Opens WebSockets on HTTP/2 connections to targets with an extended CONNECT (RFC 8441).
 
+use gateway_core::{
+    client::upload::RequestBody,
+    message::{error::ErrorResponse, reason::Reason, websocket},
+};
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
@@ -11,11 +15,7 @@ use super::{
     raw_body::RawBody,
     retry::{self, FailureKind},
 };
-use crate::{
-    client::upload::RequestBody,
-    message::{error::ErrorResponse, reason::Reason, websocket},
-    upstream::attempt::Destination,
-};
+use crate::attempt::Destination;
 
 /// Asks the target to open a WebSocket. On success the response becomes the `101 Switching
 /// Protocols` that an HTTP/1.1 client expects. `proof` is its `Sec-WebSocket-Accept`.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use gateway_core::{client::upload::RequestBody, support::task};
 use http::{Request, Response};
 use http_body::Body;
 use http_body_util::BodyExt;
 use panics::Operation;
 
 use super::{pool::Lease, raw_body::RawBody};
-use crate::{client::upload::RequestBody, support::task};
 
 /// A discarded response is read to its end only up to this size and time, so that its connection
 /// can be used again.
@@ -16,11 +16,11 @@ const DISCARD_BYTES_MAX: u64 = 64 * 1024;
 const DISCARD_WAIT: Duration = Duration::from_secs(2);
 
 /// The response of a target.
-pub(crate) struct TargetResponse {
-    pub(crate) response: Response<RawBody>,
-    pub(crate) lease: Lease,
+pub struct TargetResponse {
+    pub response: Response<RawBody>,
+    pub lease: Lease,
     /// The id of the target.
-    pub(crate) target: u64,
+    pub target: u64,
     /// The request, if the upstream retries requests with the response's status.
     pub(super) request: Option<Box<Request<RequestBody>>>,
 }

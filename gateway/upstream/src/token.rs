@@ -3,12 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use base::percent;
-use http::{HeaderValue, Request, header};
-use model::{Name, Violation, cluster::Secret, upstream::ClientMethod};
-use tokio::sync::watch;
-
-use super::compiled::{CompileContext, CompiledUpstream};
-use crate::{
+use gateway_core::{
     message::{
         error::ErrorResponse,
         oauth::{encode_parameters, parse_url},
@@ -17,12 +12,17 @@ use crate::{
     support::violations::Violations,
     tls::roots,
 };
+use http::{HeaderValue, Request, header};
+use model::{Name, Violation, cluster::Secret, upstream::ClientMethod};
+use tokio::sync::watch;
+
+use super::compiled::{CompileContext, CompiledUpstream};
 
 /// How long a request waits for the first token.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Gets access tokens from identity providers (RFC 6749, section 4.4).
-pub(crate) trait TokenSource: Send + Sync {
+pub trait TokenSource: Send + Sync {
     /// Sends an `Authorization` header with a valid token to `header`, or `None` while there is no
     /// token. Renews the token until all receivers are dropped.
     fn supply(&self, request: &TokenRequest, header: watch::Sender<Option<HeaderValue>>);
@@ -30,22 +30,22 @@ pub(crate) trait TokenSource: Send + Sync {
 
 /// Which token an upstream needs.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TokenRequest {
+pub struct TokenRequest {
     /// The address of the provider.
-    pub(crate) issuer: String,
+    pub issuer: String,
     /// The authorities that may sign the provider's certificate, as PEM. `None` means the system's
     /// trust store.
-    pub(crate) ca: Option<String>,
-    pub(crate) client_id: String,
-    pub(crate) client_secret: Secret<String>,
-    pub(crate) method: Option<ClientMethod>,
+    pub ca: Option<String>,
+    pub client_id: String,
+    pub client_secret: Secret<String>,
+    pub method: Option<ClientMethod>,
     /// The encoded form, without the client's credentials.
-    pub(crate) form: String,
+    pub form: String,
 }
 
 /// The access token of an upstream.
 #[derive(Debug)]
-pub(crate) struct Token {
+pub struct Token {
     request: TokenRequest,
     header: watch::Receiver<Option<HeaderValue>>,
 }
@@ -84,11 +84,7 @@ pub(super) fn compile(
 }
 
 /// Checks the token of an upstream. Returns the form with which the gateway asks for it.
-pub(crate) fn check(
-    name: &Name,
-    token: &model::upstream::UpstreamToken,
-    violations: &mut Violations,
-) -> String {
+pub fn check(name: &Name, token: &model::upstream::UpstreamToken, violations: &mut Violations) -> String {
     if let Err(problem) = parse_url(&token.issuer) {
         violations.add(format!("upstreams.{name}.token.issuer"), format!("{:?} {problem}", token.issuer));
     }

@@ -10,6 +10,13 @@ use std::{
     },
 };
 
+use gateway_core::{
+    client::{connection::Connection, connection_auth::LoginOwner},
+    tls::{
+        roots::{provider, read_trusted, system_roots, trusted_by_system},
+        verify::{ExpectedName, NoVerification, ServerVerifier},
+    },
+};
 use http::{HeaderMap, header};
 use model::{
     Name, Upstream, Violation,
@@ -22,14 +29,7 @@ use rustls::{
 };
 use rustls_pki_types::ServerName;
 
-use crate::{
-    client::{connection::Connection, connection_auth::LoginOwner},
-    tls::{
-        roots::{provider, read_trusted, system_roots, trusted_by_system},
-        verify::{ExpectedName, NoVerification, ServerVerifier},
-    },
-    upstream::pool::Reservation,
-};
+use crate::pool::Reservation;
 
 /// The error if this system has no trusted certificates.
 const NO_TRUSTED_CERTIFICATES: &str = "is missing, and this node's system trusts no certificates: set the PEM of the authority that signs the targets' certificates";
@@ -51,7 +51,7 @@ pub struct Transport {
     /// Settings for HTTP/2 connections.
     pub(crate) http2: Http2,
     pub(crate) tls: Option<Tls>,
-    pub(crate) proxy_protocol: Option<ProxyProtocol>,
+    pub proxy_protocol: Option<ProxyProtocol>,
 }
 
 /// The protocols that may be used with a target.
@@ -219,7 +219,7 @@ impl Tls {
 }
 
 /// Finds settings that can't work on this node, although they may work on others.
-pub(crate) fn check(
+pub fn check(
     name: &Name,
     spec: &Upstream,
     certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
@@ -236,7 +236,7 @@ pub(crate) fn check(
 
 /// Returns the name or address without the port. Accepts `host:port`, a `Host` header, or a plain
 /// host.
-pub(crate) fn server_name(authority: &str) -> Option<ServerName<'static>> {
+pub fn server_name(authority: &str) -> Option<ServerName<'static>> {
     let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
     let host = if port.contains(']') { authority } else { host };
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

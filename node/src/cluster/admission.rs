@@ -70,7 +70,7 @@ mod tests {
         let name = Name::new("u").unwrap();
         let doc = document::canonical(&spec);
         let change = Change { base: Revision(0), ops: vec![Op::Put { kind: Kind::Upstream, name, doc }] };
-        let catalog = gateway::standard_policies();
+        let catalog = policies::standard();
         assert!(!gateway::check(&catalog, &Config::default(), &change).is_empty());
         let found = violations(&catalog, &Config::default(), &change);
         let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();

@@ -129,10 +129,10 @@ mod tests {
             found: Vec::new(),
         }];
         let past = Past { config: Config::default(), history: raft::History::default() };
-        let found = describe(&gateway::standard_policies(), &past, &name, &out, 3);
+        let found = describe(&policies::standard(), &past, &name, &out, 3);
         assert_eq!(found.what, "1 of 3 targets of upstream orders is out of use (connection refused)");
         assert_eq!(found.next, "gwctl targets --upstream orders");
-        let alone = describe(&gateway::standard_policies(), &past, &name, &out, 1);
+        let alone = describe(&policies::standard(), &past, &name, &out, 1);
         assert!(alone.what.starts_with("the only target") && alone.clients.contains("no route uses"));
     }
 }

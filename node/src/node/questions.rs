@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use gateway::{
-    AttackLog, Gateway, MatchedNames, NodeCache, Providers, RecentRequest, TapBatch, TapError, TokenAnswer,
-};
+use gateway::{Gateway, MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
     Name,
     api::{AttackReport, CacheUsage, RefusedAttempt, StoredPage, SuggestedException, TapFilter},
 };
+use policies_auth::{Providers, TokenAnswer};
+use policies_cache::NodeCache;
+use policies_waf::AttackLog;
 use serde::{Deserialize, Serialize};
 
 use super::Node;

@@ -29,7 +29,7 @@ pub(super) struct MemberParts {
     pub(super) counters: Counters,
     pub(super) health: HealthGossip,
     /// The revocations that logouts cause.
-    pub(super) logouts: mpsc::Receiver<gateway::Logout>,
+    pub(super) logouts: mpsc::Receiver<policies_auth::Logout>,
     pub(super) responders: Responders,
 }
 

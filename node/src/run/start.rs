@@ -94,9 +94,9 @@ pub(super) async fn start(
     let (refresh_sender, refresh_jobs) = mpsc::channel(refreshes::WAITING_MAX);
     proxy
         .policy_inputs
-        .insert(gateway::SessionChannels { logouts: logout_sender, refreshes: refresh_sender });
+        .insert(policies_auth::SessionChannels { logouts: logout_sender, refreshes: refresh_sender });
     let (sender, changed_pages) = mpsc::channel(purges::WAITING_MAX);
-    proxy.policy_inputs.insert(gateway::ChangedPages(sender));
+    proxy.policy_inputs.insert(policies_cache::ChangedPages(sender));
     let audit_log = watch::Sender::new(gateway::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
     let traffic = Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, &registry)
@@ -115,7 +115,7 @@ pub(super) async fn start(
     let mut newest = gateway.installed();
     let (install, installed) = watch::channel(newest.borrow().revision);
     let (cache, known_purges) =
-        (gateway.policy_state::<gateway::NodeCache>().unwrap_or_default(), storage.purges());
+        (gateway.policy_state::<policies_cache::NodeCache>().unwrap_or_default(), storage.purges());
     let (purge, purged) = watch::channel(known_purges.borrow().newest());
     let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
         let node = Arc::new(Node {

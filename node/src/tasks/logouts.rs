@@ -5,8 +5,8 @@ use std::time::Duration;
 use aws_lc_rs::digest;
 use base::hex;
 use futures::future::join_all;
-use gateway::Logout;
 use model::{Code, Kind, Name, Op, Outcome, Revision, Revocation, document, revocation::LOGOUTS_MAX};
+use policies_auth::Logout;
 use raft::{Consensus, Edit};
 use tokio::sync::{mpsc, watch};
 

@@ -4,8 +4,8 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use gateway::{Mark, NodeCache, PurgeKind};
 use model::{Purge, Purges};
+use policies_cache::{Mark, NodeCache, PurgeKind};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, watch};
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use gateway::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh};
 use model::NodeId;
+use policies_auth::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 

@@ -158,7 +158,7 @@ mod tests {
         let op = Op::Put { kind: Kind::Policy, name, doc: policy.as_bytes().into() };
         config.apply(&Change { base: config.revision, ops: vec![op] });
         let replace_all = |config: &mut Config, now| {
-            let ops = replace(&gateway::standard_policies(), config, |_| true, now);
+            let ops = replace(&policies::standard(), config, |_| true, now);
             config.apply(&Change { base: config.revision, ops });
             assert!(config.unreadable.is_empty());
             config.rotating_keys.values().map(|key| key.spec.clone()).collect::<Vec<_>>()

@@ -3,15 +3,16 @@
 
 use std::sync::Arc;
 
+use gateway_core::{
+    message::{reason::Reason, refusal::Refusal},
+    support::violations::Violations,
+};
 use http::{HeaderName, HeaderValue, header};
 use model::{
     Code, Kind, Name,
     policy::{CredentialUse, Reference},
 };
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::{
+use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
@@ -19,10 +20,8 @@ use super::{
     sentence::list,
     stats::PolicyStats,
 };
-use crate::{
-    message::{reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 /// The maximum number of policies in a list.
 const POLICIES_MAX: usize = 16;

@@ -3,27 +3,25 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use gateway_core::{
+    message::{reason::Reason, refusal::Refusal},
+    support::violations::Violations,
+};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name, key, policy::CredentialUse};
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::{
+use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
+    caller::Caller,
     credential_source::{self, CredentialSource, SourceSpec},
-    identity::{self, Identity, OwnFields, WithShared},
+    exchange::{Exchange, Verdict},
     sentence::span,
     stats::PolicyStats,
 };
-use crate::{
-    message::{reason::Reason, refusal::Refusal},
-    policy::{
-        caller::Caller,
-        exchange::{Exchange, Verdict},
-    },
-    support::violations::Violations,
-};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::identity::{self, Identity, OwnFields, WithShared};
 
 /// The shared fields that the policy lacks, because an API key has no claims.
 pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];

@@ -5,22 +5,21 @@ mod explain;
 use std::{collections::BTreeSet, str, sync::Arc};
 
 use expression::Program;
-use http::{HeaderValue, Method, header};
-use model::{Code, Kind, Name, policy::Reference};
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::{BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage};
-use crate::{
+use gateway_core::{
     message::{reading, reason::Reason, refusal::Refusal},
-    policy::{
-        exchange::{Exchange, Verdict},
-        facts::head_scope,
-        refused,
-        stats::PolicyStats,
-    },
     support::{cidr::Cidr, violations::Violations},
 };
+use http::{HeaderValue, Method, header};
+use model::{Code, Kind, Name, policy::Reference};
+use policy::{
+    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage,
+    exchange::{Exchange, Verdict},
+    facts::head_scope,
+    refused,
+    stats::PolicyStats,
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 /// The maximum number of rules in a list, and of values in a field of a rule.
 const ENTRIES_MAX: usize = 1_000;

@@ -4,24 +4,27 @@
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use gateway_core::{
+    message::{reason::Reason, refusal::Refusal},
+    support::violations::Violations,
+};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name, policy::CredentialUse};
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage, api_key,
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},
-    identity::{self, Identity, OwnFields, WithShared},
     sentence::quoted,
     stats::PolicyStats,
 };
+use schemars::JsonSchema;
+use serde::Deserialize;
+
 use crate::{
-    message::{reason::Reason, refusal::Refusal},
-    support::violations::Violations,
+    api_key,
+    identity::{self, Identity, OwnFields, WithShared},
 };
 
 const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];

@@ -3,23 +3,22 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use gateway_core::{
+    message::{reason::Reason, refusal::Refusal},
+    support::violations::Violations,
+    tls::{ClientCertificate, distinguished_name},
+};
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, Violation};
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::{
+use policy::{
     BuildContext, BuildResult, Explain, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
     csrf,
+    exchange::{Exchange, Verdict},
 };
-use crate::{
-    message::{reason::Reason, refusal::Refusal},
-    policy::exchange::{Exchange, Verdict},
-    support::violations::Violations,
-    tls::{ClientCertificate, distinguished_name},
-};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 /// The maximum number of entries in a list.
 const TEXTS_MAX: usize = 1_000;
@@ -110,7 +109,7 @@ impl PolicyType for ClientCertificatePolicy {
 
 /// Checks the subjects of a policy that is about to be stored.
 fn check_subjects(name: &Name, policy: &model::Policy) -> Vec<Violation> {
-    let spec = super::parse_spec::<ClientCertificatePolicy>(name, policy).ok();
+    let spec = policy::parse_spec::<ClientCertificatePolicy>(name, policy).ok();
     let subjects = spec.and_then(|spec| spec.allow).map(|allow| allow.subjects).unwrap_or_default();
     let wrong = subjects.iter().filter(|text| distinguished_name::canonical(text).is_none());
     let violations = wrong.map(|text| Violation {
@@ -237,12 +236,10 @@ impl Authenticator for ClientCertificatePolicy {
 mod tests {
     use model::Kind;
     use rustls_pki_types::CertificateDer;
+    use testkit::{config, run, run_in};
 
     use super::*;
-    use crate::{
-        plan::Plan,
-        policy::test::{config, policy, run, run_in},
-    };
+    use crate::KIT;
 
     /// A certificate with this common name and these two alternative names.
     fn new_certificate(common_name: &str, host: &str, uri: &str) -> &'static ClientCertificate {
@@ -271,7 +268,7 @@ mod tests {
             (format!(r#","allow":{{"fingerprints":["{}"]}}"#, fingerprint.to_uppercase()), true),
             (format!(r#","allow":{{"fingerprints":["{}"]}}"#, "0".repeat(64)), false),
         ] {
-            let built = policy(&format!(r#"{{"type":"client-certificate"{allow}}}"#)).unwrap();
+            let built = KIT.policy(&format!(r#"{{"type":"client-certificate"{allow}}}"#)).unwrap();
             let ran = run(&*built, |exchange| exchange.certificate = Some(certificate));
             assert_eq!(ran.is_ok(), passes, "{allow}");
             let none = run(&*built, |_| ()).unwrap_err();
@@ -289,7 +286,7 @@ mod tests {
             ("CN=Acme, Inc.", false),
         ] {
             let doc = format!(r#"{{"type":"client-certificate","allow":{{"subjects":["{subject}"]}}}}"#);
-            let ran = run(&*policy(&doc).unwrap(), |exchange| exchange.certificate = Some(certificate));
+            let ran = run(&*KIT.policy(&doc).unwrap(), |exchange| exchange.certificate = Some(certificate));
             assert_eq!(ran.is_ok(), passes, "{subject}");
             let spec: model::Policy = serde_json::from_str(&doc).unwrap();
             let violations = check_subjects(&Name::new("p").unwrap(), &spec);
@@ -300,7 +297,7 @@ mod tests {
     #[test]
     fn pages_of_other_origins_can_not_open_websockets_with_the_certificate() {
         let certificate = new_certificate("acme", "a.example", "uri:a");
-        let built = policy(r#"{"type":"client-certificate"}"#).unwrap();
+        let built = KIT.policy(r#"{"type":"client-certificate"}"#).unwrap();
         let ran = run(&*built, |exchange| {
             exchange.certificate = Some(certificate);
             exchange.headers.insert("origin", HeaderValue::from_static("https://evil.example"));
@@ -314,7 +311,7 @@ mod tests {
         let mut certificate = new_certificate("acme", "a.example", "uri:a").clone();
         certificate.info.not_after_s = 1;
         let certificate: &'static _ = Box::leak(Box::new(certificate));
-        let built = policy(r#"{"type":"client-certificate"}"#).unwrap();
+        let built = KIT.policy(r#"{"type":"client-certificate"}"#).unwrap();
         let refusal = run(&*built, |exchange| exchange.certificate = Some(certificate)).unwrap_err();
         assert_eq!(refusal.reason, Reason::CertificateExpired);
     }
@@ -322,7 +319,8 @@ mod tests {
     #[test]
     fn the_certificate_can_identify_the_consumer() {
         let certificate = new_certificate("Acme", "b.example", "uri:a");
-        let plan = Plan::empty()
+        let plan = KIT
+            .plan()
             .install(&config(&[
                 (Kind::Group, "gold", "{}"),
                 (Kind::Consumer, "acme", r#"{"groups":["gold"]}"#),
@@ -330,7 +328,7 @@ mod tests {
             ]))
             .unwrap();
         let run = |by: &str| {
-            let built = policy(&format!(r#"{{"type":"client-certificate","consumer":"{by}"}}"#)).unwrap();
+            let built = KIT.policy(&format!(r#"{{"type":"client-certificate","consumer":"{by}"}}"#)).unwrap();
             let mut who = None;
             let ran = run_in(
                 &plan,
@@ -360,7 +358,7 @@ mod tests {
             ),
             (r#"{"type":"client-certificate","consumer":"me"}"#, "policies.p.consumer"),
         ] {
-            assert_eq!(policy(doc).unwrap_err()[0].path, path, "{doc}");
+            assert_eq!(KIT.policy(doc).unwrap_err()[0].path, path, "{doc}");
         }
     }
 }

@@ -7,30 +7,29 @@ mod spec;
 use std::{sync::Arc, time::Duration};
 
 use expression::Value;
+use gateway_core::{
+    message::{body::ResponseBody, header_map::AppendLine, headers, reason::Reason, refusal::Refusal},
+    support::{task, violations::Violations},
+};
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri};
 use http_body::Body;
 use http_body_util::{BodyExt, Limited};
 use model::{Kind, Name, policy::Reference};
 use panics::Operation;
+use policy::{
+    BuildContext, BuildResult, Explain, Policy, PolicyType, RequestUse, Stage,
+    exchange::{Exchange, Verdict},
+    facts,
+    hooks::{ResponseFacts, ResponseHook},
+    outbound::Outcome,
+    stats::PolicyStats,
+};
 
 use self::{
     cache::{Decisions, RequestDigest},
     spec::Spec,
 };
-use super::{
-    BuildContext, BuildResult, Explain, Policy, PolicyType, RequestUse, Stage, facts,
-    identity::{self, ClaimedIdentity, Identity, WithShared},
-    stats::PolicyStats,
-};
-use crate::{
-    message::{body::ResponseBody, header_map::AppendLine, headers, reason::Reason, refusal::Refusal},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-        outbound::Outcome,
-    },
-    support::{task, violations::Violations},
-};
+use crate::identity::{self, ClaimedIdentity, Identity, WithShared};
 
 /// The maximum size of an unwanted response body that is drained, so that the connection to the
 /// service can be reused.

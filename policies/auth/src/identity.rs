@@ -14,24 +14,24 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::rand;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::{Program, Template};
+use gateway_core::message::{reason::Reason, refusal::Refusal};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
-
-pub(super) use self::binding::Binding;
-use self::claims::ConsumerClaim;
-pub(super) use self::{
-    claims::ClaimedIdentity,
-    explain::explain_consumer,
-    fields::{OwnFields, WithShared},
-};
-use super::{
+use policy::{
     caller::Caller,
     credential_source::{self, CredentialSource},
     csrf,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
-use crate::message::{reason::Reason, refusal::Refusal};
+
+use self::claims::ConsumerClaim;
+pub(super) use self::{
+    binding::Binding,
+    claims::ClaimedIdentity,
+    explain::explain_consumer,
+    fields::{OwnFields, WithShared},
+};
 
 /// When a client may try again if its credential can't be checked now, in seconds.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");

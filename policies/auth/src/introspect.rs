@@ -12,28 +12,32 @@ use std::sync::{
 use aws_lc_rs::digest;
 use base::{log_limit::LogLimit, percent};
 use expression::Value;
+use gateway_core::{
+    message::{error::Error, reason::Reason, refusal::Refusal},
+    support::violations::Violations,
+};
 use http::{HeaderName, HeaderValue, StatusCode};
 use model::{
     Name,
     policy::{CredentialUse, Reference},
 };
-
-use self::answers::{Answer, Answers, Known};
-use self::spec::{Client, Spec};
-use super::{
+use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
-    identity::{Identity, WithShared},
-    jwt::{self, token::Token},
-    provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers},
+    exchange::{Exchange, Verdict},
     sentence::{list, quoted, span},
     stats::PolicyStats,
 };
+
+use self::{
+    answers::{Answer, Answers, Known},
+    spec::{Client, Spec},
+};
 use crate::{
-    message::{error::Error, reason::Reason, refusal::Refusal},
-    policy::exchange::{Exchange, Verdict},
-    support::violations::Violations,
+    identity::{Identity, WithShared},
+    jwt::{self, token::Token},
+    provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers},
 };
 
 /// The longest token, in bytes.
@@ -300,7 +304,7 @@ impl Introspect {
     }
 
     fn refuse(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Result<Verdict, Refusal> {
-        self.identity.refuse(exchange, super::jwt::refusal(reason))
+        self.identity.refuse(exchange, crate::jwt::refusal(reason))
     }
 
     /// Says why the token of a request was refused.

@@ -16,10 +16,21 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use gateway_core::{
+    message::{error::Error, reason::Reason, refusal::Refusal},
+    support::violations::Violations,
+};
 use http::{HeaderName, HeaderValue, header};
 use model::{
     Code, Config, Name,
     policy::{CredentialUse, Reference},
+};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
+    authenticator::{Authenticator, Fit},
+    credential_source::{self, CredentialSource},
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
 };
 
 use self::{
@@ -29,18 +40,9 @@ use self::{
     spec::Spec,
     token::{Expected, LEEWAY_S, Token},
 };
-use super::{
-    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
-    authenticator::{Authenticator, Fit},
-    credential_source::{self, CredentialSource},
+use crate::{
     identity::{self, Identity, WithShared},
     provider::{Provider, Providers, Refresh},
-    stats::PolicyStats,
-};
-use crate::{
-    message::{error::Error, reason::Reason, refusal::Refusal},
-    policy::exchange::{Exchange, Verdict},
-    support::violations::Violations,
 };
 
 /// How often the token of a request is checked again because the keys have changed.

@@ -29,11 +29,27 @@ use std::{net::IpAddr, sync::Arc};
 use base::log_limit::LogLimit;
 use compact_str::CompactString;
 use expression::Value;
+use gateway_core::{
+    message::{
+        body::ResponseBody, changed_body, error::Error, header_map::AppendLine, reason::Reason,
+        refusal::Refusal,
+    },
+    support::violations::Violations,
+};
 use http::{HeaderName, HeaderValue, Method, Response, header};
 use model::{
     Code, Config, Name,
     policy::{CredentialUse, Reference},
     rotating_key::KeyAlgorithm,
+};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
+    authenticator::{Authenticator, Fit},
+    caller::AccessToken,
+    credential_source::CredentialSource,
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+    stats::PolicyStats,
 };
 use prometheus::proto::MetricType;
 
@@ -46,29 +62,13 @@ use self::{
     site::Site,
     spec::Spec,
 };
-use super::{
-    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
-    authenticator::{Authenticator, Fit},
-    caller::AccessToken,
-    credential_source::CredentialSource,
+use crate::{
     identity::{self, Identity, WithShared, random_id},
     jwt::{
         check::Problem,
         token::{Claims, Expected, Token},
     },
     provider::{Endpoints, Provider, Providers, Refresh, client::Credentials},
-    stats::PolicyStats,
-};
-use crate::{
-    message::{
-        body::ResponseBody, changed_body, error::Error, header_map::AppendLine, reason::Reason,
-        refusal::Refusal,
-    },
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
-    support::violations::Violations,
 };
 
 /// How often a token is checked again because the keys have changed.

@@ -28,6 +28,7 @@ use base::budget::Budget;
 use bytes::Bytes;
 use http::{HeaderValue, Response};
 use model::Revocation;
+use policy::BuildContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -37,10 +38,7 @@ use self::{
     own_token::OwnToken,
     refresh::{Answers, RefreshJob},
 };
-use super::{
-    BuildContext,
-    jwt::{cache::TokenCache, key_set::KeySet},
-};
+use crate::jwt::{cache::TokenCache, key_set::KeySet};
 
 /// The shortest time between two fetches because of unknown keys, and after a fetch has failed.
 const PAUSE_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));

@@ -10,22 +10,23 @@ mod spec;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use gateway_core::{
+    client::upload::Content,
+    message::{body::ResponseBody, reason::Reason, refusal::Refusal},
+    support::helper,
+};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+};
 use serde::Serialize;
 use serde_json::json;
 
-use self::spec::Spec;
 use self::{
     keys::SigningKey,
-    spec::{AllTerms, Terms},
-};
-use super::{BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage};
-use crate::{
-    client::upload::Content,
-    message::{body::ResponseBody, reason::Reason, refusal::Refusal},
-    policy::exchange::{Exchange, Verdict},
-    support::helper,
+    spec::{AllTerms, Spec, Terms},
 };
 
 /// The largest request for a token, in bytes.
@@ -188,7 +189,7 @@ impl TokenIssuer {
             sub: consumer.as_str(),
             client_id: consumer.as_str(),
             key: key.as_str(),
-            jti: super::identity::random_id(),
+            jti: crate::identity::random_id(),
             iat: now_s,
             exp: now_s + terms.lifetime_s,
             scope: &scope,

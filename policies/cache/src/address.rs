@@ -1,11 +1,10 @@
 //! The addresses of pages, as people write them in purges.
 
-use percent_encoding::{AsciiSet, utf8_percent_encode};
-
-use crate::message::{
+use gateway_core::message::{
     host,
     path::{self, RawPath},
 };
+use percent_encoding::{AsciiSet, utf8_percent_encode};
 
 use super::purges::{Mark, SEGMENTS_MAX};
 

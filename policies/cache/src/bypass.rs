@@ -7,19 +7,17 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags,
 };
+use gateway_core::message::{body::ResponseBody, grpc::Call, header_map::AppendLine};
 use http::{Method, Response, header};
+use policy::{
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+};
 use smallvec::SmallVec;
 
 use super::{
     Cache, CacheOutcome, NodeCache, PageAddress, key,
     purges::{Mark, PurgeKind},
-};
-use crate::{
-    message::{body::ResponseBody, grpc::Call, header_map::AppendLine},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
 };
 
 impl Cache {

@@ -12,12 +12,12 @@ use base::budget::Permit;
 use bytes::Bytes;
 use cache::Unstorable;
 use futures::future::poll_fn;
+use gateway_core::message::body::ResponseBody;
 use http::HeaderMap;
 use http_body_util::BodyExt;
 
 pub(super) use self::reader::Reader;
 use super::{encoded::EncodedForms, entry::copy_headers};
-use crate::message::body::ResponseBody;
 
 /// The longest part of a stored body, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;

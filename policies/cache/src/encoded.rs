@@ -8,12 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
-use http_body::{Body, Frame, SizeHint};
-use panics::Operation;
-
-use super::{NodeCache, content::Content, entry::Entry, request::Request, store::Key};
-use crate::{
+use gateway_core::{
     message::{
         body::{BodyError, BodyStream, ResponseBody},
         buffered::Missing,
@@ -21,6 +16,11 @@ use crate::{
     },
     support::task,
 };
+use http::{HeaderMap, Response};
+use http_body::{Body, Frame, SizeHint};
+use panics::Operation;
+
+use super::{NodeCache, content::Content, entry::Entry, request::Request, store::Key};
 
 /// The encoded forms of a body: at most one for each encoding.
 #[derive(Debug, Default)]

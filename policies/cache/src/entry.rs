@@ -12,16 +12,16 @@ use cache::{
     status::CACHE_STATUS,
     variant,
 };
+use gateway_core::message::{
+    body::ResponseBody,
+    header_map::{self, AppendLine},
+    headers,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 
 use super::{
     content::Content,
     purges::{Mark, Purged, Purges},
-};
-use crate::message::{
-    body::ResponseBody,
-    header_map::{self, AppendLine},
-    headers,
 };
 
 /// The maximum number of variants of a page.

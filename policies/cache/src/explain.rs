@@ -2,20 +2,18 @@
 
 use base::clock;
 use cache::Unstorable;
+use gateway_core::message::{host, path};
 use model::{
     Config,
     api::{ExplainRequest, Explanation, NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant},
 };
+use policy::PolicyType;
 
 use super::{
     CachePolicy, NodeCache, PageAddress,
     entry::{Entry, Page},
     key::KeyUrl,
     purges::Purged,
-};
-use crate::{
-    message::{host, path},
-    policy::PolicyType,
 };
 
 impl NodeCache {

@@ -11,10 +11,21 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags, update, variant,
 };
+use gateway_core::{
+    message::{
+        body::{ResponseBody, Unframed},
+        changed_body::NotShared,
+        forwarded,
+        header_map::AppendLine,
+        headers::other_spellings,
+    },
+    support::task,
+};
 use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
 use panics::Operation;
+use policy::hooks::{ResponseFacts, ResponseHook};
 
 use super::{
     Cache, CacheOutcome, NodeCache,
@@ -24,17 +35,6 @@ use super::{
     purges::Mark,
     repeat::{Repeat, Repeated},
     request::Request,
-};
-use crate::{
-    message::{
-        body::{ResponseBody, Unframed},
-        changed_body::NotShared,
-        forwarded,
-        header_map::AppendLine,
-        headers::other_spellings,
-    },
-    policy::hooks::{ResponseFacts, ResponseHook},
-    support::task,
 };
 
 /// Stores the response to a request, if the rules allow it.

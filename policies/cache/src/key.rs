@@ -1,14 +1,11 @@
 //! The key of a page: everything in a request that decides which response it gets, apart from the
 //! headers that the response names in `Vary`.
 
+use gateway_core::message::headers::is_same_for_some;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use model::{Name, route::Scheme};
+use policy::{caller::CallerFact, exchange::Exchange};
 use smallvec::SmallVec;
-
-use crate::{
-    message::headers::is_same_for_some,
-    policy::{caller::CallerFact, exchange::Exchange},
-};
 
 /// Headers in which proxies tell targets how the client has addressed them. Some targets put them into
 /// links, or even answer for another path. The gateway removes the best known ones, but not all, if the

@@ -3,6 +3,8 @@
 //! The crate `cache` has the rules of HTTP for that. [`lookup`] decides about a request, and [`hook`]
 //! about its response.
 
+#![warn(clippy::too_many_lines)]
+
 mod address;
 mod bypass;
 mod content;
@@ -28,8 +30,18 @@ mod wait;
 use std::{sync::Arc, time::Duration};
 
 use cache::Rules;
+use gateway_core::{
+    message::{changed_body::ChangeVersion, error::Error, refusal::Refusal},
+    observe::access::LogField,
+    support::violations::Violations,
+};
 use http::HeaderName;
 use model::Name;
+use policy::{
+    BuildContext, BuildResult, Catalog, Policy, PolicyType, Stage, StartContext,
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
+};
 
 pub use self::{
     address::PageAddress,
@@ -37,13 +49,14 @@ pub use self::{
     purges::{Mark, PurgeKind, Purges},
 };
 use self::{key::Owner, metrics::CacheCounts, outcome::CacheOutcome, query::QueryRules, spec::Spec};
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext, stats::PolicyStats};
-use crate::{
-    message::{changed_body::ChangeVersion, error::Error, refusal::Refusal},
-    observe::access::LogField,
-    policy::exchange::{Exchange, Verdict},
-    support::violations::Violations,
-};
+
+/// Adds the policy types of this crate to a catalog.
+pub fn register(catalog: Catalog) -> Catalog {
+    catalog.with::<CachePolicy>()
+}
+
+#[cfg(test)]
+static KIT: testkit::Kit = testkit::Kit::new(register);
 
 /// The log field with the [`CacheOutcome`].
 const OUTCOME: LogField = LogField::Text("cache");

@@ -9,9 +9,18 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     update,
 };
+use gateway_core::{
+    message::{body::ResponseBody, header_map::AppendLine, refusal::Refusal},
+    support::task,
+};
 use http::{Method, Response, header};
 use http_body::Body;
 use panics::Operation;
+use policy::{
+    caller::Caller,
+    exchange::{Exchange, Verdict},
+    remaining_chain::BackgroundRequest,
+};
 
 use super::{
     Cache, CacheOutcome,
@@ -21,15 +30,6 @@ use super::{
     purges::Purged,
     repeat::Repeat,
     request::Request,
-};
-use crate::{
-    message::{body::ResponseBody, header_map::AppendLine, refusal::Refusal},
-    policy::{
-        caller::Caller,
-        exchange::{Exchange, Verdict},
-        remaining_chain::BackgroundRequest,
-    },
-    support::task,
 };
 
 /// The stored response for a request.

@@ -8,13 +8,13 @@ use std::{
     },
 };
 
-use prometheus::proto::{Metric, MetricType};
-
-use super::{CacheOutcome, NodeCache};
-use crate::{
+use gateway_core::{
     observe::metrics::{Registry, counter, gauge},
     support::stripes::{self, STRIPES},
 };
+use prometheus::proto::{Metric, MetricType};
+
+use super::{CacheOutcome, NodeCache};
 
 const REQUESTS: (&str, &str) = (
     "phalanx_cache_requests_total",

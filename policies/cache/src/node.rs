@@ -9,6 +9,8 @@ use std::{
 };
 
 use cache::Unstorable;
+use gateway_core::support::{limits::Limits, memory::Memory, timer};
+use policy::InstalledPolicies;
 use tokio::sync::mpsc;
 
 use super::{
@@ -16,10 +18,6 @@ use super::{
     fetch::Fetches,
     purges::{Mark, Purged, Purges},
     store::Store,
-};
-use crate::{
-    policy::InstalledPolicies,
-    support::{limits::Limits, memory::Memory, timer},
 };
 
 /// How often the number of purges is checked.

@@ -15,9 +15,8 @@ use std::{
     },
 };
 
+use gateway_core::message::path;
 use siphasher::sip128::SipHasher13;
-
-use crate::message::path;
 
 /// How many purges are remembered. Older responses are dropped when they are forgotten.
 const PURGES_MAX: usize = 65_536;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::message::query_edit::{self, PARAMETERS_READ_MIN};
+use gateway_core::message::query_edit::{self, PARAMETERS_READ_MIN};
 
 /// The parameters that distinguish responses. The target gets only these too. Otherwise a client could
 /// have its own values of the others stored for everyone.

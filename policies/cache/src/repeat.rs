@@ -5,16 +5,13 @@
 
 use std::{cell::Cell, fmt, mem, pin::Pin, rc::Rc};
 
+use gateway_core::message::body::ResponseBody;
 use http::{HeaderMap, Response};
 use model::Name;
-
-use crate::{
-    message::body::ResponseBody,
-    policy::{
-        caller::Caller,
-        hooks::{ResponseFacts, ResponseHook},
-        remaining_chain::{BackgroundRequest, RemainingChain},
-    },
+use policy::{
+    caller::Caller,
+    hooks::{ResponseFacts, ResponseHook},
+    remaining_chain::{BackgroundRequest, RemainingChain},
 };
 
 /// A request that is sent only if it is needed.

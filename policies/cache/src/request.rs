@@ -3,16 +3,14 @@
 use std::sync::Arc;
 
 use cache::{Unstorable, condition, variant};
+use gateway_core::message::{headers, reading};
 use http::{HeaderValue, header};
+use policy::{exchange::Exchange, remaining_chain::Effect};
 
 use super::{
     Cache,
     entry::Entry,
     key::{self, KeyBytes},
-};
-use crate::{
-    message::{headers, reading},
-    policy::{exchange::Exchange, remaining_chain::Effect},
 };
 
 /// A request that the cache handles.

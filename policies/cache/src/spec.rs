@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cache::{Cookies, Rules};
+use gateway_core::{message::changes, support::violations::Violations};
 use http::HeaderName;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
@@ -13,7 +14,6 @@ use super::{
     query::QueryRules,
     ttl::{Ttl, seconds},
 };
-use crate::{message::changes, support::violations::Violations};
 
 const MIB: u64 = 1 << 20;
 /// The largest `max`.
@@ -116,7 +116,7 @@ impl<'de> Deserialize<'de> for By {
             serde_json::Value::Array(words) => words,
             one => vec![one],
         };
-        words.iter().map(crate::policy::parse_part).collect::<Result<_, _>>().map(Self)
+        words.iter().map(policy::parse_part).collect::<Result<_, _>>().map(Self)
     }
 }
 
@@ -283,7 +283,7 @@ impl Spec {
 
 #[cfg(test)]
 mod tests {
-    use crate::policy::test::policy;
+    use crate::KIT;
 
     #[test]
     fn settings_that_make_no_sense_are_reported() {
@@ -304,7 +304,7 @@ mod tests {
             (r#""stale": {"if_error": "366d"}"#, "stale.if_error"),
             (r#""partition_after": "4s""#, "partition_after"),
         ] {
-            let found = policy(&format!(r#"{{"type": "cache", {fields}}}"#)).unwrap_err();
+            let found = KIT.policy(&format!(r#"{{"type": "cache", {fields}}}"#)).unwrap_err();
             let paths: Vec<&str> = found.iter().map(|violation| violation.path.as_str()).collect();
             assert_eq!(paths, [format!("policies.p.{path}")], "{fields}");
         }
@@ -313,8 +313,8 @@ mod tests {
     #[test]
     fn a_copy_can_be_for_one_or_more_things() {
         for by in [r#""consumer""#, r#"["subject", {"header": "x-tenant"}]"#, "[]"] {
-            policy(&format!(r#"{{"type": "cache", "by": {by}}}"#)).unwrap();
+            KIT.policy(&format!(r#"{{"type": "cache", "by": {by}}}"#)).unwrap();
         }
-        assert!(policy(r#"{"type": "cache", "by": "color"}"#).is_err());
+        assert!(KIT.policy(r#"{"type": "cache", "by": "color"}"#).is_err());
     }
 }

@@ -2,12 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use gateway_core::support::violations::Violations;
 use http::StatusCode;
 use model::StatusPattern;
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use crate::support::violations::Violations;
 
 /// The longest duration: a year.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);

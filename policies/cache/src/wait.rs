@@ -8,6 +8,7 @@ use std::{
 use base::clock;
 use cache::{Usable, status::CacheStatus, variant};
 use http::HeaderMap;
+use policy::exchange::{Exchange, Verdict};
 use tokio::sync::watch;
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
     purges::{Purged, Purges},
     request::Request,
 };
-use crate::policy::exchange::{Exchange, Verdict};
 
 /// How often a request waits. A fetch can end without a response for others.
 const WAITS_MAX: usize = 8;

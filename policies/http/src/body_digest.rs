@@ -5,22 +5,21 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{self, Algorithm};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use gateway_core::{
+    client::upload::Content,
+    message::{body::ResponseBody, reason::Reason, refusal::Refusal},
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::Body;
 use model::{Code, Name, Violation};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+    remaining_chain::Effect,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
-use crate::{
-    client::upload::Content,
-    message::{body::ResponseBody, reason::Reason, refusal::Refusal},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-        remaining_chain::Effect,
-    },
-};
 
 const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
 /// The algorithms, the strongest first (RFC 9530, section 5).
@@ -156,8 +155,10 @@ impl ResponseHook for AddDigest {
 
 #[cfg(test)]
 mod tests {
+    use testkit::run;
+
     use super::*;
-    use crate::policy::test::{policy, run};
+    use crate::KIT;
 
     #[test]
     fn the_strongest_digest_counts() {
@@ -180,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_request_without_a_body_has_the_digest_of_no_bytes() {
-        let checked = policy(r#"{"type": "body-digest", "required": true}"#).unwrap();
+        let checked = KIT.policy(r#"{"type": "body-digest", "required": true}"#).unwrap();
         let with = |value: &'static str| {
             run(&*checked, |exchange| {
                 exchange.headers.insert(CONTENT_DIGEST, HeaderValue::from_static(value));

@@ -12,9 +12,21 @@ mod types;
 
 use std::{mem, sync::Arc};
 
+use gateway_core::{
+    message::{
+        body::ResponseBody, changed_body::DIGEST_HEADERS, encoded::Form, error::Error, refusal::Refusal, vary,
+    },
+    observe::metrics::Exported,
+    support::violations::Violations,
+};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -24,18 +36,6 @@ use self::{
     encoding::{Encoding, Levels},
     memory::{Budgets, Memory},
     types::Types,
-};
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext};
-use crate::{
-    message::{
-        body::ResponseBody, changed_body::DIGEST_HEADERS, encoded::Form, error::Error, refusal::Refusal, vary,
-    },
-    observe::metrics::Exported,
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
-    support::violations::Violations,
 };
 
 /// Compresses response bodies for clients that accept it.

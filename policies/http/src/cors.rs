@@ -8,24 +8,22 @@ mod origin;
 
 use std::{sync::Arc, time::Duration};
 
+use gateway_core::{
+    message::{body::ResponseBody, reason::Reason, refusal::Refusal, vary},
+    support::violations::Violations,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Name};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    csrf::{self, OriginAccess},
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::origin::{OriginSpec, Origins};
-use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
-    csrf::{self, OriginAccess},
-};
-use crate::{
-    message::{body::ResponseBody, reason::Reason, refusal::Refusal, vary},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
-    support::violations::Violations,
-};
 
 /// The maximum number of entries in a list.
 const NAMES_MAX: usize = 64;

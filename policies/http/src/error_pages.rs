@@ -9,22 +9,22 @@ mod page;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use gateway_core::{
+    message::{body::ResponseBody, refusal::Refusal, vary},
+    support::violations::Violations,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use model::Name;
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use smallvec::SmallVec;
 
 use self::page::{Facts, Page, PageSpec};
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
-use crate::{
-    message::{body::ResponseBody, refusal::Refusal, vary},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
-    support::violations::Violations,
-};
 
 /// The maximum number of pages in a policy.
 const PAGES_MAX: usize = 64;

@@ -13,18 +13,7 @@ use std::{
 };
 
 use base::random;
-use http::{HeaderName, HeaderValue, Response, StatusCode, header};
-use model::{
-    Code, Name,
-    route::{Match, ValueMatch},
-};
-use prometheus::proto::MetricType;
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use self::panic::PanicSpec;
-use super::{BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage, StartContext};
-use crate::{
+use gateway_core::{
     message::{
         body::ResponseBody,
         error::Error,
@@ -34,12 +23,23 @@ use crate::{
         refusal::Refusal,
     },
     observe::metrics::counter,
-    policy::{
-        exchange::{Exchange, Verdict},
-        stats::PolicyStats,
-    },
     support::violations::Violations,
 };
+use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use model::{
+    Code, Name,
+    route::{Match, ValueMatch},
+};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage, StartContext,
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
+};
+use prometheus::proto::MetricType;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use self::panic::PanicSpec;
 
 /// The longest delay.
 const DELAY_MAX: Duration = Duration::from_secs(300);
@@ -324,16 +324,16 @@ fn code(status: StatusCode) -> Code {
 
 #[cfg(test)]
 mod tests {
+    use gateway_core::message::body::ResponseBody;
+    use testkit::{respond, run, waits};
+
     use super::*;
-    use crate::{
-        message::body::ResponseBody,
-        policy::test::{policy, respond, run, waits},
-    };
+    use crate::KIT;
 
     #[test]
     fn the_percentage_decides_how_many_requests_fail() {
         let with = |percent: &str| {
-            policy(&format!(r#"{{"type": "fault", "abort": {{"percent": {percent}, "status": 503}}}}"#))
+            KIT.policy(&format!(r#"{{"type": "fault", "abort": {{"percent": {percent}, "status": 503}}}}"#))
                 .unwrap()
         };
         for _ in 0..100 {
@@ -354,7 +354,7 @@ mod tests {
     fn only_matching_requests_are_delayed() {
         let doc = r#"{"type": "fault", "match": {"headers": {"x-chaos": {"exact": "yes"}}}, "delay": {"duration": "2s"},
             "abort": {"percent": 0, "status": 500}}"#;
-        let fault = policy(doc).unwrap();
+        let fault = KIT.policy(doc).unwrap();
         for (value, is_delayed) in [("yes", true), ("no", false)] {
             let prepare = |exchange: &mut Exchange<'_>| {
                 exchange.headers.insert("x-chaos", HeaderValue::from_static(value));
@@ -367,7 +367,7 @@ mod tests {
     fn grpc_clients_get_a_grpc_status() {
         let doc = r#"{"type": "fault", "abort": {"grpc": "unavailable"}}"#;
         let nothing = http::Response::new(ResponseBody::empty());
-        let response = respond(&*policy(doc).unwrap(), |_| (), nothing);
+        let response = respond(&*KIT.policy(doc).unwrap(), |_| (), nothing);
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()[GRPC_STATUS], "14");
         assert_eq!(response.headers()[header::CONTENT_TYPE], GRPC);
@@ -386,7 +386,7 @@ mod tests {
             ),
         ] {
             let found: Vec<String> =
-                policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
+                KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
             assert_eq!(found, places, "{doc}");
         }
     }

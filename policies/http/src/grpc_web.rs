@@ -5,25 +5,23 @@ mod body;
 
 use std::sync::Arc;
 
+use gateway_core::message::{
+    body::ResponseBody,
+    grpc::{self, GRPC_STATUS},
+    refusal::Refusal,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::Body;
 use model::Name;
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use self::body::{Base64Decoder, GrpcWebBody};
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
-use crate::{
-    message::{
-        body::ResponseBody,
-        grpc::{self, GRPC_STATUS},
-        refusal::Refusal,
-    },
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
-};
 
 const GRPC: &str = "application/grpc";
 const WEB: &str = "application/grpc-web";

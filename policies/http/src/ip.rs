@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use model::{Code, Name};
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
-use crate::{
+use gateway_core::{
     message::{reason::Reason, refusal::Refusal},
-    policy::exchange::{Exchange, Verdict},
     support::{cidr::Cidr, violations::Violations},
 };
+use model::{Code, Name};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 /// Accepts or refuses requests by the client's address.
 #[derive(Deserialize, JsonSchema)]
@@ -100,12 +101,14 @@ impl Policy for Ip {
 mod tests {
     use std::net::IpAddr;
 
+    use testkit::run;
+
     use super::*;
-    use crate::policy::test::{policy, run};
+    use crate::KIT;
 
     #[test]
     fn deny_takes_precedence_over_allow() {
-        let built = policy(r#"{"type":"ip","allow":["127.0.0.0/8"],"deny":["127.0.0.2"]}"#).unwrap();
+        let built = KIT.policy(r#"{"type":"ip","allow":["127.0.0.0/8"],"deny":["127.0.0.2"]}"#).unwrap();
         let from = |address: &str| {
             run(&*built, |exchange| exchange.client = address.parse::<IpAddr>().unwrap().into())
                 .map_err(|refusal| refusal.code)
@@ -118,9 +121,9 @@ mod tests {
 
     #[test]
     fn an_invalid_range_is_reported_with_its_position() {
-        let bad = policy(r#"{"type":"ip","allow":["::/0","x"],"deny":["1.2.3.4/33"]}"#).unwrap_err();
+        let bad = KIT.policy(r#"{"type":"ip","allow":["::/0","x"],"deny":["1.2.3.4/33"]}"#).unwrap_err();
         let paths: Vec<&str> = bad.iter().map(|violation| &*violation.path).collect();
         assert_eq!(paths, ["policies.p.allow[1]", "policies.p.deny[0]"]);
-        assert_eq!(policy(r#"{"type":"ip"}"#).unwrap_err()[0].path, "policies.p");
+        assert_eq!(KIT.policy(r#"{"type":"ip"}"#).unwrap_err()[0].path, "policies.p");
     }
 }

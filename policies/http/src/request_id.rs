@@ -3,20 +3,19 @@
 
 use std::{slice, sync::Arc};
 
-use http::{HeaderName, HeaderValue, Response};
-use model::Name;
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
-use crate::{
+use gateway_core::{
     message::{body::ResponseBody, changes, error::X_REQUEST_ID, forwarded, refusal::Refusal},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
     support::violations::Violations,
 };
+use http::{HeaderName, HeaderValue, Response};
+use model::Name;
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 /// Shows clients the id of their request, or takes over an id.
 #[derive(Deserialize, JsonSchema)]
@@ -114,16 +113,15 @@ impl ResponseHook for AddRequestId {
 
 #[cfg(test)]
 mod tests {
+    use testkit::{config, respond, run_in};
+
     use super::*;
-    use crate::{
-        plan::Plan,
-        policy::test::{config, policy, respond, run_in},
-    };
+    use crate::KIT;
 
     /// Runs the policy on a request with this header. Returns the ids that the target and the
     /// client get.
     fn ids(doc: &str, header: &'static str, sends: Option<&'static str>) -> [Option<String>; 2] {
-        let policy = policy(doc).unwrap();
+        let policy = KIT.policy(doc).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
             if let Some(id) = sends {
                 exchange.headers.insert(header, HeaderValue::from_static(id));
@@ -131,7 +129,7 @@ mod tests {
         };
         let text = |value: Option<&HeaderValue>| value.map(|value| value.to_str().unwrap().to_owned());
         let mut target = None;
-        let plan = Plan::empty().install(&config(&[])).unwrap();
+        let plan = KIT.plan().install(&config(&[])).unwrap();
         run_in(&plan, &*policy, prepare, |exchange| target = text(exchange.headers.get(header))).unwrap();
         let response = respond(&*policy, prepare, Response::new(ResponseBody::empty()));
         [target, text(response.headers().get(header))]
@@ -168,7 +166,7 @@ mod tests {
             (r#"{"type": "request-id", "accept": true}"#, "policies.p.accept"),
             (r#"{"type": "request-id", "response": false}"#, "policies.p.response"),
         ] {
-            assert_eq!(policy(doc).unwrap_err()[0].path, place, "{doc}");
+            assert_eq!(KIT.policy(doc).unwrap_err()[0].path, place, "{doc}");
         }
     }
 }

@@ -3,16 +3,15 @@
 
 use std::sync::Arc;
 
+use gateway_core::message::refusal::Refusal;
 use http::header;
 use model::Name;
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use super::{BuildContext, BuildResult, Policy, PolicyType, Stage};
-use crate::{
-    message::refusal::Refusal,
-    policy::exchange::{Exchange, Verdict},
-};
 
 /// Refuses requests with larger bodies with 413.
 #[derive(Deserialize, JsonSchema)]
@@ -62,13 +61,14 @@ impl Policy for BodyLimit {
 #[cfg(test)]
 mod tests {
     use http::{HeaderValue, StatusCode};
+    use testkit::run;
 
     use super::*;
-    use crate::policy::test::{policy, run};
+    use crate::KIT;
 
     #[test]
     fn what_says_that_it_is_larger_is_refused_at_once() {
-        let limit = policy(r#"{"type": "body-limit", "max": "1KiB"}"#).unwrap();
+        let limit = KIT.policy(r#"{"type": "body-limit", "max": "1KiB"}"#).unwrap();
         let of = |length: &'static str| {
             run(&*limit, |exchange| {
                 exchange.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static(length));
@@ -83,7 +83,10 @@ mod tests {
 
     #[test]
     fn the_limit_must_be_a_size() {
-        assert_eq!(policy(r#"{"type": "body-limit"}"#).unwrap_err()[0].path, "policies.p");
-        assert_eq!(policy(r#"{"type": "body-limit", "max": "1MB"}"#).unwrap_err()[0].path, "policies.p.max");
+        assert_eq!(KIT.policy(r#"{"type": "body-limit"}"#).unwrap_err()[0].path, "policies.p");
+        assert_eq!(
+            KIT.policy(r#"{"type": "body-limit", "max": "1MB"}"#).unwrap_err()[0].path,
+            "policies.p.max"
+        );
     }
 }

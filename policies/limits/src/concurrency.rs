@@ -11,20 +11,21 @@ use serde::Deserialize;
 
 mod adaptive;
 
-use self::adaptive::{Adaptive, AdaptiveLimits};
-use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
-    partition::{self, By, Partition, Property, group_with_own_counters},
-    refused::{self, CustomRefusal, RefusalSpec},
-    scope::{Counting, OnPartition},
-};
-use crate::{
+use gateway_core::{
     message::{reason::Reason, refusal::Refusal},
-    policy::{
-        exchange::{Exchange, Verdict},
-        stats::PolicyStats,
-    },
     support::{rate_limits::KeyName, violations::Violations},
+};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+    refused::{self, CustomRefusal, RefusalSpec},
+    stats::PolicyStats,
+};
+
+use self::adaptive::{Adaptive, AdaptiveLimits};
+use crate::{
+    partition::{self, By, Partition, Property, group_with_own_counters},
+    scope::{Counting, OnPartition},
 };
 
 /// The kind of its counters. 0 is never the length of a window.

@@ -4,21 +4,20 @@ use std::{borrow::Cow, net::IpAddr, num::NonZeroU64, slice};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use expression::Program;
+use gateway_core::{
+    message::reading::{Ambiguous, Reading},
+    support::violations::Violations,
+};
 use http::HeaderName;
 use model::Name;
+use policy::{
+    exchange::Exchange,
+    facts::{self, head_scope},
+};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 use siphasher::sip128::SipHasher13;
 use smallvec::SmallVec;
-
-use crate::{
-    message::reading::{Ambiguous, Reading},
-    policy::{
-        exchange::Exchange,
-        facts::{self, head_scope},
-    },
-    support::violations::Violations,
-};
 
 /// The maximum number of properties that a partition can combine.
 const PROPERTIES_MAX: usize = 8;
@@ -127,7 +126,7 @@ impl<'de> Deserialize<'de> for By {
             serde_json::Value::Array(words) => words,
             one => vec![one],
         };
-        words.iter().map(super::parse_part).collect::<Result<_, _>>().map(Self)
+        words.iter().map(policy::parse_part).collect::<Result<_, _>>().map(Self)
     }
 }
 
@@ -397,9 +396,10 @@ fn quoted(value: &str) -> String {
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;
+    use testkit::run;
 
     use super::*;
-    use crate::policy::test::{policy, run};
+    use crate::KIT;
 
     #[test]
     fn a_header_value_can_t_imitate_another_property() {
@@ -415,7 +415,7 @@ mod tests {
             ("red, route b", "x-team \"red, route b\", route all"),
             ("a\"b\t", "x-team \"a\\\"b\\t\", route all"),
         ] {
-            let passes = policy(r#"{"type":"ip","allow":["127.0.0.1"]}"#).unwrap();
+            let passes = KIT.policy(r#"{"type":"ip","allow":["127.0.0.1"]}"#).unwrap();
             let ran = run(&*passes, |exchange| {
                 exchange.headers.insert("x-team", HeaderValue::from_static(value));
                 let described = describe(&by, exchange);

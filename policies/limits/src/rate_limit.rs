@@ -12,9 +12,20 @@ mod spec;
 
 use std::{cell::Cell, num::NonZeroU64, sync::Arc};
 
+use gateway_core::{
+    message::{reason::Reason, refusal::Refusal},
+    support::rate_limits::{KeyName, QuotaPeriod},
+};
 use http::HeaderValue;
 use limits::{Decision, Rule};
 use model::{Code, Name};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    exchange::{Exchange, Verdict},
+    hooks::ResponseHook,
+    refused::{self, CustomRefusal},
+    stats::PolicyStats,
+};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use smallvec::SmallVec;
 
@@ -23,20 +34,9 @@ use self::{
     charges::{Charge, Charges},
     spec::{Cost, Quota, Rate, Spec},
 };
-use super::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
-    partition::{self, Partition, Property},
-    refused::{self, CustomRefusal},
-    scope::OnPartition,
-};
 use crate::{
-    message::{reason::Reason, refusal::Refusal},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::ResponseHook,
-        stats::PolicyStats,
-    },
-    support::rate_limits::{KeyName, QuotaPeriod},
+    partition::{self, Partition, Property},
+    scope::OnPartition,
 };
 
 /// One in this many admitted requests reports the name of its counter to the admin API. Quotas

@@ -1,15 +1,14 @@
 //! Whether nodes share the counts of a limit, and what isolated nodes do.
 
-use limits::Scope;
-use model::Code;
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use crate::{
+use gateway_core::{
     message::{reason::Reason, refusal::Refusal},
-    policy::exchange::Exchange,
     support::violations::Violations,
 };
+use limits::Scope;
+use model::Code;
+use policy::exchange::Exchange;
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 /// Whether nodes count together.
 #[derive(Debug, Deserialize, JsonSchema, Clone, Copy, Default, PartialEq, Eq)]

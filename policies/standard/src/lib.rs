@@ -1,50 +1,27 @@
 //! The policy types that Phalanx comes with.
 
-use super::{
-    Catalog, any_of, api_key, authorize, basic, body_digest, body_limit, cache, client_certificate, compress,
-    concurrency, cors, error_pages, fault, forward_auth, grpc_web, introspect, ip, jwt, oidc, rate_limit,
-    request_id, soap, token_issuer, transcode, transform, validate, waf,
-};
+use policy::Catalog;
 
 /// Returns the catalog of the standard policy types.
-pub fn standard_policies() -> Catalog {
-    Catalog::default()
-        .with::<cors::Cors>()
-        .with::<request_id::RequestId>()
-        .with::<grpc_web::GrpcWeb>()
-        .with::<compress::Compress>()
-        .with::<error_pages::ErrorPages>()
-        .with::<ip::Ip>()
-        .with::<client_certificate::ClientCertificatePolicy>()
-        .with::<api_key::ApiKey>()
-        .with::<token_issuer::TokenIssuer>()
-        .with::<basic::Basic>()
-        .with::<jwt::JwtPolicy>()
-        .with::<introspect::IntrospectPolicy>()
-        .with::<oidc::LoginPolicy>()
-        .with::<any_of::AnyOf>()
-        .with::<forward_auth::ForwardAuthPolicy>()
-        .with::<authorize::Authorize>()
-        .with::<body_limit::BodyLimit>()
-        .with::<rate_limit::RateLimit>()
-        .with::<rate_limit::QuotaType>()
-        .with::<cache::CachePolicy>()
-        .with::<waf::Waf>()
-        .with::<body_digest::BodyDigest>()
-        .with::<validate::Validate>()
-        .with::<transform::Transform>()
-        .with::<soap::Soap>()
-        .with::<transcode::Transcode>()
-        .with::<concurrency::Concurrency>()
-        .with::<fault::FaultInjection>()
+pub fn standard() -> Catalog {
+    // Within a stage, types run in this order.
+    let families = [
+        policies_auth::register,
+        policies_limits::register,
+        policies_cache::register,
+        policies_waf::register,
+        policies_http::register,
+        policies_transform::register,
+    ];
+    families.into_iter().fold(Catalog::default(), |catalog, register| register(catalog))
 }
 
 #[cfg(test)]
 mod tests {
     use model::{Name, PolicyCatalog};
+    use policy::{BuildContext, BuildResult, PolicyType, Stage};
 
     use super::*;
-    use crate::policy::{BuildContext, BuildResult, PolicyType, Stage};
 
     struct Added;
 
@@ -60,7 +37,7 @@ mod tests {
 
     #[test]
     fn types_run_by_stage_and_then_in_the_order_in_which_they_were_added() {
-        let catalog = standard_policies().with::<Added>();
+        let catalog = standard().with::<Added>();
         assert_eq!(
             catalog.iter().map(|one| one.name).collect::<Vec<_>>().join(" "),
             "cors request-id grpc-web compress error-pages ip client-certificate api-key token-issuer basic \
@@ -72,7 +49,7 @@ mod tests {
     #[test]
     fn types_declare_the_objects_that_their_policies_name() {
         let references = |policy: &str| -> Option<Vec<String>> {
-            let references = standard_policies().references(&serde_json::from_str(policy).unwrap())?;
+            let references = standard().references(&serde_json::from_str(policy).unwrap())?;
             Some(references.iter().map(|one| format!("{}: {} {}", one.field, one.kind, one.name)).collect())
         };
         let client = r#""issuer":"https://a","client":{"id":"i","secret":"s"}"#;

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 
 use formats::SoapVersion;
 use model::{Name, Violation};
+use policy::{BuildContext, BuildResult, PolicyType, Stage};
 use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{
-    BuildContext, BuildResult, PolicyType, Stage,
-    transform::{self, MappingSpec, RequestSpec, soap::SoapRequest},
-};
+use crate::transform::{self, MappingSpec, RequestSpec, soap::SoapRequest};
 
 /// Offers a SOAP service as a JSON API. Requests become a POST with an envelope, and the content of the
 /// returned envelope becomes JSON.

@@ -7,18 +7,7 @@ mod reply;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, StatusCode, header};
-use model::{Code, Kind, Name, policy::Reference};
-use schemars::JsonSchema;
-use serde::Deserialize;
-use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, UnknownQuery};
-
-use self::{addresses::Addresses, budget::Limits, reply::ToJson};
-use super::{
-    BuildContext, BuildResult, Policy, PolicyType, RequestUse, Stage, remaining_chain::Effect,
-    stats::PolicyStats,
-};
-use crate::{
+use gateway_core::{
     client::upload::{Content, Upload},
     message::{
         accept,
@@ -29,13 +18,25 @@ use crate::{
         reason::Reason,
         refusal::{Form, Refusal},
     },
-    policy::exchange::{Exchange, Verdict},
     support::{
         helper::{self, Waiter},
         packed,
         violations::Violations,
     },
 };
+use http::{HeaderValue, Method, StatusCode, header};
+use model::{Code, Kind, Name, policy::Reference};
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, RequestUse, Stage,
+    exchange::{Exchange, Verdict},
+    remaining_chain::Effect,
+    stats::PolicyStats,
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, UnknownQuery};
+
+use self::{addresses::Addresses, budget::Limits, reply::ToJson};
 
 /// The largest `max`.
 const BYTES_MAX: u64 = 16 << 20;

@@ -12,11 +12,25 @@ mod spec;
 use std::{borrow::Cow, sync::Arc};
 
 use expression::COST_ON_HELPER;
+use gateway_core::{
+    client::upload::{Content, Upload},
+    message::{
+        changed_body::{self, ChangeVersion},
+        error::Error,
+        reason::Reason,
+        refusal::{Form, Refusal},
+    },
+    support::{DIAGNOSTIC, helper, violations::Violations},
+};
 use http::{HeaderValue, StatusCode, header};
 use model::{Code, Name};
-
-pub(crate) use spec::Spec;
-pub(super) use spec::{MappingSpec, RequestSpec};
+use policy::{
+    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, StartContext,
+    exchange::{Exchange, Verdict},
+    facts::{self, MessageFacts, RequestCopy},
+    remaining_chain::Effect,
+    stats::PolicyStats,
+};
 
 use self::{
     error::MappingError,
@@ -25,23 +39,8 @@ use self::{
     mapping::{Changes, Mapping, Work},
     soap::SoapRequest,
 };
-use super::{BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, StartContext};
-use crate::{
-    client::upload::{Content, Upload},
-    message::{
-        changed_body::{self, ChangeVersion},
-        error::Error,
-        reason::Reason,
-        refusal::{Form, Refusal},
-    },
-    policy::{
-        exchange::{Exchange, Verdict},
-        facts::{self, MessageFacts, RequestCopy},
-        remaining_chain::Effect,
-        stats::PolicyStats,
-    },
-    support::{helper, violations::Violations},
-};
+pub(crate) use spec::Spec;
+pub(super) use spec::{MappingSpec, RequestSpec};
 
 /// The `Accept` for targets whose responses get another format.
 const READABLE: HeaderValue = HeaderValue::from_static("application/json, application/xml;q=0.9, */*;q=0.8");
@@ -197,7 +196,7 @@ impl Transform {
         outcome: Result<Changes, MappingError>,
     ) -> Result<Verdict, Refusal> {
         let changes = outcome.map_err(|error| {
-            tracing::debug!(policy = %self.name, %error, "a request can't be transformed");
+            tracing::debug!(target: DIAGNOSTIC, policy = %self.name, %error, "a request can't be transformed");
             self.stats.refuse();
             refusal(error)
         })?;

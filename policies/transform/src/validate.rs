@@ -7,21 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
-use http::{HeaderMap, HeaderName, StatusCode, header};
-use model::{Code, Kind, Name, policy::Reference};
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::json;
-
-use self::{
-    budget::{Budget, Overloaded},
-    response::CheckResponse,
-};
-use super::{
-    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, credential_source,
-    stats::PolicyStats,
-};
-use crate::{
+use gateway_core::{
     client::upload::Content,
     message::{
         decoding::{BodyEncoding, DecodeError},
@@ -29,8 +15,22 @@ use crate::{
         reason::Reason,
         refusal::{Form, Refusal},
     },
-    policy::exchange::{Exchange, Verdict},
-    support::{packed, violations::Violations},
+    support::{DIAGNOSTIC, packed, violations::Violations},
+};
+use http::{HeaderMap, HeaderName, StatusCode, header};
+use model::{Code, Kind, Name, policy::Reference};
+use policy::{
+    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, credential_source,
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::json;
+
+use self::{
+    budget::{Budget, Overloaded},
+    response::CheckResponse,
 };
 
 /// The largest `max`.
@@ -258,7 +258,7 @@ impl Validate {
         match outcome {
             Ok(()) => self.stats.admit(),
             Err(refusal) if self.is_shadow => {
-                tracing::debug!(policy = %self.name, reason = %refusal.detail, "a request would be refused");
+                tracing::debug!(target: DIAGNOSTIC, policy = %self.name, reason = %refusal.detail, "a request would be refused");
                 self.stats.would_refuse();
             }
             Err(refusal) => {

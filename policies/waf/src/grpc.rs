@@ -6,14 +6,15 @@ use std::{io, sync::Arc};
 
 use ::waf::Unclear;
 use bytes::Bytes;
+use gateway_core::{client::filter::BodyFilter, message::body::BodyError};
 use http::{HeaderMap, header};
 use model::api::WafOutcome;
+use policy::exchange::Exchange;
 
 use super::{
     Waf,
     log::{self, AttackLog, Finding},
 };
-use crate::{client::filter::BodyFilter, message::body::BodyError, policy::exchange::Exchange};
 
 /// The number of bytes that are checked.
 const CHECKED_BYTES: usize = 7;

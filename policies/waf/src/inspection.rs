@@ -9,15 +9,15 @@ use ::waf::{
 };
 use base::budget::Permit;
 use bytes::Bytes;
+use gateway_core::{
+    message::decoding::{BodyEncoding, DecodeError, Decompression},
+    support::memory::Memory,
+};
 
 use super::{
     Waf,
     log::Finding,
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
-};
-use crate::{
-    message::decoding::{BodyEncoding, DecodeError, Decompression},
-    support::memory::Memory,
 };
 
 /// The longest head that a worker thread inspects itself, in bytes.

@@ -1,5 +1,7 @@
 //! Policy `waf`: refuses requests that carry attacks. The crate `waf` finds them.
 
+#![warn(clippy::too_many_lines)]
+
 mod counts;
 mod grpc;
 mod inspection;
@@ -12,9 +14,28 @@ mod turns;
 
 use std::sync::Arc;
 
-use ::waf::{Head, Unclear, request::Request, request::Syntax};
+use ::waf::{
+    Head, Unclear,
+    request::{Request, Syntax},
+};
+use gateway_core::{
+    client::upload::{BEGINNING_MAX, Content, Upload},
+    message::{
+        decoding::BodyEncoding,
+        error::Error,
+        reason::Reason,
+        refusal::{Form, Refusal},
+    },
+    observe::access::LogField,
+    support::violations::Violations,
+};
 use http::{HeaderMap, StatusCode, header};
 use model::{Code, Config, Kind, Name, api::WafOutcome, policy::Reference};
+use policy::{
+    BuildContext, BuildResult, Catalog, Explain, Policy, PolicyType, RequestUse, Stage, StartContext,
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
+};
 
 pub use self::log::AttackLog;
 use self::{
@@ -24,22 +45,14 @@ use self::{
     spec::Spec,
     turns::Turn,
 };
-use super::{
-    BuildContext, BuildResult, Explain, Policy, PolicyType, RequestUse, Stage, StartContext,
-    stats::PolicyStats,
-};
-use crate::{
-    client::upload::{BEGINNING_MAX, Content, Upload},
-    message::{
-        decoding::BodyEncoding,
-        error::Error,
-        reason::Reason,
-        refusal::{Form, Refusal},
-    },
-    observe::access::LogField,
-    policy::exchange::{Exchange, Verdict},
-    support::violations::Violations,
-};
+
+/// Adds the policy types of this crate to a catalog.
+pub fn register(catalog: Catalog) -> Catalog {
+    catalog.with::<Waf>()
+}
+
+#[cfg(test)]
+static KIT: testkit::Kit = testkit::Kit::new(register);
 
 /// Headers for parts and charsets of a response. Without them, nothing in it can hide from the rules.
 const HIDING_HEADERS: [header::HeaderName; 3] = [header::RANGE, header::IF_RANGE, header::ACCEPT_CHARSET];

@@ -9,6 +9,10 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use gateway_core::{
+    observe::metrics::{Registry, counter},
+    support::stripes::{self, STRIPES},
+};
 use http::HeaderValue;
 use model::{
     Name,
@@ -18,10 +22,6 @@ use model::{
 use prometheus::proto::{Counter, Metric, MetricType};
 
 use super::counts::RuleCounts;
-use crate::{
-    observe::metrics::{Registry, counter},
-    support::stripes::{self, STRIPES},
-};
 
 /// The number of findings that a node keeps.
 const FINDINGS_MAX: usize = 10_000;

@@ -6,9 +6,8 @@ use std::{
 };
 
 use ::waf::rules::{Files, Phase, Problem, Program, RuleSet, Scratch, Settings};
+use gateway_core::support::packed;
 use model::FileSet;
-
-use crate::support::packed;
 
 /// The highest level of paranoia, which has all rules.
 pub(super) const PARANOIA_MAX: u8 = 4;

@@ -9,26 +9,26 @@ use ::waf::{
 };
 use base::{budget::Permit, media_type};
 use bytes::Bytes;
+use gateway_core::{
+    message::{
+        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
+        reason::Reason,
+    },
+    support::memory::Memory,
+};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Name, api::WafOutcome};
+use policy::{
+    exchange::Exchange,
+    hooks::{ResponseFacts, ResponseHook},
+    stats::PolicyStats,
+};
 
 use super::{
     Waf,
     inspection::{charge, charge_transformations, decompressing_max, findings_of},
     log::{self, AttackLog},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
-};
-use crate::{
-    message::{
-        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
-        reason::Reason,
-    },
-    policy::{
-        exchange::Exchange,
-        hooks::{ResponseFacts, ResponseHook},
-        stats::PolicyStats,
-    },
-    support::memory::Memory,
 };
 
 /// The longest body that a worker thread inspects itself, in bytes.

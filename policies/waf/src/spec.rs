@@ -1,12 +1,12 @@
 //! The config of the policy.
 
 use ::waf::{CRITICAL, Exception, RULES, rules};
+use gateway_core::support::violations::Violations;
 use model::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{inspection::Exceptions, programs::PARANOIA_MAX};
-use crate::support::violations::Violations;
 
 /// The largest `max`.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -3,16 +3,14 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::HeaderValue;
 use model::credential::HIDDEN;
+use testkit::{World, config, run_under};
 
 use super::*;
-use crate::{
-    plan::Plan,
-    policy::test::{World, config, policy, run_under},
-};
+use crate::KIT;
 
 /// Runs the policy on a request with this query, header and body. Returns the kind of the answer.
 fn run(policy: &dyn Policy, query: &str, header: (&'static str, &str), body: &[u8]) -> Option<(Reason, u16)> {
-    let plan = Plan::empty().install(&config(&[])).unwrap();
+    let plan = KIT.plan().install(&config(&[])).unwrap();
     let mut upload = (!body.is_empty()).then(|| Upload::from_bytes(Bytes::copy_from_slice(body)));
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.query = Some(Cow::Owned(query.to_owned()));
@@ -26,10 +24,10 @@ fn run(policy: &dyn Policy, query: &str, header: (&'static str, &str), body: &[u
 
 /// Returns a policy with `shadow: true`, and the log of its findings.
 fn in_shadow_mode() -> (Arc<dyn Policy>, Arc<AttackLog>) {
-    let (mut state, attacks) = (crate::policy::StateMap::default(), Arc::<AttackLog>::default());
+    let (mut state, attacks) = (policy::StateMap::default(), Arc::<AttackLog>::default());
     state.insert(attacks.clone());
     let spec = serde_json::from_str(r#"{"type": "waf", "shadow": true}"#).unwrap();
-    let context = BuildContext { node: Some(&state), ..crate::policy::test::context() };
+    let context = BuildContext { node: Some(&state), ..KIT.context() };
     (context.build(&Name::new("p").unwrap(), &spec).unwrap(), attacks)
 }
 
@@ -39,8 +37,8 @@ const ATTACK: &str = "q=1'%20or%201=1--";
 
 #[test]
 fn requests_with_attacks_are_refused_from_the_threshold_on() {
-    let strict = policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
-    let tolerant = policy(r#"{"type": "waf", "shadow": false, "threshold": 10}"#).unwrap();
+    let strict = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
+    let tolerant = KIT.policy(r#"{"type": "waf", "shadow": false, "threshold": 10}"#).unwrap();
     assert_eq!(run(&*strict, "q=1", FORM, b"a=b"), None);
     assert_eq!(run(&*strict, ATTACK, FORM, b""), Some((Reason::AttackFound, 0)));
     assert_eq!(run(&*strict, "", JSON, br#"["<script>"]"#), Some((Reason::AttackFound, 0)));
@@ -51,14 +49,14 @@ fn requests_with_attacks_are_refused_from_the_threshold_on() {
 
 #[test]
 fn a_helper_thread_finds_attacks_in_long_bodies() {
-    let built = policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
+    let built = KIT.policy(r#"{"type": "waf", "shadow": false}"#).unwrap();
     let form = format!("a={}&b=<script>", "x".repeat(8_000));
     assert_eq!(run(&*built, "", FORM, form.as_bytes()), Some((Reason::AttackFound, 0)));
 }
 
 #[test]
 fn bodies_that_can_not_be_inspected_are_refused() {
-    let built = policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#).unwrap();
+    let built = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B"}"#).unwrap();
     let unclear = |status| Some((Reason::RequestUnclear, status));
     assert_eq!(run(&*built, "", JSON, b"{"), unclear(0));
     assert_eq!(run(&*built, "", ("content-type", "application/json; charset=utf-7"), b"{}"), unclear(415));
@@ -69,11 +67,11 @@ fn bodies_that_can_not_be_inspected_are_refused() {
     // But a body that looks like a form may be one.
     assert_eq!(run(&*built, "", png, b"a=123456789"), Some((Reason::BodyTooLarge, 413)));
     assert_eq!(run(&*built, "", png, b"a=<script>"), Some((Reason::AttackFound, 0)));
-    let passing = policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#).unwrap();
+    let passing = KIT.policy(r#"{"type": "waf", "shadow": false, "max": "10B", "larger": "pass"}"#).unwrap();
     assert_eq!(run(&*passing, "", FORM, b"a=<script>9"), None);
     let excepting =
         r#"{"type": "waf", "shadow": false, "except": [{"rules": [200002], "target": "REQUEST_BODY"}]}"#;
-    assert_eq!(run(&*policy(excepting).unwrap(), "", JSON, b"{"), None);
+    assert_eq!(run(&*KIT.policy(excepting).unwrap(), "", JSON, b"{"), None);
 }
 
 #[test]
@@ -166,7 +164,7 @@ fn groups_can_have_another_threshold() {
     let (name, group) = (Name::new("p").unwrap(), Name::new("partners").unwrap());
     let with = |field: &str, value: u32| {
         let fields = [(field.to_owned(), value.into())].into_iter().collect();
-        crate::policy::build_override(&name, &spec, &group, &fields, crate::policy::test::context())
+        policy::build_override(&name, &spec, &group, &fields, KIT.context())
     };
     assert_eq!(run(&*with("threshold", 10).unwrap(), ATTACK, FORM, b""), None);
     assert!(with("max", 10).unwrap_err()[0].message.contains("shadow, threshold"));
@@ -174,7 +172,7 @@ fn groups_can_have_another_threshold() {
 
 #[test]
 fn errors_in_the_config_name_their_place() {
-    let error = |doc: &str| policy(doc).unwrap_err().swap_remove(0);
+    let error = |doc: &str| KIT.policy(doc).unwrap_err().swap_remove(0);
     // Nobody should refuse requests by accident, or believe that they do.
     assert!(error(r#"{"type": "waf"}"#).message.contains("shadow"));
     assert_eq!(error(r#"{"type": "waf", "shadow": true, "threshold": 0}"#).path, "policies.p.threshold");

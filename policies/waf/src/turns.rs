@@ -13,13 +13,13 @@ use ::waf::{
     request::Request,
     rules::{self, Program},
 };
-use tokio::sync::Semaphore;
-
-use super::programs::with_scratch;
-use crate::{
+use gateway_core::{
     message::decoding::{DecodeError, Decompression},
     support::{helper, timer::cpu_time},
 };
+use tokio::sync::Semaphore;
+
+use super::programs::with_scratch;
 
 /// The time after which an inspection lets other requests run. Most need only the first turn. Later
 /// turns are shorter, since a thread that wakes up on the same core can have to wait for their end.
@@ -148,10 +148,10 @@ mod tests {
     use std::sync::mpsc;
 
     use bytes::Bytes;
+    use gateway_core::message::decoding::BodyEncoding;
     use http::{HeaderMap, HeaderValue, header::CONTENT_ENCODING};
 
     use super::*;
-    use crate::message::decoding::BodyEncoding;
 
     #[test]
     fn only_decompressing_is_limited_by_time() {

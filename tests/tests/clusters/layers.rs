@@ -26,21 +26,57 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("transcode", &[]),
     ("contract", &["base", "expression", "panics", "yaml"]),
     ("waf", &[]),
+    ("gateway-core", &["base", "expression", "formats", "limits", "model", "panics", "traffic"]),
+    ("upstream", &["base", "gateway-core", "limits", "model", "panics"]),
+    ("policy", &["base", "expression", "gateway-core", "model", "panics", "upstream"]),
     (
         "gateway",
         &[
             "base",
-            "cache",
-            "contract",
             "expression",
-            "formats",
+            "gateway-core",
             "journal",
             "limits",
             "model",
             "panics",
+            "policy",
             "traffic",
+            "upstream",
+        ],
+    ),
+    ("testkit", &["base", "gateway", "gateway-core", "model", "policy"]),
+    ("policies-auth", &["base", "expression", "gateway-core", "model", "panics", "policy", "upstream"]),
+    (
+        "policies-cache",
+        &["base", "expression", "gateway-core", "model", "panics", "policy", "cache", "limits"],
+    ),
+    ("policies-http", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
+    ("policies-limits", &["base", "expression", "gateway-core", "model", "panics", "policy", "limits"]),
+    (
+        "policies-transform",
+        &[
+            "base",
+            "expression",
+            "gateway-core",
+            "model",
+            "panics",
+            "policy",
+            "contract",
+            "formats",
             "transcode",
-            "waf",
+        ],
+    ),
+    ("policies-waf", &["base", "expression", "gateway-core", "model", "panics", "policy", "waf"]),
+    (
+        "policies",
+        &[
+            "policies-auth",
+            "policies-cache",
+            "policies-http",
+            "policies-limits",
+            "policies-transform",
+            "policies-waf",
+            "policy",
         ],
     ),
     ("cluster-proto", &["model"]),
@@ -59,6 +95,10 @@ const LAYERS: &[(&str, &[&str])] = &[
             "limits",
             "model",
             "panics",
+            "policies",
+            "policies-auth",
+            "policies-cache",
+            "policies-waf",
             "raft",
             "traffic",
             "yaml",
@@ -81,6 +121,8 @@ const LAYERS: &[(&str, &[&str])] = &[
             "limits",
             "model",
             "node",
+            "policies",
+            "policies-auth",
             "raft",
             "traffic",
             "transcode",
@@ -98,6 +140,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "gateway",
             "limits",
             "model",
+            "policies",
             "tests",
             "traffic",
             "waf",
@@ -114,7 +157,27 @@ const OWNED: [(&str, &[&str]); 7] = [
     ("tonic", &["cluster-proto", "node", "raft"]),
     ("prost", &["cluster-proto", "fuzz", "journal", "raft", "traffic"]),
     // `waf` only implements the traits with which quick-xml reads. A test below checks that.
-    ("tokio", &["ctl", "fuzz", "gateway", "microbench", "node", "panics", "raft", "waf"]),
+    (
+        "tokio",
+        &[
+            "ctl",
+            "fuzz",
+            "gateway",
+            "gateway-core",
+            "microbench",
+            "node",
+            "panics",
+            "policies-auth",
+            "policies-cache",
+            "policies-http",
+            "policies-waf",
+            "policy",
+            "raft",
+            "testkit",
+            "upstream",
+            "waf",
+        ],
+    ),
 ];
 
 type Uses = BTreeMap<String, BTreeSet<String>>;
@@ -228,11 +291,8 @@ fn a_circle_is_found_through_any_kind_of_path() {
     }
 }
 
-/// The layers of `gateway/src`, from top to bottom. A layer uses only the layers below it.
-const GATEWAY_LAYERS: &[&str] = &[
-    "gateway", "server", "proxy", "settings", "plan", "policy", "upstream", "observe", "client", "tls",
-    "message", "support",
-];
+/// The layers of the package `gateway`, from top to bottom. A layer uses only the layers below it.
+const GATEWAY_LAYERS: &[&str] = &["gateway", "server", "proxy", "settings", "plan"];
 
 /// Returns the imports that do not lead to a lower layer. Benchmarks and fuzzing may use all layers.
 fn upward_imports(imports: &BTreeSet<Import>) -> Vec<String> {
@@ -246,12 +306,12 @@ fn upward_imports(imports: &BTreeSet<Import>) -> Vec<String> {
 
 #[test]
 fn layers_of_the_data_plane_use_only_layers_below_them() {
-    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/src/lib.rs"));
+    let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../gateway/proxy/src/lib.rs"));
     assert_eq!(upward_imports(&imports_of_crate(root)), Vec::<String>::new());
 }
 
 #[test]
 fn an_import_from_a_higher_layer_is_found() {
-    let imports = imports::find("mod policy { use crate::{support::timer, plan::Plan}; }", Path::new(""));
-    assert_eq!(upward_imports(&imports), ["policy -> plan: policy uses crate::plan::Plan"]);
+    let imports = imports::find("mod proxy { use crate::{plan::Plan, server::Server}; }", Path::new(""));
+    assert_eq!(upward_imports(&imports), ["proxy -> server: proxy uses crate::server::Server"]);
 }

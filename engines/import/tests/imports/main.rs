@@ -20,8 +20,8 @@ fn config(document: &str, references: &[(Kind, &str, &str)]) -> Config {
     };
     config.apply(&Change { base: config.revision, ops: references.iter().map(put).collect() });
     let change = document.change(&config, false);
-    assert_eq!(model::check::check(&config, &change, &gateway::standard_policies()), []);
-    assert_eq!(gateway::check(&gateway::standard_policies(), &config, &change), []);
+    assert_eq!(model::check::check(&config, &change, &policies::standard()), []);
+    assert_eq!(gateway::check(&policies::standard(), &config, &change), []);
     config.apply(&change);
     config
 }

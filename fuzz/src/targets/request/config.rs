@@ -23,7 +23,7 @@ pub(super) fn create(backend: SocketAddr, syslog: SocketAddr) -> Config {
         name: Name::new(name).expect("the name is valid"),
         doc: document::canonical(&spec),
     }));
-    assert_eq!(gateway::check(&gateway::standard_policies(), &config, &change), []);
+    assert_eq!(gateway::check(&policies::standard(), &config, &change), []);
     config.apply(&change);
     config
 }

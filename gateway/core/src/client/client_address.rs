@@ -29,7 +29,7 @@ pub(crate) const UNREAD: [HeaderName; 16] = [
 
 /// The address of the client that sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ClientAddress {
+pub struct ClientAddress {
     nearest: IpAddr,
     is_exact: bool,
     /// True for a trusted proxy, which stands for many clients.
@@ -45,7 +45,7 @@ impl From<IpAddr> for ClientAddress {
 impl ClientAddress {
     /// Returns the address of the client behind this peer. If the peer is trusted, this is the last
     /// address in `X-Forwarded-For` that does not belong to a trusted proxy.
-    pub(crate) fn behind(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[Cidr]) -> Self {
+    pub fn behind(peer: IpAddr, headers: &HeaderMap, trusted_proxies: &[Cidr]) -> Self {
         let is_trusted = |address: IpAddr| trusted_proxies.iter().any(|range| range.contains(address));
         let mut client = Self { is_proxy: true, ..Self::from(peer) };
         let lines = headers.get_all(X_FORWARDED_FOR);
@@ -65,19 +65,19 @@ impl ClientAddress {
 
     /// Returns the client's address, or `None` if a trusted proxy reports something that is not an
     /// address. A check that allows or denies requests by address must deny the request then.
-    pub(crate) fn exact(self) -> Option<IpAddr> {
+    pub fn exact(self) -> Option<IpAddr> {
         self.is_exact.then_some(self.nearest)
     }
 
     /// Returns the address if it stands for one client, or `None` for a trusted proxy that does not
     /// report its clients.
-    pub(crate) fn single(self) -> Option<IpAddr> {
+    pub fn single(self) -> Option<IpAddr> {
         (!self.is_proxy).then_some(self.nearest)
     }
 
     /// Returns the client's address, or the address of the nearest trusted proxy if the client's
     /// can't be read. For logs, limits and balancing.
-    pub(crate) fn nearest(self) -> IpAddr {
+    pub fn nearest(self) -> IpAddr {
         self.nearest
     }
 }

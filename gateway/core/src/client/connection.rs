@@ -42,7 +42,7 @@ const FRESH_MS: u64 = 500;
 /// thread uses it. The fields are atomic because the socket type below TLS must be `Send`. Times
 /// come from [`timer::now_ms`]; 0 means that the gateway does not wait.
 #[derive(Debug, Default)]
-pub(crate) struct Watch {
+pub struct Watch {
     tunnel: AtomicBool,
     /// True if the gateway reads from the client for a short time after it has closed its side.
     may_linger: AtomicBool,
@@ -65,7 +65,7 @@ impl Watch {
     }
 
     /// The connection was upgraded: from now on it carries other data than HTTP messages.
-    pub(crate) fn become_tunnel(&self) {
+    pub fn become_tunnel(&self) {
         self.tunnel.store(true, Relaxed);
     }
 
@@ -74,7 +74,7 @@ impl Watch {
     }
 
     /// Makes the gateway read from the client for a short time after it has closed its side.
-    pub(crate) fn enable_lingering(&self) {
+    pub fn enable_lingering(&self) {
         self.may_linger.store(true, Relaxed);
     }
 
@@ -83,13 +83,13 @@ impl Watch {
     }
 
     /// Records a framing error in the data from the client.
-    pub(crate) fn set_parse_error(&self, error: h1::ParseError) {
+    pub fn set_parse_error(&self, error: h1::ParseError) {
         // Only the first error counts, because it ends the connection.
         let _ = self.parse_error.set(error);
     }
 
     /// Returns the framing error that ends the connection, if there is one.
-    pub(crate) fn parse_error(&self) -> Option<h1::ParseError> {
+    pub fn parse_error(&self) -> Option<h1::ParseError> {
         self.parse_error.get().copied()
     }
 
@@ -148,7 +148,7 @@ impl Watch {
         }
     }
 
-    pub(crate) fn begin_lingering(&self) {
+    pub fn begin_lingering(&self) {
         self.linger_since_ms.store(timer::now_ms(), Relaxed);
     }
 }
@@ -168,31 +168,31 @@ enum Ending {
 
 /// A client connection.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub struct Connection {
     /// The address of the client, or of the proxy in front of the gateway.
-    pub(crate) peer: SocketAddr,
+    pub peer: SocketAddr,
     /// The local address, if it was needed when the connection was accepted.
-    pub(crate) local: Option<SocketAddr>,
+    pub local: Option<SocketAddr>,
     /// The IP address of `peer` as a header value.
-    pub(crate) peer_value: HeaderValue,
+    pub peer_value: HeaderValue,
     /// True for a trusted proxy: it reports the client's address and connection.
-    pub(crate) trusted: bool,
+    pub trusted: bool,
     /// True for a proxy whose headers about the client's identity are passed on.
-    pub(crate) is_identity_trusted: bool,
+    pub is_identity_trusted: bool,
     /// True if the connection uses TLS.
-    pub(crate) secure: bool,
+    pub secure: bool,
     /// The port of the listener.
-    pub(crate) port: u16,
-    pub(crate) watch: Arc<Watch>,
-    pub(crate) host: LastHost,
+    pub port: u16,
+    pub watch: Arc<Watch>,
+    pub host: LastHost,
     /// The result of the TLS handshake.
     handshake: OnceCell<Box<Handshake>>,
     /// The requests in progress, if the connection uses HTTP/2.
-    pub(crate) streams: Streams,
+    pub streams: Streams,
     /// The targets at which the client has logged in for the whole connection.
-    pub(crate) logins: Logins,
+    pub logins: Logins,
     /// Interim responses of targets that wait to be sent, if the connection uses HTTP/1.1.
-    pub(crate) interims: Interims,
+    pub interims: Interims,
     used: Cell<bool>,
     idle_since_ms: Cell<u64>,
     /// When the end of the connection was requested, or 0.
@@ -204,7 +204,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Creates the state of a new connection. `trusted` is true if the peer is a trusted proxy,
     /// `rate_min` is the lowest allowed rate in bytes per second, and `secure` is true for TLS.
-    pub(crate) fn new(peer: SocketAddr, trusted: bool, rate_min: u64, secure: bool) -> Self {
+    pub fn new(peer: SocketAddr, trusted: bool, rate_min: u64, secure: bool) -> Self {
         let address = peer.ip().to_canonical().to_string();
         Self {
             peer,
@@ -229,53 +229,53 @@ impl Connection {
     }
 
     /// Stores the result of the TLS handshake.
-    pub(crate) fn set_handshake(&self, handshake: Handshake) {
+    pub fn set_handshake(&self, handshake: Handshake) {
         // A connection has only one handshake.
         let _ = self.handshake.set(Box::new(handshake));
     }
 
     /// Returns the client's certificate, if the client sent one.
-    pub(crate) fn certificate(&self) -> Option<&ClientCertificate> {
+    pub fn certificate(&self) -> Option<&ClientCertificate> {
         self.handshake.get()?.client.as_deref()
     }
 
     /// True if the connection may carry requests for this host. Over TLS, this depends on the
     /// certificate of the handshake.
-    pub(crate) fn may_request(&self, host: &str, certificates: &Certificates) -> bool {
+    pub fn may_request(&self, host: &str, certificates: &Certificates) -> bool {
         self.handshake.get().is_none_or(|handshake| certificates.may_serve(host, handshake.context))
     }
 
     /// Returns the listener on which the requests of this connection arrive.
-    pub(crate) fn arrival(&self) -> Arrival {
+    pub fn arrival(&self) -> Arrival {
         let listener = if self.secure { Listener::ProxyTls } else { Listener::Proxy };
         Arrival { listener, port: self.port, is_trusted: self.trusted }
     }
 
     /// Counts a new exchange.
-    pub(crate) fn begin_exchange(&self) {
+    pub fn begin_exchange(&self) {
         self.watch.begin();
         self.used.set(true);
     }
 
     /// True if the connection is new and has not carried a request.
-    pub(crate) fn is_fresh(&self) -> bool {
+    pub fn is_fresh(&self) -> bool {
         !self.used.get() && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < FRESH_MS
     }
 
     /// Counts as an exchange until the returned guard is dropped. For work other than requests.
-    pub(crate) fn keep_busy(self: &Rc<Self>) -> BusyGuard {
+    pub fn keep_busy(self: &Rc<Self>) -> BusyGuard {
         self.begin_exchange();
         BusyGuard(self.clone())
     }
 
     /// Ends an exchange: its response was sent completely, or the exchange was aborted.
-    pub(crate) fn end_exchange(&self) {
+    pub fn end_exchange(&self) {
         self.watch.end();
         self.idle_since_ms.set(timer::now_ms());
     }
 
     /// Ends the connection after its next response.
-    pub(crate) fn end_soon(&self) {
+    pub fn end_soon(&self) {
         if self.ending.get() == Ending::None {
             self.ending.set(Ending::Soon);
             // An HTTP/2 connection announces its end at once.
@@ -286,17 +286,17 @@ impl Connection {
     }
 
     /// Ends the connection after the exchanges in progress.
-    pub(crate) fn finish(&self) {
+    pub fn finish(&self) {
         self.request_end(Ending::AfterExchanges);
     }
 
     /// Ends the connection immediately. Returns `false` if this was already requested.
-    pub(crate) fn end_now(&self) -> bool {
+    pub fn end_now(&self) -> bool {
         self.request_end(Ending::Now)
     }
 
     /// Returns the future's output, or `None` if the connection must end first.
-    pub(crate) async fn unless_ended<F: Future>(&self, future: F) -> Option<F::Output> {
+    pub async fn unless_ended<F: Future>(&self, future: F) -> Option<F::Output> {
         let mut future = std::pin::pin!(future);
         std::future::poll_fn(|cx| {
             if self.is_finishing() {
@@ -313,7 +313,7 @@ impl Connection {
 
     /// Ends the connection, or streams of it, if the client has exceeded a timeout. Returns the
     /// limit if the client has exceeded it just now.
-    pub(crate) fn sweep(&self, limits: &Limits) -> Option<Limit> {
+    pub fn sweep(&self, limits: &Limits) -> Option<Limit> {
         let now = timer::now_ms();
         let over = |since: u64, limit_ms: u64| since != 0 && now.saturating_sub(since) > limit_ms;
         let watch = &self.watch;
@@ -349,34 +349,34 @@ impl Connection {
 
     /// Records the bytes written to the client, and whether the gateway waits for the client to
     /// read more. Over TLS, the socket below TLS records this instead.
-    pub(crate) fn record_written(&self, bytes: u64, is_waiting: bool) {
+    pub fn record_written(&self, bytes: u64, is_waiting: bool) {
         if !self.secure {
             self.watch.record_written(bytes, is_waiting);
         }
     }
 
     /// True if the connection must end immediately.
-    pub(crate) fn must_end(&self) -> bool {
+    pub fn must_end(&self) -> bool {
         self.ending.get() == Ending::Now
     }
 
     /// True if the connection must end, at the latest after the exchanges in progress.
-    pub(crate) fn is_finishing(&self) -> bool {
+    pub fn is_finishing(&self) -> bool {
         matches!(self.ending.get(), Ending::AfterExchanges | Ending::Now)
     }
 
     /// True if the connection must end, at the latest after the next response.
-    pub(crate) fn is_ending_soon(&self) -> bool {
+    pub fn is_ending_soon(&self) -> bool {
         self.ending.get() != Ending::None
     }
 
     /// True if the connection has carried a request.
-    pub(crate) fn is_used(&self) -> bool {
+    pub fn is_used(&self) -> bool {
         self.used.get()
     }
 
     /// Wakes this task when the end of the connection is requested.
-    pub(crate) fn wake_on_end(&self, new: &Waker) {
+    pub fn wake_on_end(&self, new: &Waker) {
         match &mut *self.waker.borrow_mut() {
             Some(waker) => waker.clone_from(new),
             none => *none = Some(new.clone()),
@@ -398,7 +398,7 @@ impl Connection {
 }
 
 /// Keeps a connection open for work other than requests.
-pub(crate) struct BusyGuard(Rc<Connection>);
+pub struct BusyGuard(Rc<Connection>);
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {

@@ -21,7 +21,7 @@ const SCHEMES: [&[u8]; 4] = [b"negotiate", b"ntlm", b"kerberos", b"nego2"];
 const TARGETS_MAX: usize = 8;
 
 /// True if the request carries a message of such a login.
-pub(crate) fn is_sent(request: &HeaderMap) -> bool {
+pub fn is_sent(request: &HeaderMap) -> bool {
     // One pass over all names is faster than a lookup for each header.
     request.keys().any(|name| {
         matches!(*name, header::AUTHORIZATION | header::PROXY_AUTHORIZATION) && names_scheme(request, name)
@@ -29,7 +29,7 @@ pub(crate) fn is_sent(request: &HeaderMap) -> bool {
 }
 
 /// True if the response asks for such a login, or continues one.
-pub(crate) fn is_requested(response: &HeaderMap) -> bool {
+pub fn is_requested(response: &HeaderMap) -> bool {
     response.keys().any(|name| {
         matches!(*name, header::WWW_AUTHENTICATE | header::PROXY_AUTHENTICATE) && names_scheme(response, name)
     })
@@ -49,7 +49,7 @@ fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
 
 /// The client that a logged-in connection to a target serves.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LoginOwner {
+pub struct LoginOwner {
     /// The client connection.
     connection: Weak<()>,
     /// The client's address, as reported by trusted proxies: a proxy may send the requests of
@@ -59,7 +59,7 @@ pub(crate) struct LoginOwner {
 
 impl LoginOwner {
     /// True if the client connection has ended, or if there was none.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub fn is_gone(&self) -> bool {
         self.connection.strong_count() == 0
     }
 }
@@ -73,7 +73,7 @@ impl PartialEq for LoginOwner {
 
 /// The targets that keep a login of one client connection.
 #[derive(Debug, Default)]
-pub(crate) struct Logins {
+pub struct Logins {
     /// The ids of the targets. The latest target is last.
     targets: RefCell<SmallVec<[u64; 2]>>,
     /// Lives as long as the client connection.
@@ -83,13 +83,13 @@ pub(crate) struct Logins {
 impl Logins {
     /// Returns the mark for connections to targets that serve only the client with this address on
     /// this client connection.
-    pub(crate) fn owner(&self, address: IpAddr) -> LoginOwner {
+    pub fn owner(&self, address: IpAddr) -> LoginOwner {
         let connection = Rc::downgrade(self.alive.get_or_init(Rc::default));
         LoginOwner { connection, address: Some(address) }
     }
 
     /// Remembers a target as the latest at which the client logs in.
-    pub(crate) fn add(&self, target: u64) {
+    pub fn add(&self, target: u64) {
         let mut targets = self.targets.borrow_mut();
         targets.retain(|known| *known != target);
         if targets.len() >= TARGETS_MAX {
@@ -99,18 +99,18 @@ impl Logins {
     }
 
     /// True if the client logs in at the target with this id.
-    pub(crate) fn has(&self, target: u64) -> bool {
+    pub fn has(&self, target: u64) -> bool {
         self.targets.borrow().contains(&target)
     }
 
     /// True if the client logs in at no target.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.targets.borrow().is_empty()
     }
 
     /// The result of `find` for the latest target for which there is one. `find` gets the target's
     /// id.
-    pub(crate) fn find_latest<T>(&self, find: impl FnMut(&u64) -> Option<T>) -> Option<T> {
+    pub fn find_latest<T>(&self, find: impl FnMut(&u64) -> Option<T>) -> Option<T> {
         self.targets.borrow().iter().rev().find_map(find)
     }
 }

@@ -13,7 +13,7 @@ use super::upload::{ChangedBody, RequestBody};
 use crate::message::body::BodyError;
 
 /// Sees the parts of a request body on their way to the target. An error ends the request.
-pub(crate) trait BodyFilter: Debug + Unpin {
+pub trait BodyFilter: Debug + Unpin {
     /// False if the target gets another number of bytes than the client sends.
     const KEEPS_LENGTH: bool = true;
 

@@ -12,7 +12,7 @@ use crate::{client::wire::RequestBytes, message::body::BodyError};
 
 /// The body of a request as the client sends it.
 #[derive(Debug)]
-pub(crate) enum Incoming {
+pub enum Incoming {
     /// The request has no body.
     Empty,
     /// The body of an HTTP/1.1 request.

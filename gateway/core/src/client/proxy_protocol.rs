@@ -34,7 +34,7 @@ const V2_BYTES_MAX: usize = 4_096;
 
 /// The result of parsing the beginning of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Parsed {
+pub enum Parsed {
     /// The header is incomplete.
     Incomplete,
     /// The length of the header in bytes, and the client's address. The address is `None` if the
@@ -45,10 +45,10 @@ pub(crate) enum Parsed {
 /// The connection does not begin with an accepted header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no PROXY header")]
-pub(crate) struct Malformed;
+pub struct Malformed;
 
 /// Parses the header at the beginning of these bytes.
-pub(crate) fn parse(bytes: &[u8], accepted: ProxyProtocol) -> Result<Parsed, Malformed> {
+pub fn parse(bytes: &[u8], accepted: ProxyProtocol) -> Result<Parsed, Malformed> {
     let begins = |with: &[u8]| bytes.iter().zip(with).all(|(have, want)| have == want);
     match accepted {
         ProxyProtocol::V1 | ProxyProtocol::Any if begins(V1_PREFIX) => v1(bytes),
@@ -134,7 +134,7 @@ fn v2(bytes: &[u8]) -> Result<Parsed, Malformed> {
 }
 
 /// Reads the header from the connection, and no byte after it. Returns the client's address.
-pub(crate) async fn read(stream: &mut TcpStream, accepted: ProxyProtocol) -> io::Result<Option<SocketAddr>> {
+pub async fn read(stream: &mut TcpStream, accepted: ProxyProtocol) -> io::Result<Option<SocketAddr>> {
     let malformed = |error| io::Error::new(io::ErrorKind::InvalidData, error);
     let mut header = Vec::with_capacity(V1_BYTES_MAX);
     loop {

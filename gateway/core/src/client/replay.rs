@@ -19,12 +19,12 @@ const KEPT_BYTES_MAX: usize = 64 << 20;
 
 /// The memory that a worker uses for kept bodies, in bytes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct KeptBytes(Rc<Cell<usize>>);
+pub struct KeptBytes(Rc<Cell<usize>>);
 
 /// A request body with a copy of all data read from it. If the body exceeds its limit, the copy is
 /// dropped.
 #[derive(Debug)]
-pub(crate) struct Replay {
+pub struct Replay {
     source: RefCell<Source>,
     bytes_max: usize,
     memory: KeptBytes,
@@ -52,7 +52,7 @@ enum Part {
 
 /// Reads a body from its beginning.
 #[derive(Debug)]
-pub(crate) struct ReplayReader {
+pub struct ReplayReader {
     replay: Rc<Replay>,
     number: u32,
     next: usize,
@@ -60,7 +60,7 @@ pub(crate) struct ReplayReader {
 
 impl Replay {
     /// Keeps up to `bytes_max` bytes of this body.
-    pub(crate) fn new(body: RequestBody, bytes_max: usize, memory: &KeptBytes) -> Rc<Self> {
+    pub fn new(body: RequestBody, bytes_max: usize, memory: &KeptBytes) -> Rc<Self> {
         let source = Source { body, frames: Vec::new(), bytes: 0, is_kept: true, is_at_end: false };
         Rc::new(Self {
             source: source.into(),
@@ -72,7 +72,7 @@ impl Replay {
 
     /// Returns the body from its beginning, or `None` if the copy was dropped. Earlier readers get
     /// no more data.
-    pub(crate) fn restart(self: Rc<Self>) -> Option<RequestBody> {
+    pub fn restart(self: Rc<Self>) -> Option<RequestBody> {
         if !self.is_kept() {
             return None;
         }
@@ -86,7 +86,7 @@ impl Replay {
 
     /// Returns the complete body for an additional reader, which does not affect the present one.
     /// Returns `None` unless the body has arrived completely and is kept.
-    pub(crate) fn additional_reader(self: Rc<Self>) -> Option<RequestBody> {
+    pub fn additional_reader(self: Rc<Self>) -> Option<RequestBody> {
         let number = self.latest_reader.get();
         self.is_complete().then_some(RequestBody::Kept(ReplayReader { replay: self, number, next: 0 }))
     }
@@ -99,7 +99,7 @@ impl Replay {
 
     /// Returns the body without its trailers, or `None` unless it has arrived completely and is
     /// kept.
-    pub(crate) fn copy(&self) -> Option<Bytes> {
+    pub fn copy(&self) -> Option<Bytes> {
         if !self.is_complete() {
             return None;
         }
@@ -118,7 +118,7 @@ impl Replay {
     }
 
     /// True if everything that has arrived is kept.
-    pub(crate) fn is_kept(&self) -> bool {
+    pub fn is_kept(&self) -> bool {
         self.source.borrow().is_kept
     }
 }
@@ -157,7 +157,7 @@ impl Drop for Replay {
 
 impl ReplayReader {
     /// Returns the kept body if this is its only user.
-    pub(crate) fn sole_owner(&self) -> Option<Rc<Replay>> {
+    pub fn sole_owner(&self) -> Option<Rc<Replay>> {
         (Rc::strong_count(&self.replay) == 1).then(|| self.replay.clone())
     }
 

@@ -12,17 +12,17 @@ use crate::support::{cancellations::Allowance, client_lag::ClientLag, limits::Li
 
 /// The requests in progress on an HTTP/2 connection.
 #[derive(Debug, Default)]
-pub(crate) struct Streams {
+pub struct Streams {
     open: RefCell<Vec<Rc<Stream>>>,
     /// The stream whose task hyper will spawn next.
     spawning: RefCell<Option<Rc<Stream>>>,
     /// The number of requests that the client may still cancel.
-    pub(crate) allowance: Allowance,
+    pub allowance: Allowance,
 }
 
 /// A request in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Stream {
+pub struct Stream {
     /// The index in [`Streams::open`].
     index: Cell<usize>,
     task: RefCell<Option<AbortHandle>>,
@@ -57,33 +57,33 @@ impl Stream {
 
     /// The response has begun. From now on the client may be silent for any time: in a gRPC call,
     /// for example, client and target decide when messages are sent.
-    pub(crate) fn begin_response(&self) {
+    pub fn begin_response(&self) {
         self.has_response.set(true);
     }
 
     /// True if the response has begun.
-    pub(crate) fn is_answered(&self) -> bool {
+    pub fn is_answered(&self) -> bool {
         self.has_response.get()
     }
 
     /// Hyper polls the response body again, so the client has read the previous chunk.
-    pub(crate) fn response_polled(&self) {
+    pub fn response_polled(&self) {
         self.reading.record_bytes(timer::now_ms(), self.last_chunk_bytes.replace(0), self.rate_min);
     }
 
     /// Hyper has got a chunk of the response, and keeps it until the client reads it.
-    pub(crate) fn record_chunk(&self, bytes: usize) {
+    pub fn record_chunk(&self, bytes: usize) {
         self.last_chunk_bytes.set(bytes);
         self.reading.start_waiting(timer::now_ms());
     }
 
     /// Hyper has got the complete response.
-    pub(crate) fn complete_response(&self) {
+    pub fn complete_response(&self) {
         self.is_complete.set(true);
     }
 
     /// True if hyper has got the complete response.
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.is_complete.get()
     }
 
@@ -98,7 +98,7 @@ impl Stream {
 
 impl Streams {
     /// Stores the task of the latest stream.
-    pub(crate) fn set_task(&self, task: AbortHandle) {
+    pub fn set_task(&self, task: AbortHandle) {
         if let Some(stream) = self.spawning.borrow_mut().take() {
             *stream.task.borrow_mut() = Some(task);
         }
@@ -119,7 +119,7 @@ impl Streams {
         exceeded
     }
 
-    pub(crate) fn open(&self, rate_min: u64) -> Rc<Stream> {
+    pub fn open(&self, rate_min: u64) -> Rc<Stream> {
         let mut open = self.open.borrow_mut();
         let stream = Rc::new(Stream { index: Cell::new(open.len()), rate_min, ..Stream::default() });
         open.push(stream.clone());
@@ -127,7 +127,7 @@ impl Streams {
         stream
     }
 
-    pub(crate) fn close(&self, stream: &Stream) {
+    pub fn close(&self, stream: &Stream) {
         let mut open = self.open.borrow_mut();
         let index = stream.index.get();
         open.swap_remove(index);

@@ -32,16 +32,16 @@ use crate::{
 
 /// The maximum number of bytes of an unneeded body that are read and discarded to keep the
 /// connection open.
-pub(crate) const UNWANTED_BYTES_MAX: u64 = 64 * 1024;
+pub const UNWANTED_BYTES_MAX: u64 = 64 * 1024;
 /// The maximum number of bytes of the beginning of a body that are kept to recognise its format.
-pub(crate) const BEGINNING_MAX: usize = 128;
+pub const BEGINNING_MAX: usize = 128;
 /// How long an upload may stall after the response to its request has ended.
-pub(crate) const UPLOAD_WAIT: Duration = Duration::from_secs(2);
+pub const UPLOAD_WAIT: Duration = Duration::from_secs(2);
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 /// How much of a request body has arrived and was forwarded.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub struct Progress {
     /// When the last byte was forwarded ([`timer::now_ms`]), or 0 before that.
     ended_at_ms: Cell<u64>,
     /// How many bytes have been forwarded.
@@ -65,12 +65,12 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Returns when the last byte was forwarded ([`timer::now_ms`]).
-    pub(crate) fn ended_at_ms(&self) -> Option<u64> {
+    pub fn ended_at_ms(&self) -> Option<u64> {
         Some(self.ended_at_ms.get()).filter(|at| *at != 0)
     }
 
     /// The last byte was forwarded.
-    pub(crate) fn end(&self) {
+    pub fn end(&self) {
         self.ended_at_ms.set(timer::now_ms());
     }
 
@@ -81,12 +81,12 @@ impl Progress {
 
     /// Returns since when the target has not read more of the body ([`timer::now_ms`]), or 0 while
     /// the gateway waits for the client.
-    pub(crate) fn unread_since_ms(&self) -> u64 {
+    pub fn unread_since_ms(&self) -> u64 {
         self.unread_since_ms.get()
     }
 
     /// The target can read the body from now on.
-    pub(crate) fn offer(&self) {
+    pub fn offer(&self) {
         self.unread_since_ms.set(timer::now_ms());
     }
 
@@ -96,18 +96,18 @@ impl Progress {
     }
 
     /// True if the client did not send the body completely, or sent an invalid one.
-    pub(crate) fn is_broken(&self) -> bool {
+    pub fn is_broken(&self) -> bool {
         self.is_broken.get()
     }
 
     /// Reports progress to this stream.
-    pub(crate) fn report_to(&self, stream: &Rc<Stream>) {
+    pub fn report_to(&self, stream: &Rc<Stream>) {
         // This is called only once, before the body is read.
         let _ = self.stream.set(stream.clone());
     }
 
     /// Copies the body as it arrives.
-    pub(crate) fn copy_to(&self, copy: &Rc<BodyCopy>) {
+    pub fn copy_to(&self, copy: &Rc<BodyCopy>) {
         // This is called only once, before the body is read.
         let _ = self.copy.set(copy.clone());
     }
@@ -119,18 +119,18 @@ impl Progress {
     }
 
     /// Returns the maximum size if the body has exceeded it.
-    pub(crate) fn exceeded(&self) -> Option<u64> {
+    pub fn exceeded(&self) -> Option<u64> {
         self.bytes_max.get().filter(|max| self.bytes.get() > *max)
     }
 
     /// Returns how many bytes have been forwarded, without the framing.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.bytes.get()
     }
 }
 
 /// The body of a request until it is sent to a target.
-pub(crate) struct Upload {
+pub struct Upload {
     /// `None` once it is on its way to a target.
     body: Option<RequestBody>,
     progress: Rc<Progress>,
@@ -145,7 +145,7 @@ pub(crate) struct Upload {
 
 /// The content of a request body, for policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Content {
+pub enum Content {
     /// The body was not read into memory.
     Unread,
     /// All of the body.
@@ -208,7 +208,7 @@ fn beginning(bytes: &[u8]) -> Bytes {
 
 impl Upload {
     /// Returns the body of this request, or `None` if it is empty.
-    pub(crate) fn from_request(head: &Parts, body: Incoming) -> Option<Self> {
+    pub fn from_request(head: &Parts, body: Incoming) -> Option<Self> {
         if body.is_end_stream() {
             return None;
         }
@@ -230,7 +230,7 @@ impl Upload {
     }
 
     /// Creates a body that the gateway itself sends.
-    pub(crate) fn from_bytes(bytes: Bytes) -> Self {
+    pub fn from_bytes(bytes: Bytes) -> Self {
         let progress = Rc::<Progress>::default();
         progress.end();
         let body = Some(RequestBody::Full(Some(bytes.clone())));
@@ -239,13 +239,13 @@ impl Upload {
     }
 
     /// Returns how much of the body has arrived.
-    pub(crate) fn progress(&self) -> Rc<Progress> {
+    pub fn progress(&self) -> Rc<Progress> {
         self.progress.clone()
     }
 
     /// Limits the size of the body. Returns the lowest limit so far as an error if the body is
     /// known to be larger.
-    pub(crate) fn limit(&self, bytes_max: u64) -> Result<(), u64> {
+    pub fn limit(&self, bytes_max: u64) -> Result<(), u64> {
         let lowest = self.progress.bytes_max.get().map_or(bytes_max, |max| max.min(bytes_max));
         self.progress.bytes_max.set(Some(lowest));
         match &self.body {
@@ -255,19 +255,19 @@ impl Upload {
     }
 
     /// Keeps trailers with these names from the target.
-    pub(crate) fn withhold_trailers(&self, names: &[HeaderName]) {
+    pub fn withhold_trailers(&self, names: &[HeaderName]) {
         self.progress.withheld.borrow_mut().extend_from_slice(names);
     }
 
     /// Lets a filter check or change the body that the target gets.
-    pub(crate) fn filter(&mut self, filter: impl BodyFilter + 'static) {
+    pub fn filter(&mut self, filter: impl BodyFilter + 'static) {
         if let Some(source) = self.body.take() {
             self.body = Some(RequestBody::Changed(Box::new(FilteredBody { source, filter })));
         }
     }
 
     /// Returns the content of the body, for a policy that reads up to this number of bytes.
-    pub(crate) fn content(&self, bytes_max: usize) -> Content {
+    pub fn content(&self, bytes_max: usize) -> Content {
         match &self.content {
             Content::Whole(bytes) if bytes.len() > bytes_max => Content::TooLarge(bytes_max),
             // An earlier policy wanted to read less.
@@ -277,12 +277,12 @@ impl Upload {
     }
 
     /// Returns the first bytes of the body, if a part of it was read into memory.
-    pub(crate) fn beginning(&self) -> &[u8] {
+    pub fn beginning(&self) -> &[u8] {
         &self.beginning
     }
 
     /// Reads the body into this memory, up to this number of bytes. The target gets the same body.
-    pub(crate) async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
+    pub async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
         let Some(body) = self.body.take() else { return Ok(()) };
         let (body, content) = buffered::read(body, bytes_max, memory).await;
         self.beginning = beginning(body.bytes());
@@ -298,7 +298,7 @@ impl Upload {
     }
 
     /// Replaces a body that was read into memory. Fails if there is no room for a longer one.
-    pub(crate) fn replace(&mut self, bytes: Bytes) -> Result<(), Missing> {
+    pub fn replace(&mut self, bytes: Bytes) -> Result<(), Missing> {
         self.progress.end();
         if let Some(RequestBody::Changed(body)) = &mut self.body {
             self.memory = body.take_memory().or(self.memory.take());
@@ -315,7 +315,7 @@ impl Upload {
     }
 
     /// Takes the body to send it to a target.
-    pub(crate) fn take(&mut self) -> RequestBody {
+    pub fn take(&mut self) -> RequestBody {
         self.body.take().unwrap_or(RequestBody::Empty)
     }
 
@@ -324,7 +324,7 @@ impl Upload {
     /// same connection. Otherwise the connection ends with this response, which says so. It also
     /// ends if the client may omit the body or sent an invalid one (RFC 9110, sections 9.3 and
     /// 10.1.1; RFC 9112, section 9.6).
-    pub(crate) fn discard(self, response: &mut HeaderMap) {
+    pub fn discard(self, response: &mut HeaderMap) {
         if self.progress.ended_at_ms().is_some() {
             return;
         }
@@ -340,7 +340,7 @@ impl Upload {
 
 /// A request body on its way to a target.
 #[derive(Debug)]
-pub(crate) enum RequestBody {
+pub enum RequestBody {
     /// The request has no body.
     Empty,
     /// The client's body, read while it arrives.
@@ -354,7 +354,7 @@ pub(crate) enum RequestBody {
 }
 
 /// A request body that is changed while it is sent to the target.
-pub(crate) trait ChangedBody: Body<Data = Bytes, Error = BodyError> + Unpin + std::fmt::Debug {
+pub trait ChangedBody: Body<Data = Bytes, Error = BodyError> + Unpin + std::fmt::Debug {
     /// Returns the original body.
     fn source(&self) -> &RequestBody;
 
@@ -366,7 +366,7 @@ pub(crate) trait ChangedBody: Body<Data = Bytes, Error = BodyError> + Unpin + st
 
 impl RequestBody {
     /// True if nothing has been read from the body.
-    pub(crate) fn is_untouched(&self) -> bool {
+    pub fn is_untouched(&self) -> bool {
         match self {
             Self::Empty => true,
             Self::Incoming(_, progress) => {
@@ -379,7 +379,7 @@ impl RequestBody {
     }
 
     /// Returns the progress of the client's body, if there is one.
-    pub(crate) fn progress(&self) -> Option<Rc<Progress>> {
+    pub fn progress(&self) -> Option<Rc<Progress>> {
         match self {
             Self::Empty => None,
             Self::Incoming(_, progress) => Some(progress.clone()),

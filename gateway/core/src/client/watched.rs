@@ -17,7 +17,7 @@ const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The socket of a client connection.
 #[derive(Debug)]
-pub(crate) struct Watched<S> {
+pub struct Watched<S> {
     io: S,
     watch: Arc<Watch>,
     shut: bool,
@@ -25,7 +25,7 @@ pub(crate) struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    pub(crate) fn new(io: S, watch: Arc<Watch>) -> Self {
+    pub fn new(io: S, watch: Arc<Watch>) -> Self {
         Self { io, watch, shut: false, lingered_bytes: 0 }
     }
 

@@ -13,18 +13,20 @@ use bytes::{Buf, Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
 use tokio::io::AsyncWrite;
 
-use crate::message::h1::{
-    ParseError, buffers,
-    decoder::{Decoded, Decoder},
-    io::Io,
-    request::{Head, Reader},
-};
 use crate::{
     client::{
         connection::Watch,
         half_closed::{self, BEGINNING, HalfClosed},
     },
-    message::body::BodyError,
+    message::{
+        body::BodyError,
+        h1::{
+            ParseError, buffers,
+            decoder::{Decoded, Decoder},
+            io::Io,
+            request::{Head, Reader},
+        },
+    },
     support::limits::Limits,
 };
 
@@ -42,8 +44,8 @@ const INTERIM_BYTES_MAX: usize = 64 * 1024;
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// An HTTP/1.1 client connection. Reading and writing are independent of each other.
-pub(crate) struct Wire {
-    pub(crate) io: RefCell<Io>,
+pub struct Wire {
+    pub io: RefCell<Io>,
     incoming: RefCell<Incoming>,
     watch: Arc<Watch>,
 }
@@ -83,7 +85,7 @@ struct Incoming {
 }
 
 /// The next item on a connection.
-pub(crate) enum NextRequest {
+pub enum NextRequest {
     /// A valid request.
     Valid(Head),
     /// An invalid request.
@@ -93,7 +95,7 @@ pub(crate) enum NextRequest {
 }
 
 impl Wire {
-    pub(crate) fn new(io: Io, watch: Arc<Watch>) -> Self {
+    pub fn new(io: Io, watch: Arc<Watch>) -> Self {
         let incoming = Incoming {
             buf: BytesMut::new(),
             reader: Reader::default(),
@@ -114,7 +116,7 @@ impl Wire {
     }
 
     /// Reads the head of the next request.
-    pub(crate) fn poll_next(&self, limits: &Limits, cx: &mut Context<'_>) -> Poll<NextRequest> {
+    pub fn poll_next(&self, limits: &Limits, cx: &mut Context<'_>) -> Poll<NextRequest> {
         let incoming = &mut *self.incoming.borrow_mut();
         loop {
             if !incoming.buf.is_empty() {
@@ -143,13 +145,13 @@ impl Wire {
     }
 
     /// True if no part of a next request has arrived.
-    pub(crate) fn is_between_requests(&self) -> bool {
+    pub fn is_between_requests(&self) -> bool {
         self.incoming.borrow().buf.is_empty()
     }
 
     /// Starts reading the body of the current request. `expects` is true if the client waits for a
     /// 100 response. Returns `None` if the request has no body.
-    pub(crate) fn begin(self: &Rc<Self>, decoder: Decoder, expects: bool) -> Option<RequestBytes> {
+    pub fn begin(self: &Rc<Self>, decoder: Decoder, expects: bool) -> Option<RequestBytes> {
         let incoming = &mut *self.incoming.borrow_mut();
         incoming.unsent_100 = expects.then_some(CONTINUE);
         (incoming.is_unwanted, incoming.is_body_dropped) = (false, false);
@@ -159,18 +161,18 @@ impl Wire {
     }
 
     /// True if the request body was read completely.
-    pub(crate) fn is_body_read(&self) -> bool {
+    pub fn is_body_read(&self) -> bool {
         self.incoming.borrow().decoder.is_done()
     }
 
     /// True if the rest of the request body must be read and discarded.
-    pub(crate) fn is_body_unwanted(&self) -> bool {
+    pub fn is_body_unwanted(&self) -> bool {
         self.incoming.borrow().is_unwanted
     }
 
     /// The final response follows, so a 100 response is no longer needed. Appends the rest of
     /// interim responses that were partly sent, and interim responses of targets, to `out`.
-    pub(crate) fn begin_response(&self, out: &mut Vec<u8>) {
+    pub fn begin_response(&self, out: &mut Vec<u8>) {
         let incoming = &mut *self.incoming.borrow_mut();
         if let Some(left) = incoming.unsent_100.take().filter(|left| left.len() < CONTINUE.len()) {
             out.extend_from_slice(left);
@@ -182,14 +184,14 @@ impl Wire {
 
     /// Removes the beginning of a response that was sent early. The head of the response starts at this
     /// position.
-    pub(crate) fn continue_response(&self, out: &mut Vec<u8>, at: usize) {
+    pub fn continue_response(&self, out: &mut Vec<u8>, at: usize) {
         if std::mem::take(&mut self.incoming.borrow_mut().has_begun_response) {
             half_closed::remove_beginning(out, at);
         }
     }
 
     /// Queues interim responses of a target.
-    pub(crate) fn queue_interims(&self, heads: &[u8]) {
+    pub fn queue_interims(&self, heads: &[u8]) {
         if heads.is_empty() {
             return;
         }
@@ -207,7 +209,7 @@ impl Wire {
     }
 
     /// Writes the queued interim responses of targets.
-    pub(crate) fn poll_write_interims(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn poll_write_interims(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.poll_write_interims_of(&mut self.incoming.borrow_mut(), cx)
     }
 
@@ -221,7 +223,7 @@ impl Wire {
 
     /// Waits until the client has left while it waits for a response. A client that has only closed its
     /// sending side has not left.
-    pub(crate) fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.incoming.borrow().half_closed.is_none() {
             let has_ended = ready!(self.poll_end(cx));
             let incoming = &mut *self.incoming.borrow_mut();
@@ -249,7 +251,7 @@ impl Wire {
     }
 
     /// Waits until the client closes its connection while it gets a response.
-    pub(crate) fn poll_closed(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_closed(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.incoming.borrow().half_closed.is_some() {
             return self.poll_reset(cx);
         }
@@ -278,7 +280,7 @@ impl Wire {
 
     /// Reads and discards up to `left` bytes of the request body. Returns `true` at its end, and
     /// `false` if there is more or an error.
-    pub(crate) fn poll_discard_body(&self, left: &mut u64, cx: &mut Context<'_>) -> Poll<bool> {
+    pub fn poll_discard_body(&self, left: &mut u64, cx: &mut Context<'_>) -> Poll<bool> {
         let number = self.incoming.borrow().number;
         loop {
             match ready!(self.poll_body(number, cx)) {
@@ -297,7 +299,7 @@ impl Wire {
 
     /// Waits until the owner of the request body has read it. Returns `false` if the owner drops it
     /// before its end.
-    pub(crate) fn poll_body_read(&self, cx: &mut Context<'_>) -> Poll<bool> {
+    pub fn poll_body_read(&self, cx: &mut Context<'_>) -> Poll<bool> {
         let incoming = &mut *self.incoming.borrow_mut();
         if incoming.decoder.is_done() || incoming.is_body_dropped {
             return Poll::Ready(incoming.decoder.is_done());
@@ -307,24 +309,24 @@ impl Wire {
     }
 
     /// Returns how many bytes of request bodies were read.
-    pub(crate) fn body_bytes_read(&self) -> u64 {
+    pub fn body_bytes_read(&self) -> u64 {
         self.incoming.borrow().body_bytes_read
     }
 
     /// True if the client has closed its side.
-    pub(crate) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.incoming.borrow().is_closed
     }
 
     /// True if the client may still be sending.
-    pub(crate) fn is_sending(&self) -> bool {
+    pub fn is_sending(&self) -> bool {
         let incoming = self.incoming.borrow();
         !incoming.is_closed
             && (incoming.is_invalid || !incoming.decoder.is_done() || !incoming.buf.is_empty())
     }
 
     /// Returns the socket and the data that was read but not parsed.
-    pub(crate) fn into_parts(self) -> (Io, BytesMut) {
+    pub fn into_parts(self) -> (Io, BytesMut) {
         let incoming = &mut *self.incoming.borrow_mut();
         (self.io.into_inner(), std::mem::take(&mut incoming.buf))
     }
@@ -443,7 +445,7 @@ impl Drop for Incoming {
 }
 
 /// The body of a request, read from its connection on demand.
-pub(crate) struct RequestBytes {
+pub struct RequestBytes {
     wire: Rc<Wire>,
     number: u64,
 }

@@ -4,10 +4,7 @@ use http::HeaderValue;
 
 /// Returns the weight of a media type in thousandths. The most specific range
 /// decides. Without `Accept`, each type has the highest weight.
-pub(crate) fn weight<'h>(
-    accept: impl Iterator<Item = &'h HeaderValue>,
-    (kind, subtype): (&str, &str),
-) -> u16 {
+pub fn weight<'h>(accept: impl Iterator<Item = &'h HeaderValue>, (kind, subtype): (&str, &str)) -> u16 {
     let ranges = accept.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
     let mut nearest = (0, 0);
     let mut is_said = false;

@@ -7,17 +7,17 @@ use http::{HeaderValue, Method, Version, header, request::Parts};
 use crate::message::{error::ErrorResponse, host};
 
 /// The host to which a request is addressed.
-pub(crate) struct RequestHost {
+pub struct RequestHost {
     /// The `Host` header as the client sent it. `None` for an HTTP/1.0 request without one.
-    pub(crate) authority: Option<HeaderValue>,
+    pub authority: Option<HeaderValue>,
     /// The normalised host name, for comparisons. Empty without a `Host` header.
-    pub(crate) host: Rc<str>,
+    pub host: Rc<str>,
 }
 
 /// The `Host` header of the last request on a connection, with its normalised name. Most clients
 /// repeat the same `Host`, so it needs no parsing again.
 #[derive(Debug, Default)]
-pub(crate) struct LastHost(RefCell<Option<CachedHost>>);
+pub struct LastHost(RefCell<Option<CachedHost>>);
 
 #[derive(Debug)]
 struct CachedHost {
@@ -46,11 +46,7 @@ impl LastHost {
 
 /// Reads the host of a request (RFC 9112, section 3.2). Rejects requests that two parsers could
 /// read differently.
-pub(crate) fn read(
-    head: &Parts,
-    target_bytes_max: usize,
-    last: &LastHost,
-) -> Result<RequestHost, ErrorResponse> {
+pub fn read(head: &Parts, target_bytes_max: usize, last: &LastHost) -> Result<RequestHost, ErrorResponse> {
     if head.method == Method::CONNECT {
         return Err(ErrorResponse::bad_request("The gateway does not support CONNECT"));
     }

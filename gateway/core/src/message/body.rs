@@ -20,7 +20,7 @@ use crate::message::{
 
 /// The reason why a body is incomplete.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BodyError {
+pub enum BodyError {
     /// The connection or the stream ended with an error.
     #[error(transparent)]
     Http(#[from] hyper::Error),
@@ -61,10 +61,10 @@ pub(crate) enum BodyError {
 
 /// Marks a response whose body was read until its connection ended, so that it can be incomplete.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Unframed;
+pub struct Unframed;
 
 /// The body of a response.
-pub(crate) struct ResponseBody(Source);
+pub struct ResponseBody(Source);
 
 enum Source {
     Full(Bytes),
@@ -72,7 +72,7 @@ enum Source {
 }
 
 /// A body that arrives in parts: from a target, or from another body that it changes.
-pub(crate) trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
+pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Returns the wrapped body, or `None` if no more of it is needed.
     fn inner(&mut self) -> Option<&mut ResponseBody> {
         None
@@ -114,27 +114,27 @@ pub(crate) trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
 
 impl ResponseBody {
     /// Creates an empty body.
-    pub(crate) fn empty() -> Self {
+    pub fn empty() -> Self {
         Self::full(Bytes::new())
     }
 
     /// Creates a complete body.
-    pub(crate) fn full(bytes: Bytes) -> Self {
+    pub fn full(bytes: Bytes) -> Self {
         Self(Source::Full(bytes))
     }
 
     /// Creates a body that arrives in parts.
-    pub(crate) fn stream(body: impl BodyStream + 'static) -> Self {
+    pub fn stream(body: impl BodyStream + 'static) -> Self {
         Self(Source::Stream(Box::new(body)))
     }
 
     /// True if the body is complete. The body of a target never is.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         matches!(self.0, Source::Full(_))
     }
 
     /// Returns the length of a complete body.
-    pub(crate) fn full_length(&self) -> Option<u64> {
+    pub fn full_length(&self) -> Option<u64> {
         match &self.0 {
             Source::Full(bytes) => Some(bytes.len() as u64),
             Source::Stream(_) => None,
@@ -142,13 +142,13 @@ impl ResponseBody {
     }
 
     /// Wraps the body in a body that changes it.
-    pub(crate) fn wrap<W: BodyStream + 'static>(&mut self, wrap: impl FnOnce(Self) -> W) {
+    pub fn wrap<W: BodyStream + 'static>(&mut self, wrap: impl FnOnce(Self) -> W) {
         let inner = std::mem::replace(self, Self::empty());
         *self = Self::stream(wrap(inner));
     }
 
     /// Reads a body of up to `bytes_max` bytes into this memory. A longer body stays a stream.
-    pub(crate) async fn read(self, bytes_max: usize, memory: Permit) -> Self {
+    pub async fn read(self, bytes_max: usize, memory: Permit) -> Self {
         if self.is_full() {
             return self;
         }
@@ -158,7 +158,7 @@ impl ResponseBody {
 
     /// Replaces a body that was read into memory. The new one also counts as memory until the client
     /// has got it.
-    pub(crate) fn replace(&mut self, bytes: Bytes) {
+    pub fn replace(&mut self, bytes: Bytes) {
         let mut memory = match &mut self.0 {
             Source::Full(_) => None,
             Source::Stream(body) => body.take_memory(),
@@ -175,7 +175,7 @@ impl ResponseBody {
 
     /// Returns the complete body if it is in memory, or the reason why [`read`](Self::read) could not
     /// read it.
-    pub(crate) fn content(&self) -> Result<&Bytes, Missing> {
+    pub fn content(&self) -> Result<&Bytes, Missing> {
         match &self.0 {
             Source::Full(bytes) => Ok(bytes),
             Source::Stream(body) => body.content(),
@@ -183,7 +183,7 @@ impl ResponseBody {
     }
 
     /// Returns the encoded forms of the body, if a cache keeps them.
-    pub(crate) fn encoded(&self) -> Option<Rc<dyn EncodedBodies>> {
+    pub fn encoded(&self) -> Option<Rc<dyn EncodedBodies>> {
         match &self.0 {
             Source::Full(_) => None,
             Source::Stream(body) => body.encoded(),
@@ -191,7 +191,7 @@ impl ResponseBody {
     }
 
     /// Returns the trailers if [`read`](Self::read) has read the body up to them.
-    pub(crate) fn trailers(&self) -> Option<&HeaderMap> {
+    pub fn trailers(&self) -> Option<&HeaderMap> {
         match &self.0 {
             Source::Full(_) => None,
             Source::Stream(body) => body.trailers(),
@@ -199,7 +199,7 @@ impl ResponseBody {
     }
 
     /// True if the body ends when its connection ends, so that an incomplete body can look complete.
-    pub(crate) fn ends_with_connection(&mut self) -> bool {
+    pub fn ends_with_connection(&mut self) -> bool {
         match &mut self.0 {
             Source::Full(_) => false,
             Source::Stream(body) => body.ends_with_connection(),
@@ -208,7 +208,7 @@ impl ResponseBody {
 
     /// Continues to send the request body. A target may respond before it has received the complete
     /// request.
-    pub(crate) fn poll_upload(&mut self, cx: &mut Context<'_>) {
+    pub fn poll_upload(&mut self, cx: &mut Context<'_>) {
         if let Source::Stream(body) = &mut self.0 {
             body.poll_upload(cx);
         }

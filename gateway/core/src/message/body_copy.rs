@@ -6,7 +6,7 @@ use base::budget::Permit;
 
 /// The first bytes of a body.
 #[derive(Debug)]
-pub(crate) struct BodyCopy(RefCell<Copied>);
+pub struct BodyCopy(RefCell<Copied>);
 
 #[derive(Debug)]
 struct Copied {

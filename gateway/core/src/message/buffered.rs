@@ -32,7 +32,7 @@ pub(crate) struct Buffered<B> {
 
 /// The reason why a body was not read completely.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Missing {
+pub enum Missing {
     /// The body has more bytes than the limit.
     Larger,
     /// The memory budget for bodies is used up.

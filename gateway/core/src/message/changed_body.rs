@@ -7,7 +7,7 @@ use super::decoding;
 
 /// Digests and signatures of a body (RFC 9530 and 9421; `Digest` and `Content-MD5` are obsolete).
 /// They are wrong after a change.
-pub(crate) const DIGEST_HEADERS: [HeaderName; 6] = [
+pub const DIGEST_HEADERS: [HeaderName; 6] = [
     HeaderName::from_static("content-digest"),
     HeaderName::from_static("repr-digest"),
     HeaderName::from_static("digest"),
@@ -20,7 +20,7 @@ const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
 
 /// The kind of content in a body, by its `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ContentKind {
+pub enum ContentKind {
     Json,
     Text,
     /// The message has no `Content-Type`.
@@ -30,7 +30,7 @@ pub(crate) enum ContentKind {
 
 impl ContentKind {
     /// Returns the kind of the body of a message with these headers.
-    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+    pub fn from_headers(headers: &HeaderMap) -> Self {
         let mut kinds = headers.get_all(header::CONTENT_TYPE).iter().map(Self::of_value);
         let Some(first) = kinds.next() else { return Self::Unknown };
         // Some receivers read the last line. So a second one can't hide JSON.
@@ -53,7 +53,7 @@ impl ContentKind {
 
 /// True if a response has a body that may be changed: no answer to HEAD, no part of a body, and no
 /// status without a body.
-pub(crate) fn has_whole_body(method: &Method, status: StatusCode) -> bool {
+pub fn has_whole_body(method: &Method, status: StatusCode) -> bool {
     *method != Method::HEAD
         && !status.is_informational()
         && !matches!(
@@ -67,10 +67,10 @@ pub(crate) fn has_whole_body(method: &Method, status: StatusCode) -> bool {
 
 /// Marks a response that other requests must not get, whatever its headers say.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct NotShared;
+pub struct NotShared;
 
 /// Marks a response that depends on its caller.
-pub(crate) fn make_personal<B>(response: &mut Response<B>) {
+pub fn make_personal<B>(response: &mut Response<B>) {
     response.extensions_mut().insert(NotShared);
     make_private(response.headers_mut());
 }
@@ -96,7 +96,7 @@ fn make_private(headers: &mut HeaderMap) {
 }
 
 /// Updates the headers of a request for a new body of this length.
-pub(crate) fn correct_request(headers: &mut HeaderMap, length: usize) {
+pub fn correct_request(headers: &mut HeaderMap, length: usize) {
     remove_charset(headers);
     headers.remove(header::CONTENT_ENCODING);
     DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
@@ -116,24 +116,24 @@ fn remove_charset(headers: &mut HeaderMap) {
 /// The version of a change that the config makes to response bodies. It is part of the ETags that
 /// clients get, so that a new config makes a new version of each response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ChangeVersion([u8; 8]);
+pub struct ChangeVersion([u8; 8]);
 
 impl ChangeVersion {
     /// Returns the version for a description of the change. All nodes get the same.
-    pub(crate) fn new(description: &[u8]) -> Self {
+    pub fn new(description: &[u8]) -> Self {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
         let digit = |at: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[at] & 15)];
         Self(std::array::from_fn(digit))
     }
 
     /// Returns the version as a number.
-    pub(crate) fn number(self) -> u64 {
+    pub fn number(self) -> u64 {
         u64::from_le_bytes(self.0)
     }
 
     /// Changes the headers of a request whose response will be changed. The target must send a whole
     /// body without compression, and gets its own ETags back.
-    pub(crate) fn prepare_request(self, headers: &mut HeaderMap) {
+    pub fn prepare_request(self, headers: &mut HeaderMap) {
         headers.insert(header::ACCEPT_ENCODING, IDENTITY);
         for name in [header::RANGE, header::IF_RANGE, header::IF_MODIFIED_SINCE] {
             headers.remove(name);
@@ -145,14 +145,14 @@ impl ChangeVersion {
     /// Corrects the headers of a response whose body is unchanged, although the bodies of other
     /// responses are changed: clients can't ask for parts of it, and its ETag gets the form that
     /// [`prepare_request`](Self::prepare_request) expects.
-    pub(crate) fn mark_unchanged(self, headers: &mut HeaderMap) {
+    pub fn mark_unchanged(self, headers: &mut HeaderMap) {
         headers.remove(header::ACCEPT_RANGES);
         self.change_tag(headers);
     }
 
     /// Updates the headers of a response for a new body of this length. A response to HEAD has no
     /// length.
-    pub(crate) fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
+    pub fn correct_response(self, headers: &mut HeaderMap, length: Option<usize>) {
         remove_charset(headers);
         for name in [header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::LAST_MODIFIED] {
             headers.remove(name);

@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 
 use crate::{
     message::header_map::{self, AppendLine},
-    support::violations::Violations,
+    support::{DIAGNOSTIC, violations::Violations},
 };
 
 /// Changes to headers, applied in this order: remove, set, add. Boxed because most routes have
@@ -29,7 +29,7 @@ struct Lists {
 
 /// The value of a header.
 #[derive(Debug)]
-pub(crate) enum HeaderText {
+pub enum HeaderText {
     Fixed(HeaderValue),
     /// A text with expressions in braces.
     Expressions(Box<Template>),
@@ -37,22 +37,17 @@ pub(crate) enum HeaderText {
 
 /// The changes to the headers of one message.
 #[derive(Debug, Default)]
-pub(crate) struct RenderedHeaders {
+pub struct RenderedHeaders {
     /// The headers that are removed or set.
-    pub(crate) removed: Vec<HeaderName>,
+    pub removed: Vec<HeaderName>,
     added: Vec<(HeaderName, HeaderValue)>,
     /// Why expressions have failed.
-    pub(crate) failures: Vec<expression::Reason>,
+    pub failures: Vec<expression::Reason>,
 }
 
 impl CompiledHeaders {
     /// Compiles changes whose values are texts with expressions in braces.
-    pub(crate) fn compile(
-        spec: &HeaderChanges,
-        scope: &Scope,
-        path: &str,
-        violations: &mut Violations,
-    ) -> Self {
+    pub fn compile(spec: &HeaderChanges, scope: &Scope, path: &str, violations: &mut Violations) -> Self {
         if *spec == HeaderChanges::default() {
             return Self(None);
         }
@@ -83,39 +78,34 @@ impl CompiledHeaders {
     }
 
     /// True if there are no changes.
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
     /// True if a value may depend on who sends the request.
-    pub(crate) fn is_personal(&self) -> bool {
+    pub fn is_personal(&self) -> bool {
         self.0.as_ref().is_some_and(|lists| lists.is_personal)
     }
 
     /// True if a value has expressions.
-    pub(crate) fn has_expressions(&self) -> bool {
+    pub fn has_expressions(&self) -> bool {
         self.0.as_ref().is_some_and(|lists| lists.has_expressions)
     }
 
     /// Returns the names that the expressions read.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
         self.0.iter().flat_map(|lists| names(&lists.set).chain(names(&lists.add)))
     }
 
     /// Returns the headers that the changes remove or set. The caller must remove their other
     /// spellings and their trailers from a request, before it applies the changes.
-    pub(crate) fn removed(&self) -> &[HeaderName] {
+    pub fn removed(&self) -> &[HeaderName] {
         self.0.as_ref().map_or(&[], |lists| &*lists.removed)
     }
 
     /// Applies the changes to the headers of a message. If they have expressions, `render` must call
     /// [`render`](Self::render).
-    pub(crate) fn apply(
-        &self,
-        headers: &mut HeaderMap,
-        render: impl FnOnce(&Self, &HeaderMap) -> RenderedHeaders,
-    ) {
+    pub fn apply(&self, headers: &mut HeaderMap, render: impl FnOnce(&Self, &HeaderMap) -> RenderedHeaders) {
         let Some(lists) = &self.0 else { return };
         if lists.has_expressions {
             return render(self, headers).apply(headers);
@@ -129,12 +119,12 @@ impl CompiledHeaders {
     }
 
     /// Returns only the removal of all headers that the changes remove or set.
-    pub(crate) fn removals(&self) -> RenderedHeaders {
+    pub fn removals(&self) -> RenderedHeaders {
         RenderedHeaders { removed: self.removed().to_vec(), ..RenderedHeaders::default() }
     }
 
     /// Returns the changes for one message. If an expression fails, its header is left out.
-    pub(crate) fn render(&self, facts: &dyn Facts, cost_max: u64) -> RenderedHeaders {
+    pub fn render(&self, facts: &dyn Facts, cost_max: u64) -> RenderedHeaders {
         let Some(lists) = &self.0 else { return RenderedHeaders::default() };
         let texts = lists.set.iter().chain(&lists.add);
         let mut added = Vec::with_capacity(lists.set.len() + lists.add.len());
@@ -145,7 +135,7 @@ impl CompiledHeaders {
             match text.values(name, facts, cost_max) {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
-                    tracing::debug!(header = %name, %failure, "an expression has failed");
+                    tracing::debug!(target: DIAGNOSTIC, header = %name, %failure, "an expression has failed");
                     failures.push(failure.reason());
                 }
             }
@@ -171,11 +161,7 @@ const VALUE_BYTES_MAX: usize = 8 * 1024;
 ///
 /// # Errors
 /// If an expression fails, or the values are too many or too long.
-pub(crate) fn render_limited(
-    template: &Template,
-    facts: &dyn Facts,
-    cost_max: u64,
-) -> Result<Vec<String>, Failure> {
+pub fn render_limited(template: &Template, facts: &dyn Facts, cost_max: u64) -> Result<Vec<String>, Failure> {
     let values = template.render_all(facts, cost_max)?;
     if values.len() > VALUES_MAX || values.iter().map(String::len).sum::<usize>() > VALUE_BYTES_MAX {
         let failure = Failure::invalid("the value has more than 100 elements or 8 KiB");
@@ -185,13 +171,13 @@ pub(crate) fn render_limited(
 }
 
 /// True if the value of this name depends on who sends the request, also through its headers.
-pub(crate) fn is_personal(name: &Name) -> bool {
+pub fn is_personal(name: &Name) -> bool {
     name.root() == "caller" || name.as_str() == "request.headers"
 }
 
 impl RenderedHeaders {
     /// Applies the changes.
-    pub(crate) fn apply(self, headers: &mut HeaderMap) {
+    pub fn apply(self, headers: &mut HeaderMap) {
         for name in &self.removed {
             headers.remove(name);
         }
@@ -218,7 +204,7 @@ impl HeaderText {
     }
 
     /// Checks the text if it has no expressions.
-    pub(crate) fn from_template(template: Template, path: &str, violations: &mut Violations) -> Option<Self> {
+    pub fn from_template(template: Template, path: &str, violations: &mut Violations) -> Option<Self> {
         match template.as_literal() {
             Some(literal) => header_value(literal, path, violations).map(Self::Fixed),
             None => Some(Self::Expressions(Box::new(template))),
@@ -231,7 +217,7 @@ impl HeaderText {
 
     /// Returns the values of the header for one message. A list repeats a header, and `null` leaves
     /// it out.
-    pub(crate) fn values(
+    pub fn values(
         &self,
         name: &HeaderName,
         facts: &dyn Facts,
@@ -251,7 +237,7 @@ impl HeaderText {
     }
 }
 
-pub(crate) fn header_name(name: &str, path: String, violations: &mut Violations) -> Option<HeaderName> {
+pub fn header_name(name: &str, path: String, violations: &mut Violations) -> Option<HeaderName> {
     match HeaderName::from_bytes(name.as_bytes()) {
         Ok(name) if PROTECTED_HEADERS.contains(&name.as_str()) => {
             violations.add(path, format!("the gateway sets {name} itself, so it can't be changed"));
@@ -265,7 +251,7 @@ pub(crate) fn header_name(name: &str, path: String, violations: &mut Violations)
     }
 }
 
-pub(crate) fn header(
+pub fn header(
     name: &str,
     value: &str,
     path: String,

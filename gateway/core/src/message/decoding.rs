@@ -6,12 +6,12 @@ use bytes::Bytes;
 use encoding_rs::{DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 use http::{HeaderMap, HeaderValue, header};
 
-pub(crate) use self::compression::{Decompression, decompress};
+pub use self::compression::{Decompression, decompress};
 use crate::support::helper;
 
 /// How a body is encoded, by the headers of its message.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct BodyEncoding {
+pub struct BodyEncoding {
     /// The `Content-Encoding`.
     compression: Option<HeaderValue>,
     charset: Charset,
@@ -35,7 +35,7 @@ enum TextEncoding {
 
 /// Why a body can't be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DecodeError {
+pub enum DecodeError {
     /// The decoded body has more bytes than allowed.
     Larger,
     /// An encoding in the headers is unknown, or the body has another one.
@@ -44,7 +44,7 @@ pub(crate) enum DecodeError {
 
 impl BodyEncoding {
     /// Returns the encoding of the body of a message with these headers.
-    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+    pub fn from_headers(headers: &HeaderMap) -> Self {
         let types = headers.get_all(header::CONTENT_TYPE).iter().filter_map(|value| value.to_str().ok());
         let name = types.flat_map(|value| value.split(';')).find_map(charset);
         let charset = name.map_or(Charset::Unnamed, |name| {
@@ -54,26 +54,26 @@ impl BodyEncoding {
     }
 
     /// True if a worker thread would need too long to decode and read a body of this size.
-    pub(crate) fn is_long(&self, bytes: usize) -> bool {
+    pub fn is_long(&self, bytes: usize) -> bool {
         let is_identity = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"identity");
         bytes > helper::DOCUMENT_BYTES_MAX
             || self.compression.as_ref().is_some_and(|value| !is_identity(value))
     }
 
     /// Begins to remove the compression of a body, in short steps.
-    pub(crate) fn decompression(&self, body: Bytes, bytes_max: usize) -> Decompression {
+    pub fn decompression(&self, body: Bytes, bytes_max: usize) -> Decompression {
         Decompression::new(self.compression.as_ref(), body, bytes_max)
     }
 
     /// Returns the text of a body: without compression, in UTF-8, and without a byte order mark. Some
     /// servers begin JSON with one, which RFC 8259, section 8.1, lets readers ignore.
-    pub(crate) fn decode(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
+    pub fn decode(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
         self.decode_by(body, bytes_max, |_| None)
     }
 
     /// Returns the text of an XML document, as [`decode`](Self::decode) does. The document can name its
     /// charset itself (RFC 7303, section 3).
-    pub(crate) fn decode_xml(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
+    pub fn decode_xml(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
         self.decode_by(body, bytes_max, |xml| {
             formats::declared_encoding(xml).map_or(Some(Charset::Unknown), |found| found.map(Charset::Known))
         })

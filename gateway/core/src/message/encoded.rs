@@ -4,15 +4,15 @@ use super::body::ResponseBody;
 
 /// A way to encode a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Form {
+pub struct Form {
     /// The value of `Content-Encoding`.
-    pub(crate) encoding: &'static str,
+    pub encoding: &'static str,
     /// The level of the compression.
-    pub(crate) level: u8,
+    pub level: u8,
 }
 
 /// The encoded forms of a body that a cache stores.
-pub(crate) trait EncodedBodies {
+pub trait EncodedBodies {
     /// Returns the body in this form, if the cache has it. It may still arrive.
     fn find(&self, form: Form) -> Option<ResponseBody>;
 

@@ -52,17 +52,17 @@ impl Error {
 }
 
 /// The header `X-Request-Id`.
-pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
 const CLOSE: HeaderValue = HeaderValue::from_static("close");
 
 /// An error response of the gateway itself. Clients can read the text, so it contains no addresses,
 /// no names of upstreams and no internal error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ErrorResponse {
-    pub(crate) status: StatusCode,
-    pub(crate) code: Code,
-    pub(crate) reason: Reason,
+pub struct ErrorResponse {
+    pub status: StatusCode,
+    pub code: Code,
+    pub reason: Reason,
     title: &'static str,
     detail: Cow<'static, str>,
     close: bool,
@@ -76,7 +76,7 @@ impl ErrorResponse {
 
     /// The request violates a rule of HTTP that matters for security. The connection is closed
     /// after the response.
-    pub(crate) fn bad_request(detail: impl Into<Cow<'static, str>>) -> Self {
+    pub fn bad_request(detail: impl Into<Cow<'static, str>>) -> Self {
         Self {
             detail: detail.into(),
             close: true,
@@ -111,7 +111,7 @@ impl ErrorResponse {
     }
 
     /// The request has an `Expect` header with an unknown expectation (RFC 9110, section 10.1.1).
-    pub(crate) fn expectation() -> Self {
+    pub fn expectation() -> Self {
         Self {
             close: true,
             ..Self::new(
@@ -124,7 +124,7 @@ impl ErrorResponse {
     }
 
     /// The request has too many or too large headers.
-    pub(crate) fn headers_too_many() -> Self {
+    pub fn headers_too_many() -> Self {
         Self {
             close: true,
             ..Self::new(
@@ -137,7 +137,7 @@ impl ErrorResponse {
     }
 
     /// Creates the error for an invalid request head.
-    pub(crate) fn from_head(error: h1::ParseError) -> Self {
+    pub fn from_head(error: h1::ParseError) -> Self {
         match error {
             h1::ParseError::HeadTooLarge | h1::ParseError::HeadersTooMany => Self::headers_too_many(),
             h1::ParseError::TargetTooLong => Self::target_too_long(),
@@ -147,24 +147,24 @@ impl ErrorResponse {
     }
 
     /// No route matches the request.
-    pub(crate) const NO_ROUTE: Self =
+    pub const NO_ROUTE: Self =
         Self::new(StatusCode::NOT_FOUND, Code::NotFound, Reason::NoRoute, "No route matches this request");
     /// The target speaks only HTTP/2, and does not support the upgrade that the client requests.
-    pub(crate) const NO_UPGRADE: Self = Self::new(
+    pub const NO_UPGRADE: Self = Self::new(
         StatusCode::BAD_GATEWAY,
         Code::Unavailable,
         Reason::NoUpgrade,
         "The upstream speaks HTTP/2 and does not support this upgrade",
     );
     /// The request has passed through too many gateways of this kind.
-    pub(crate) const LOOP: Self = Self::new(
+    pub const LOOP: Self = Self::new(
         StatusCode::LOOP_DETECTED,
         Code::Unavailable,
         Reason::Loop,
         "The request is in a loop between gateways",
     );
     /// The route redirects the request to the URL that the client requested.
-    pub(crate) const REDIRECT_LOOP: Self = Self::new(
+    pub const REDIRECT_LOOP: Self = Self::new(
         StatusCode::LOOP_DETECTED,
         Code::Unavailable,
         Reason::RedirectLoop,
@@ -172,21 +172,21 @@ impl ErrorResponse {
     );
     /// The host needs a different client certificate than the one of this connection (RFC 9110,
     /// section 15.5.20).
-    pub(crate) const MISDIRECTED: Self = Self::new(
+    pub const MISDIRECTED: Self = Self::new(
         StatusCode::MISDIRECTED_REQUEST,
         Code::Denied,
         Reason::Misdirected,
         "This host needs a separate connection",
     );
     /// Too many HTTP/2 requests with large headers are in flight.
-    pub(crate) const NO_HEAD_MEMORY: Self = Self::new(
+    pub const NO_HEAD_MEMORY: Self = Self::new(
         StatusCode::SERVICE_UNAVAILABLE,
         Code::Unavailable,
         Reason::Overloaded,
         "The gateway has no memory left for requests with such large headers",
     );
     /// The upstream has reached its limit of requests or connections.
-    pub(crate) const OVERFLOW: Self = Self::new(
+    pub const OVERFLOW: Self = Self::new(
         StatusCode::SERVICE_UNAVAILABLE,
         Code::Unavailable,
         Reason::Overflow,
@@ -194,7 +194,7 @@ impl ErrorResponse {
     );
 
     /// No target is available, or the gateway lacks something that the request needs.
-    pub(crate) const fn unavailable(reason: Reason) -> Self {
+    pub const fn unavailable(reason: Reason) -> Self {
         Self::new(
             StatusCode::SERVICE_UNAVAILABLE,
             Code::Unavailable,
@@ -204,7 +204,7 @@ impl ErrorResponse {
     }
 
     /// The target could not be reached, did not respond in time, or sent an invalid response.
-    pub(crate) fn from_target(reason: Reason) -> Self {
+    pub fn from_target(reason: Reason) -> Self {
         match reason {
             Reason::Overflow => Self::OVERFLOW,
             Reason::ResponseTimeout | Reason::RequestTimeout => Self::new(
@@ -236,18 +236,18 @@ impl ErrorResponse {
 
     /// A panic has ended the request. The connection is closed after the response, because its state
     /// may be inconsistent.
-    pub(crate) fn panic() -> Self {
+    pub fn panic() -> Self {
         Self { close: true, ..Self::refusal(Code::Internal, Reason::Panic, "", None) }
     }
 
     /// The request body is too large.
-    pub(crate) fn body_too_large(bytes_max: u64) -> Self {
+    pub fn body_too_large(bytes_max: u64) -> Self {
         let Refusal { code, reason, detail, form, .. } = Refusal::body_too_large(bytes_max);
         Self::refusal(code, reason, detail, form)
     }
 
     /// A policy rejected the request.
-    pub(crate) fn refusal(
+    pub fn refusal(
         code: Code,
         reason: Reason,
         detail: impl Into<Cow<'static, str>>,
@@ -272,7 +272,7 @@ impl ErrorResponse {
     }
 
     /// Returns the code in the problem document, or `None` if the response has another body.
-    pub(crate) fn problem(&self) -> Option<&'static str> {
+    pub fn problem(&self) -> Option<&'static str> {
         let has_other_body = self.form.as_ref().is_some_and(|form| form.body.is_some());
         (!has_other_body).then_some(self.reason.code())
     }
@@ -302,7 +302,7 @@ impl ErrorResponse {
 
     /// Returns the complete response as bytes, for an invalid request head. The connection is
     /// closed after it.
-    pub(crate) fn message(&self, request_id: &HeaderValue) -> Bytes {
+    pub fn message(&self, request_id: &HeaderValue) -> Bytes {
         let document = self.document(request_id);
         let id = request_id.to_str().unwrap_or_default();
         let date = httpdate::fmt_http_date(SystemTime::now());
@@ -316,12 +316,12 @@ impl ErrorResponse {
     }
 
     /// Returns the detail of the error, or its title if there is no detail.
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         if self.detail.is_empty() { self.title } else { &self.detail }
     }
 
     /// Returns the response to the client.
-    pub(crate) fn response(&self, request_id: &HeaderValue) -> Response<ResponseBody> {
+    pub fn response(&self, request_id: &HeaderValue) -> Response<ResponseBody> {
         let body = self.form.as_ref().and_then(|form| form.body.clone());
         let (kind, body) = body.unwrap_or_else(|| (PROBLEM_JSON, Bytes::from(self.document(request_id))));
         let mut response = Response::new(ResponseBody::full(body));

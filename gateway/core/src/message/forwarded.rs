@@ -12,9 +12,9 @@ use crate::message::{
 };
 
 /// `X-Forwarded-For`.
-pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-pub(crate) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const HTTP: HeaderValue = HeaderValue::from_static("http");
 const HTTPS: HeaderValue = HeaderValue::from_static("https");
 /// A gateway must add itself to `Via` (RFC 9110, section 7.6.3).
@@ -29,7 +29,7 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Adds the headers that inform a target about the client. Existing ones come from a trusted proxy,
 /// and are extended. Returns `false` if the request is in a loop.
 #[must_use]
-pub(crate) fn add(
+pub fn add(
     headers: &mut HeaderMap,
     peer: &HeaderValue,
     trusted: bool,
@@ -66,7 +66,7 @@ pub(crate) fn add(
 /// Adds this gateway to `Via`, with the version of the request that it has received. Returns `false`
 /// if the request is in a loop.
 #[must_use]
-pub(crate) fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
+pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
     let via = match version {
         http::Version::HTTP_2 => VIA_20,
         http::Version::HTTP_10 => VIA_10,
@@ -78,7 +78,7 @@ pub(crate) fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
 
 /// True if the gateway adds a value to this header that differs between clients or requests, just
 /// before it forwards a request.
-pub(crate) fn is_added(name: &HeaderName) -> bool {
+pub fn is_added(name: &HeaderName) -> bool {
     ["x-forwarded-for", "via", "x-request-id", "forwarded"].iter().any(|added| is_same_for_some(name, added))
         || begins_like(name.as_str(), "x-client-cert")
 }
@@ -107,20 +107,20 @@ fn hops(headers: &HeaderMap) -> usize {
 }
 
 /// True if this is a valid request id: printable, and not too long.
-pub(crate) fn is_id(id: &HeaderValue) -> bool {
+pub fn is_id(id: &HeaderValue) -> bool {
     (1..=REQUEST_ID_BYTES_MAX).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic)
 }
 
 /// Creates request ids from a random prefix of this worker and a number.
 #[derive(Debug)]
-pub(crate) struct RequestIds {
+pub struct RequestIds {
     /// Hexadecimal digits.
     prefix: [u8; 16],
     next: Cell<u64>,
 }
 
 impl RequestIds {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         use std::hash::{BuildHasher, Hasher};
         // The random keys of the standard library make prefixes unique. They need not be secret.
         let random = std::collections::hash_map::RandomState::new().build_hasher().finish();
@@ -130,7 +130,7 @@ impl RequestIds {
     }
 
     /// Returns the id that a trusted proxy has set, or a new one.
-    pub(crate) fn for_request(&self, headers: &HeaderMap, trusted: bool) -> HeaderValue {
+    pub fn for_request(&self, headers: &HeaderMap, trusted: bool) -> HeaderValue {
         if trusted
             && let Some(id) = headers.get(X_REQUEST_ID)
             && is_id(id)
@@ -141,7 +141,7 @@ impl RequestIds {
     }
 
     /// Creates a new id.
-    pub(crate) fn create(&self) -> HeaderValue {
+    pub fn create(&self) -> HeaderValue {
         let number = self.next.get();
         self.next.set(number.wrapping_add(1));
         let mut text = [b'-'; 27];
@@ -160,7 +160,7 @@ fn hex(to: &mut [u8], mut number: u64) {
 
 /// Returns the host and port that the client has asked for, in lower case. Only trusted proxies can send
 /// `X-Forwarded-Host`.
-pub(crate) fn requested_authority(headers: &HeaderMap) -> Option<String> {
+pub fn requested_authority(headers: &HeaderMap) -> Option<String> {
     [X_FORWARDED_HOST, header::HOST].iter().find_map(|name| {
         let first = headers.get(name)?.to_str().ok()?.split(',').next()?.trim();
         super::host::canonical(first).map(|_| first.to_ascii_lowercase())

@@ -20,8 +20,8 @@ use crate::message::{
     header_map,
 };
 
-pub(crate) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-pub(crate) const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const CONTENT_TYPE: &[u8] = b"application/grpc";
 /// The status for an unknown method (grpc/doc/statuscodes.md).
@@ -33,16 +33,16 @@ const CANCELLED: u8 = 1;
 
 /// A gRPC or gRPC-Web request. Its errors are sent as gRPC statuses.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub struct Call {
     /// The content type.
     kind: HeaderValue,
     /// The client's timeout, from the arrival of the request.
-    pub(crate) timeout: Option<Duration>,
+    pub timeout: Option<Duration>,
 }
 
 impl Call {
     /// Recognises gRPC requests. Returns `None` for all other requests.
-    pub(crate) fn from_request(method: &Method, headers: &HeaderMap) -> Option<Self> {
+    pub fn from_request(method: &Method, headers: &HeaderMap) -> Option<Self> {
         if *method != Method::POST {
             return None;
         }
@@ -51,7 +51,7 @@ impl Call {
     }
 
     /// Returns an error response, which has only headers ("Trailers-Only").
-    pub(crate) fn refusal(&self, error: &ErrorResponse, request_id: &HeaderValue) -> Response<ResponseBody> {
+    pub fn refusal(&self, error: &ErrorResponse, request_id: &HeaderValue) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::empty());
         *response.status_mut() = StatusCode::OK;
         let headers = response.headers_mut();
@@ -92,10 +92,10 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
 /// A response body that always ends with a gRPC status. If the target's response is incomplete, the
 /// client gets an error status instead of an aborted stream.
 #[derive(Debug)]
-pub(crate) struct WithStatus<B>(Option<B>);
+pub struct WithStatus<B>(Option<B>);
 
 impl<B> WithStatus<B> {
-    pub(crate) fn new(body: B) -> Self {
+    pub fn new(body: B) -> Self {
         Self(Some(body))
     }
 }
@@ -166,13 +166,13 @@ fn message(text: &str) -> HeaderValue {
 }
 
 /// Copies the status of a call from the trailers to the head, for a response that is in memory.
-pub(crate) fn copy_status(trailers: &HeaderMap, headers: &mut HeaderMap) {
+pub fn copy_status(trailers: &HeaderMap, headers: &mut HeaderMap) {
     let status = trailers.iter().filter(|(name, _)| name.as_str().starts_with("grpc-"));
     headers.extend(status.map(|(name, value)| (name.clone(), value.clone())));
 }
 
 /// Decodes a status message. Invalid parts stay unchanged.
-pub(crate) fn decode_message(encoded: &[u8]) -> String {
+pub fn decode_message(encoded: &[u8]) -> String {
     percent_decode(encoded).decode_utf8_lossy().into_owned()
 }
 

@@ -4,19 +4,19 @@
 //! (docs/adr/0022-http-1-is-ours.md): it can reject invalid messages while it parses them, a
 //! request and its response need only one task, and an idle connection needs no buffer.
 
-pub(crate) mod buffers;
+pub mod buffers;
 mod chunk;
 pub(crate) mod date;
-pub(crate) mod decoder;
-pub(crate) mod encode;
+pub mod decoder;
+pub mod encode;
 pub(crate) mod fields;
 pub(crate) mod interims;
-pub(crate) mod io;
-pub(crate) mod lines;
-pub(crate) mod outbox;
+pub mod io;
+pub mod lines;
+pub mod outbox;
 pub(crate) mod parse_error;
 mod repair;
-pub(crate) mod request;
-pub(crate) mod response;
+pub mod request;
+pub mod response;
 
-pub(crate) use parse_error::ParseError;
+pub use parse_error::ParseError;

@@ -3,7 +3,7 @@
 //! A [`HeaderMap`] panics above 24,576 names, or above 6,553 if the sender makes their hashes collide.
 //! The limits of its sources keep every message below that:
 //!
-//! - A client or target sends at most [`Limits::HEADERS_MAX`](crate::Limits::HEADERS_MAX) lines.
+//! - A client or target sends at most [`Limits::HEADERS_MAX`](gateway::Limits::HEADERS_MAX) lines.
 //! - A route has at most 32 policies. The route and each policy add at most twice [`CONFIGURED_MAX`] names.
 //!
 //! Code that reads headers from any other source must limit their number first, as [`parse`] does.
@@ -13,16 +13,16 @@ use http::{HeaderMap, HeaderName, HeaderValue, header::IntoHeaderName};
 use crate::support::violations::Violations;
 
 /// The maximum number of headers that one field of the config adds to a message.
-pub(crate) const CONFIGURED_MAX: usize = 64;
+pub const CONFIGURED_MAX: usize = 64;
 
 /// Creates a map with capacity for this many names, or an empty one if that exceeds the maximum.
 #[inline]
-pub(crate) fn with_capacity(names: usize) -> HeaderMap {
+pub fn with_capacity(names: usize) -> HeaderMap {
     HeaderMap::try_with_capacity(names).unwrap_or_default()
 }
 
 /// Replaces [`HeaderMap::append`] for headers whose source has a limit.
-pub(crate) trait AppendLine {
+pub trait AppendLine {
     /// Adds a line, and keeps other lines of this name. Returns `true` if there are any.
     ///
     /// # Panics
@@ -39,7 +39,7 @@ impl AppendLine for HeaderMap {
 }
 
 /// Adds a violation if the field at `path` has more than `max` headers.
-pub(crate) fn check_count(count: usize, max: usize, path: &str, violations: &mut Violations) {
+pub fn check_count(count: usize, max: usize, path: &str, violations: &mut Violations) {
     if count > max {
         violations.add(path.to_owned(), format!("may have {max} headers at most"));
     }
@@ -49,7 +49,7 @@ pub(crate) fn check_count(count: usize, max: usize, path: &str, violations: &mut
 ///
 /// # Errors
 /// A sentence about an invalid line, or about more than `lines_max` lines.
-pub(crate) fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, String> {
+pub fn parse(lines: &[(String, String)], lines_max: usize) -> Result<HeaderMap, String> {
     if lines.len() > lines_max {
         return Err(format!("there are {} header lines, but at most {lines_max} are allowed", lines.len()));
     }

@@ -8,14 +8,11 @@ mod spelling;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use smallvec::SmallVec;
 
-pub(crate) use protected::Trust;
-use protected::{ALIASED, is_of_identity, is_protected, must_not_send};
-pub(crate) use spelling::{
-    begins_like, has_punctuation, is_same_for_some, other_spellings, remove_spellings,
-};
-
 use super::reading::is_method_override;
 use crate::message::header_map::AppendLine;
+pub use protected::Trust;
+use protected::{ALIASED, is_of_identity, is_protected, must_not_send};
+pub use spelling::{begins_like, has_punctuation, is_same_for_some, other_spellings, remove_spellings};
 
 /// `Keep-Alive`, which has no constant in the crate `http`.
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -49,26 +46,26 @@ fn is_hop_by_hop(name: &HeaderName) -> bool {
 
 /// Facts from request headers that are not forwarded.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct HopInfo {
+pub struct HopInfo {
     /// True if `Connection` contains `upgrade` and there is an `Upgrade` header.
-    pub(crate) upgrade: bool,
+    pub upgrade: bool,
     /// True for `TE: trailers`.
-    pub(crate) trailers: bool,
+    pub trailers: bool,
     /// True if `Expect` has another value than `100-continue`.
-    pub(crate) expects_more: bool,
+    pub expects_more: bool,
     /// True if the name of a header has `_` or other punctuation than `-`.
-    pub(crate) has_punctuation: bool,
+    pub has_punctuation: bool,
 }
 
 /// True for the headers that every target of a composition gets: headers that the gateway sets
 /// itself, such as `X-Consumer`, headers for traces (W3C Trace Context), and `Via` against loops.
-pub(crate) fn is_for_every_target(name: &HeaderName) -> bool {
+pub fn is_for_every_target(name: &HeaderName) -> bool {
     is_protected(name.as_str()) || matches!(name.as_str(), "via" | "traceparent" | "tracestate")
 }
 
 /// True if a request with this header usually says who sends it: a credential, or an identity that a
 /// trusted proxy reports.
-pub(crate) fn identifies_client(name: &HeaderName) -> bool {
+pub fn identifies_client(name: &HeaderName) -> bool {
     match *name {
         header::AUTHORIZATION | header::COOKIE => true,
         // Most requests have only these, which are compared fast.
@@ -94,7 +91,7 @@ pub(crate) fn identifies_client(name: &HeaderName) -> bool {
 
 /// Removes headers that apply only to this connection, and protected headers unless the peer is
 /// trusted with them.
-pub(crate) fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
+pub fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
     let mut hop = false;
     let mut found = HopInfo::default();
     let mut removed: Vec<HeaderName> = Vec::new();
@@ -151,7 +148,7 @@ pub(crate) fn is_invalid_name(name: &HeaderName) -> bool {
 }
 
 /// Removes the headers of an HTTP/2 message whose names are invalid.
-pub(crate) fn remove_invalid_names(headers: &mut HeaderMap) {
+pub fn remove_invalid_names(headers: &mut HeaderMap) {
     remove_where(headers, is_invalid_name);
 }
 
@@ -177,7 +174,7 @@ const NEVER_IN_TRAILERS: [HeaderName; 14] = [
 /// Removes request trailers that are dangerous as headers, because some servers merge both (RFC
 /// 9110, section 6.5.1): protected headers, even from trusted peers, and headers that control
 /// authentication, framing or routing, and all names with punctuation.
-pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
+pub fn clean_trailers(trailers: &mut HeaderMap) {
     let is_removed = |name: &HeaderName| {
         is_hop_by_hop(name)
             || matches!(*name, header::CONTENT_LENGTH | header::HOST | header::TRAILER)
@@ -191,7 +188,7 @@ pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
 
 /// Removes response trailers that apply only to one connection or control the framing. HTTP/2 does
 /// not allow them (RFC 9113, section 8.2.2), and a client could reject the response.
-pub(crate) fn clean_response_trailers(trailers: &mut HeaderMap) {
+pub fn clean_response_trailers(trailers: &mut HeaderMap) {
     let is_removed = |name: &HeaderName| {
         is_hop_by_hop(name)
             || matches!(*name, header::CONTENT_LENGTH | header::TRAILER)
@@ -202,7 +199,7 @@ pub(crate) fn clean_response_trailers(trailers: &mut HeaderMap) {
 
 /// Removes response headers that apply only to this connection, and headers that some parsers could
 /// take for framing headers. If `upgrade` is true, `Upgrade` stays.
-pub(crate) fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
+pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
     let (mut hop, mut alias) = (false, false);
     for name in headers.keys() {
         // Most responses have these, which are compared fast.
@@ -248,7 +245,7 @@ fn named_by_connection(headers: &HeaderMap, upgrade: &mut bool) -> Vec<HeaderNam
 }
 
 /// Removes the headers whose names fulfil a condition.
-pub(crate) fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
+pub fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
     let removed: Vec<HeaderName> = headers.keys().filter(|name| is_removed(name)).cloned().collect();
     for name in removed {
         headers.remove(name);
@@ -264,7 +261,7 @@ fn is_framing_alias(name: &HeaderName) -> bool {
 }
 
 /// Sets headers that can have several values. They replace the values that the message had.
-pub(crate) fn replace(headers: &mut HeaderMap, new: impl IntoIterator<Item = (HeaderName, HeaderValue)>) {
+pub fn replace(headers: &mut HeaderMap, new: impl IntoIterator<Item = (HeaderName, HeaderValue)>) {
     let mut replaced = SmallVec::<[HeaderName; 4]>::new();
     for (name, value) in new {
         if replaced.contains(&name) {
@@ -277,7 +274,7 @@ pub(crate) fn replace(headers: &mut HeaderMap, new: impl IntoIterator<Item = (He
 }
 
 /// True if the framing headers of a response are invalid or ambiguous (RFC 9112, section 6.3).
-pub(crate) fn has_ambiguous_framing(headers: &HeaderMap) -> bool {
+pub fn has_ambiguous_framing(headers: &HeaderMap) -> bool {
     let (mut has_encoding, mut has_length) = (false, false);
     // One pass over all headers is faster than a look-up for each name.
     for (name, value) in headers {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 /// Returns the host of an authority (`host` or `host:port`) in lower case, without port and final
 /// dot. Returns `None` if the host is invalid.
-pub(crate) fn canonical(authority: &str) -> Option<Cow<'_, str>> {
+pub fn canonical(authority: &str) -> Option<Cow<'_, str>> {
     let host = if authority.starts_with('[') {
         let end = authority.find(']')? + 1;
         let (host, port) = authority.split_at(end);
@@ -42,7 +42,7 @@ fn is_valid_port(port: &str) -> bool {
 }
 
 /// Returns a host pattern in lower case, without a final dot.
-pub(crate) fn pattern(pattern: &str) -> String {
+pub fn pattern(pattern: &str) -> String {
     pattern.strip_suffix('.').unwrap_or(pattern).to_ascii_lowercase()
 }
 

@@ -1,7 +1,7 @@
 //! HTML in responses of the gateway itself.
 
 /// Escapes a text for HTML, also for the value of an attribute.
-pub(crate) fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

@@ -6,7 +6,7 @@ use crate::message::{error::ErrorResponse, headers::is_invalid_name, websocket};
 
 /// Converts a request to the form that it has in HTTP/1.1 (RFC 9113, section 8.3.1): `:authority`
 /// becomes `Host`, the target is only a path, and all cookies are in one header (section 8.2.3).
-pub(crate) fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
+pub fn to_http1(head: &mut Parts) -> Result<(), ErrorResponse> {
     if let Some(authority) = head.uri.authority() {
         match head.headers.get(header::HOST) {
             // A second `Host` header is rejected later.

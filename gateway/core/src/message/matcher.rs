@@ -54,7 +54,7 @@ impl Arrival {
     pub const PLAIN: Self = Self { listener: Listener::Proxy, port: 80, is_trusted: false };
 
     /// Returns the scheme of the URL that the client requested.
-    pub(crate) fn scheme(self, headers: &HeaderMap) -> Scheme {
+    pub fn scheme(self, headers: &HeaderMap) -> Scheme {
         let connection_scheme = match self.listener {
             Listener::Proxy => Scheme::Http,
             Listener::ProxyTls => Scheme::Https,
@@ -66,8 +66,8 @@ impl Arrival {
 
 /// A compiled match of a route.
 #[derive(Debug)]
-pub(crate) struct CompiledMatch {
-    pub(crate) path: PathPattern,
+pub struct CompiledMatch {
+    pub path: PathPattern,
     /// All other conditions. Boxed because most matches have none, which makes them smaller.
     others: Option<Box<OtherConditions>>,
 }
@@ -94,7 +94,7 @@ enum ValueMatcher {
 impl CompiledMatch {
     /// Compiles a match. `scheme` limits it to requests with this scheme. `is_raw` is true for a route
     /// with `raw_path`.
-    pub(crate) fn compile(
+    pub fn compile(
         spec: &Match,
         scheme: Option<Scheme>,
         is_raw: bool,
@@ -146,7 +146,7 @@ impl CompiledMatch {
 
     /// Returns the rank of this match among matches with equally specific host and path. Lower
     /// ranks are tried first.
-    pub(crate) fn rank(&self) -> impl Ord + use<> {
+    pub fn rank(&self) -> impl Ord + use<> {
         use std::cmp::Reverse;
         let rank = |others: &OtherConditions| {
             let has = [others.scheme.is_some(), others.listener.is_some(), others.port.is_some()];
@@ -158,13 +158,13 @@ impl CompiledMatch {
     }
 
     /// True if all conditions apart from host and path are met in this reading of the request.
-    pub(crate) fn matches_other_conditions(&self, head: &Head<'_>, reading: &Reading) -> bool {
+    pub fn matches_other_conditions(&self, head: &Head<'_>, reading: &Reading) -> bool {
         self.others.as_ref().is_none_or(|others| others.matches(head, reading))
     }
 
     /// Returns how many requests meet the conditions apart from host and path, if they have this method,
     /// any query, and the headers and connection of `head`. `None` stands for any method.
-    pub(crate) fn coverage(&self, method: Option<&Method>, head: &Head<'_>) -> Coverage {
+    pub fn coverage(&self, method: Option<&Method>, head: &Head<'_>) -> Coverage {
         let Some(others) = &self.others else { return Coverage::All };
         let has_method = if others.methods.is_empty() {
             Some(true)
@@ -180,13 +180,13 @@ impl CompiledMatch {
     }
 
     /// Returns the methods of the match. An empty list stands for all methods.
-    pub(crate) fn methods(&self) -> &[Method] {
+    pub fn methods(&self) -> &[Method] {
         self.others.as_ref().map_or(&[], |others| &*others.methods)
     }
 
     /// Explains the first condition that is not met, apart from the host. Returns `None` if all are
     /// met.
-    pub(crate) fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
+    pub fn explain_mismatch(&self, head: &Head<'_>, role: Role) -> Option<String> {
         if !self.path.matches(head.path) {
             return Some(format!("path: want {}, have {}", self.path, head.path));
         }
@@ -194,7 +194,7 @@ impl CompiledMatch {
     }
 
     /// Describes the match, for example `GET prefix /orders`.
-    pub(crate) fn describe(&self, role: Role) -> String {
+    pub fn describe(&self, role: Role) -> String {
         let Some(others) = &self.others else { return self.path.to_string() };
         let mut words =
             if others.methods.is_empty() { String::new() } else { others.describe_methods() + " " };
@@ -323,7 +323,7 @@ impl ValueMatcher {
 }
 
 /// Compiles a regular expression that must match the complete text.
-pub(crate) fn regex(text: &str, path: &str, violations: &mut Violations) -> Option<Regex> {
+pub fn regex(text: &str, path: &str, violations: &mut Violations) -> Option<Regex> {
     // The expression must also be valid alone: `)(` is valid only inside the group below.
     let mut alone = regex::RegexBuilder::new(text);
     let alone = alone.size_limit(REGEX_BYTES_MAX).nest_limit(model::check::REGEX_LEVELS_MAX).build();
@@ -342,12 +342,12 @@ pub(crate) fn original_regex(regex: &Regex) -> &str {
 /// Returns the first value of a query parameter, decoded like a form (`+` is a space). This is for
 /// values that only the gateway uses. Decisions about parameters that a target also reads need a
 /// [`Reading`].
-pub(crate) fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a, [u8]>> {
+pub fn parameter<'a>(query: Option<&'a str>, name: &str) -> Option<Cow<'a, [u8]>> {
     parameters(query, name).next()
 }
 
 /// Returns the decoded values of all query parameters with this name.
-pub(crate) fn parameters<'a>(query: Option<&'a str>, name: &str) -> impl Iterator<Item = Cow<'a, [u8]>> {
+pub fn parameters<'a>(query: Option<&'a str>, name: &str) -> impl Iterator<Item = Cow<'a, [u8]>> {
     query.into_iter().flat_map(|query| query.split('&')).filter_map(move |pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         (*percent::decode_form(key) == *name.as_bytes() && !pair.is_empty())

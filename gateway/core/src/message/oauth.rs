@@ -15,7 +15,7 @@ const PARAMETERS_BYTES_MAX: usize = 2 * 1024;
 ///
 /// # Errors
 /// The error in the URL, as the end of a sentence.
-pub(crate) fn parse_url(text: &str) -> Result<Uri, &'static str> {
+pub fn parse_url(text: &str) -> Result<Uri, &'static str> {
     let uri: Uri = text.parse().map_err(|_| "is not a URL")?;
     let host = uri.host().filter(|host| !host.is_empty()).ok_or("is not a URL: write https://HOST/PATH")?;
     match uri.scheme_str() {
@@ -29,14 +29,14 @@ pub(crate) fn parse_url(text: &str) -> Result<Uri, &'static str> {
 }
 
 /// True for `localhost` and loopback addresses.
-pub(crate) fn is_loopback(host: &str) -> bool {
+pub fn is_loopback(host: &str) -> bool {
     let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     host.eq_ignore_ascii_case("localhost") || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
 }
 
 /// Encodes further parameters for the end of a form or query. `reserved` are the names that the config
 /// must not set. Errors are reported below this path.
-pub(crate) fn encode_parameters(
+pub fn encode_parameters(
     parameters: &BTreeMap<String, String>,
     reserved: &[&str],
     path: &str,

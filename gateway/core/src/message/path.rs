@@ -1,13 +1,13 @@
 //! Normalises the path of a request once, so that routes, policies and targets see the same bytes.
 //!
 //! Paths that some servers read differently are rejected. The rules come from known ways to bypass
-//! the policies of other gateways. `gateway/tests/data_plane/known_paths.rs` lists them.
+//! the policies of other gateways. `gateway/proxy/tests/data_plane/known_paths.rs` lists them.
 
 mod raw;
 
 use std::borrow::Cow;
 
-pub(crate) use raw::{RawPath, encode_signs, has_other_spelling, has_readings, original_position, plainest};
+pub use raw::{RawPath, encode_signs, has_other_spelling, has_readings, original_position, plainest};
 
 /// The reason why a path is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -170,7 +170,7 @@ fn push_escape(out: &mut String, byte: u8) {
 
 /// Percent-encodes a text, so that it stays within one segment of a path, or within one name or value
 /// of a query.
-pub(crate) fn encode(text: &str) -> Cow<'_, str> {
+pub fn encode(text: &str) -> Cow<'_, str> {
     if text.bytes().all(is_unreserved) {
         return Cow::Borrowed(text);
     }
@@ -187,7 +187,7 @@ pub(crate) fn encode(text: &str) -> Cow<'_, str> {
 
 /// Returns a path in the form that all equivalent escapes share (RFC 3986, section 6.2.2). Only paths of
 /// routes with `raw_path` can differ from it.
-pub(crate) fn equivalent(path: &str) -> Cow<'_, str> {
+pub fn equivalent(path: &str) -> Cow<'_, str> {
     match path.contains('%').then(|| raw::equivalent(path)) {
         Some(Ok(equivalent)) => Cow::Owned(equivalent),
         _ => Cow::Borrowed(path),
@@ -256,13 +256,13 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
 
 /// True if the path has a capital letter, or a slash after its last segment.
 #[inline]
-pub(crate) fn is_loose(path: &str) -> bool {
+pub fn is_loose(path: &str) -> bool {
     matches!(path.as_bytes(), [_, .., b'/']) || path.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
 /// Returns the path in lower case, without the slash at its end, and with both changes, as far as
 /// these are other paths. Express, ASP.NET and others serve the same page for all of them.
-pub(crate) fn loose_readings(path: &str) -> Vec<String> {
+pub fn loose_readings(path: &str) -> Vec<String> {
     // Escapes stay in upper case.
     let lower = equivalent(&path.to_ascii_lowercase()).into_owned();
     let trim = |path: &str| path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(path).to_owned();
@@ -282,7 +282,7 @@ fn remove_parameter(segment: &str) -> &str {
 
 /// Returns the path as a servlet container reads it, without parameters: `/a/b` for `/a;v=1/;x/b`.
 /// Returns `None` if the path has no parameters.
-pub(crate) fn without_parameters(path: &str) -> Option<String> {
+pub fn without_parameters(path: &str) -> Option<String> {
     if !path.contains(';') && !path.contains("%3B") {
         return None;
     }

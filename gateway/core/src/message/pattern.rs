@@ -9,7 +9,7 @@ use compact_str::CompactString;
 use model::{route::PathMatch, template};
 use regex::Regex;
 
-pub(crate) use self::coverage::{Address, Coverage};
+pub use self::coverage::{Address, Coverage};
 use super::matcher;
 use crate::{
     message::path::{self, RawPath},
@@ -17,12 +17,12 @@ use crate::{
 };
 
 /// The maximum number of segments of a prefix or template.
-pub(crate) const SEGMENTS_MAX: usize = 63;
+pub const SEGMENTS_MAX: usize = 63;
 
 /// A condition for the normalised path. Short texts are stored inline and not behind a pointer,
 /// because a look-up among 100,000 routes rarely finds data in the CPU cache.
 #[derive(Debug)]
-pub(crate) enum PathPattern {
+pub enum PathPattern {
     /// The path must be equal to this text.
     Exact(CompactString),
     /// The path must begin with these segments. Has no trailing slash, so `/` is an empty text.
@@ -35,7 +35,7 @@ pub(crate) enum PathPattern {
 
 /// The segments of a template.
 #[derive(Debug)]
-pub(crate) struct Template {
+pub struct Template {
     text: Box<str>,
     segments: Box<[Segment]>,
 }
@@ -53,7 +53,7 @@ enum Segment {
 /// The shape of a pattern. The router finds all patterns of a shape with one look-up. The order of
 /// shapes is their precedence, highest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Shape {
+pub enum Shape {
     /// The exact path.
     Exact,
     /// The positions of literals and wildcards in a template. Each segment has two bits, from the
@@ -72,7 +72,7 @@ impl Shape {
     }
 
     /// Returns the kind of each segment in a template's shape.
-    pub(crate) fn kinds(code: [u8; 16]) -> impl Iterator<Item = u8> {
+    pub fn kinds(code: [u8; 16]) -> impl Iterator<Item = u8> {
         let code = u128::from_be_bytes(code);
         (0..=SEGMENTS_MAX)
             .map(move |place| (code >> (126 - 2 * place) & 3) as u8)
@@ -82,10 +82,10 @@ impl Shape {
 
 impl PathPattern {
     /// Matches every path.
-    pub(crate) const ANY: Self = Self::Prefix(CompactString::const_new(""));
+    pub const ANY: Self = Self::Prefix(CompactString::const_new(""));
 
     /// Compiles a condition. `is_raw` is true for a route with `raw_path`.
-    pub(crate) fn compile(
+    pub fn compile(
         spec: Option<&PathMatch>,
         is_raw: bool,
         path: &str,
@@ -125,7 +125,7 @@ impl PathPattern {
     }
 
     /// Returns the shape, or `None` for a regular expression, which can only be found by trying.
-    pub(crate) fn shape(&self) -> Option<Shape> {
+    pub fn shape(&self) -> Option<Shape> {
         match self {
             Self::Exact(_) => Some(Shape::Exact),
             Self::Template(template) => Some(Shape::Template(template.code())),
@@ -135,7 +135,7 @@ impl PathPattern {
     }
 
     /// Returns the literal texts by which the pattern is found among those with the same shape.
-    pub(crate) fn literals(&self) -> Vec<&str> {
+    pub fn literals(&self) -> Vec<&str> {
         match self {
             Self::Exact(text) | Self::Prefix(text) => vec![text],
             Self::Template(template) => template.segments.iter().filter_map(Segment::literal).collect(),
@@ -144,7 +144,7 @@ impl PathPattern {
     }
 
     /// True if the text of the pattern contains this character.
-    pub(crate) fn contains(&self, character: char) -> bool {
+    pub fn contains(&self, character: char) -> bool {
         match self {
             Self::Regex(regex) => regex.as_str().contains(character),
             _ => self.literals().iter().any(|text| text.contains(character)),
@@ -152,7 +152,7 @@ impl PathPattern {
     }
 
     /// True if the normalised path matches.
-    pub(crate) fn matches(&self, path: &str) -> bool {
+    pub fn matches(&self, path: &str) -> bool {
         match self {
             Self::Exact(want) => want == path,
             Self::Prefix(want) => {
@@ -165,7 +165,7 @@ impl PathPattern {
 
     /// Returns the part of a matching path that a variable stands for. It is still percent-encoded.
     /// A template has variables, and a regular expression has groups with a name or number.
-    pub(crate) fn variable<'p>(&self, name: &str, path: &'p str) -> Option<&'p str> {
+    pub fn variable<'p>(&self, name: &str, path: &'p str) -> Option<&'p str> {
         match self {
             Self::Template(template) => {
                 template::variables(&template.text).find(|variable| variable.name == name)?.find(path)
@@ -176,7 +176,7 @@ impl PathPattern {
     }
 
     /// Returns the names and values of all variables for a matching path.
-    pub(crate) fn variables<'s, 'p>(&'s self, path: &'p str) -> Vec<(Cow<'s, str>, &'p str)> {
+    pub fn variables<'s, 'p>(&'s self, path: &'p str) -> Vec<(Cow<'s, str>, &'p str)> {
         match self {
             Self::Template(template) => template::variables(&template.text)
                 .filter_map(|variable| Some((Cow::Borrowed(variable.name), variable.find(path)?)))
@@ -192,17 +192,17 @@ impl PathPattern {
 
     /// Returns the length of a regular expression, or 0 for other patterns. Longer ones have
     /// precedence.
-    pub(crate) fn regex_len(&self) -> usize {
+    pub fn regex_len(&self) -> usize {
         if let Self::Regex(regex) = self { regex.as_str().len() } else { 0 }
     }
 
     /// Returns the prefix without trailing slash, or `None` for other patterns.
-    pub(crate) fn prefix(&self) -> Option<&str> {
+    pub fn prefix(&self) -> Option<&str> {
         if let Self::Prefix(prefix) = self { Some(prefix) } else { None }
     }
 
     /// Returns the first literal segment, to find similar patterns for an explanation.
-    pub(crate) fn first_segment(&self) -> Option<&str> {
+    pub fn first_segment(&self) -> Option<&str> {
         match self {
             Self::Exact(text) | Self::Prefix(text) => text.split('/').nth(1),
             Self::Template(template) => template.segments.first().and_then(Segment::literal),

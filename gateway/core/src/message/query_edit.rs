@@ -6,10 +6,10 @@ use base::percent;
 
 /// Node.js and PHP ignore the parameters after the first 1,000, and can be set to fewer. All targets read
 /// this many.
-pub(crate) const PARAMETERS_READ_MIN: usize = 100;
+pub const PARAMETERS_READ_MIN: usize = 100;
 
 /// Returns the decoded name of a pair such as `a=1`.
-pub(crate) fn name(pair: &str) -> Cow<'_, str> {
+pub fn name(pair: &str) -> Cow<'_, str> {
     match percent::decode_form(pair.split('=').next().unwrap_or_default()) {
         Cow::Borrowed(name) => String::from_utf8_lossy(name),
         Cow::Owned(name) => String::from_utf8_lossy(&name).into_owned().into(),
@@ -18,7 +18,7 @@ pub(crate) fn name(pair: &str) -> Cow<'_, str> {
 
 /// Returns the pairs of a query, except for those whose decoded name `is_removed` accepts. Some targets
 /// also separate parameters by `;`. So a pair that hides such a name in this way gets `%3B` instead.
-pub(crate) fn without(query: &str, is_removed: impl Fn(&str) -> bool) -> Vec<Cow<'_, str>> {
+pub fn without(query: &str, is_removed: impl Fn(&str) -> bool) -> Vec<Cow<'_, str>> {
     let kept = query.split('&').filter(|pair| !pair.is_empty() && !is_removed(&name(pair)));
     kept.map(|pair| {
         let hides_name = pair.contains(';') && pair.split(';').any(|part| is_removed(&name(part)));

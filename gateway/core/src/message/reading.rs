@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderName};
 use model::Code;
 
 use self::values::Values;
-pub(crate) use self::values::{header, is_method_override, methods, parameter};
+pub use self::values::{header, is_method_override, methods, parameter};
 use super::{reason::Reason, refusal::Refusal};
 
 /// The maximum number of readings of a request. Each one repeats a decision.
@@ -35,7 +35,7 @@ enum Part {
 /// A decision depends on how a target reads a part of the request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Ambiguous(Box<str>);
+pub struct Ambiguous(Box<str>);
 
 impl Ambiguous {
     #[cold]
@@ -54,7 +54,7 @@ impl Ambiguous {
     }
 
     /// Returns the 400 response for the request.
-    pub(crate) fn refusal(&self) -> Refusal {
+    pub fn refusal(&self) -> Refusal {
         let detail = format!("The request is not safe to forward: {self}.").into();
         Refusal { detail, ..Refusal::new(Code::Invalid, Reason::Invalid, "") }
     }
@@ -63,7 +63,7 @@ impl Ambiguous {
 /// One combination of the values that targets can read in the parts of a request. The first reading
 /// has the first value of a parameter, all lines of a header, and the original method and path.
 #[derive(Debug, Default)]
-pub(crate) struct Reading {
+pub struct Reading {
     /// Selects a value of each choice, as a number with one digit for each choice. The first choice
     /// is the lowest digit, so a new choice does not change the meaning of earlier numbers.
     number: usize,
@@ -85,24 +85,24 @@ struct Choice {
 impl Reading {
     /// Returns the first reading of a request. If the request has a body, the reading records the
     /// names for [`take_headers`](Self::take_headers).
-    pub(crate) fn new(has_body: bool) -> Self {
+    pub fn new(has_body: bool) -> Self {
         Self { headers: has_body.then(RefCell::default), ..Self::default() }
     }
 
     /// Ignores method overrides, for a caller that iterates over [`methods`] itself.
-    pub(crate) fn with_one_method(self) -> Self {
+    pub fn with_one_method(self) -> Self {
         self.has_one_method.set(true);
         self
     }
 
     /// Returns the headers that were asked for. The target must not get trailers with these names,
     /// because some servers merge trailers with the headers (RFC 9110, section 6.5.1).
-    pub(crate) fn take_headers(&mut self) -> Vec<HeaderName> {
+    pub fn take_headers(&mut self) -> Vec<HeaderName> {
         self.headers.take().map(RefCell::into_inner).unwrap_or_default()
     }
 
     /// Returns the number of readings that are known so far.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.choices.borrow().iter().fold(1, |count, choice| count.saturating_mul(choice.values.len()))
     }
 
@@ -110,7 +110,7 @@ impl Reading {
     ///
     /// # Errors
     /// If the request has too many readings to check them all.
-    pub(crate) fn advance(&mut self) -> Result<bool, Ambiguous> {
+    pub fn advance(&mut self) -> Result<bool, Ambiguous> {
         let count = self.count();
         if count > READINGS_MAX {
             let choices = self.choices.get_mut().iter();
@@ -122,7 +122,7 @@ impl Reading {
     }
 
     /// Returns the error for a decision that differs from the decision in the first reading.
-    pub(crate) fn ambiguous(&self) -> Ambiguous {
+    pub fn ambiguous(&self) -> Ambiguous {
         let mut rest = self.number;
         for choice in self.choices.borrow().iter() {
             if !rest.is_multiple_of(choice.values.len()) {
@@ -134,7 +134,7 @@ impl Reading {
     }
 
     /// Returns the method that was `sent`, or an override.
-    pub(crate) fn method<'r>(&self, sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> Cow<'r, str> {
+    pub fn method<'r>(&self, sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> Cow<'r, str> {
         if self.has_one_method.get() {
             return sent.into();
         }
@@ -148,22 +148,22 @@ impl Reading {
 
     /// Returns the path, or another path that a target can take it for. `named` are the parts of paths
     /// that the decision compares it with.
-    pub(crate) fn path<'r>(&self, path: &'r str, named: &[&str]) -> Cow<'r, str> {
+    pub fn path<'r>(&self, path: &'r str, named: &[&str]) -> Cow<'r, str> {
         self.choose(Part::Path, "", || values::path(path, named)).map_or(path.into(), into_text)
     }
 
     /// Returns the decoded value of a path variable. `encoded` is its part of the path.
-    pub(crate) fn variable<'r>(&self, name: &str, encoded: &'r str) -> Option<Cow<'r, [u8]>> {
+    pub fn variable<'r>(&self, name: &str, encoded: &'r str) -> Option<Cow<'r, [u8]>> {
         self.choose(Part::Variable, name, || values::variable(encoded))
     }
 
     /// Returns the decoded value of a query parameter, or `None` if it is missing.
-    pub(crate) fn parameter<'r>(&self, query: Option<&'r str>, name: &str) -> Option<Cow<'r, [u8]>> {
+    pub fn parameter<'r>(&self, query: Option<&'r str>, name: &str) -> Option<Cow<'r, [u8]>> {
         self.choose(Part::Parameter, name, || parameter(query, name))
     }
 
     /// Returns the value of a header, or `None` if it is missing. The name must be in lower case.
-    pub(crate) fn header<'r>(&self, headers: &'r HeaderMap, name: &str) -> Option<Cow<'r, [u8]>> {
+    pub fn header<'r>(&self, headers: &'r HeaderMap, name: &str) -> Option<Cow<'r, [u8]>> {
         if let Some(recorded) = &self.headers
             && !recorded.borrow().iter().any(|known| known.as_str() == name)
         {

@@ -30,7 +30,7 @@ macro_rules! reasons {
             const BUILT_IN: &[Self] = &[$(Self::$variant,)*];
 
             /// Returns the position in [`all`](Self::all), for counters and records.
-            pub(crate) fn index(self) -> usize {
+            pub fn index(self) -> usize {
                 enum Index {
                     $($variant,)*
                 }
@@ -146,7 +146,7 @@ reasons! {
 
 impl Reason {
     /// All indexes are below this number.
-    pub(crate) const COUNT_MAX: usize = Self::BUILT_IN.len() + ADDED_MAX;
+    pub const COUNT_MAX: usize = Self::BUILT_IN.len() + ADDED_MAX;
 
     /// Returns the reason with this name, and adds it if it is new. Clients see only the `code`. A policy
     /// type must first call this in its `start`, because workers read the list only once.
@@ -168,13 +168,13 @@ impl Reason {
     }
 
     /// Returns all reasons in the order of their indexes.
-    pub(crate) fn all() -> impl Iterator<Item = Self> {
+    pub fn all() -> impl Iterator<Item = Self> {
         let added = (0..=u8::MAX).zip(&ADDED).take_while(|(_, slot)| slot.get().is_some());
         Self::BUILT_IN.iter().copied().chain(added.map(|(index, _)| Self::Added(AddedReason(index))))
     }
 
     /// Returns the name in the access log, the metrics and `route explain`.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         self.texts().0
     }
 
@@ -189,7 +189,8 @@ impl Reason {
 mod tests {
     use super::*;
 
-    const DOCS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/monitoring.md"));
+    const DOCS: &str =
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/monitoring.md"));
 
     #[test]
     fn the_docs_explain_every_reason_in_its_order() {

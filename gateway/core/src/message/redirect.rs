@@ -12,7 +12,7 @@ use crate::{
 
 /// A compiled path rewrite.
 #[derive(Debug)]
-pub(crate) enum CompiledRewrite {
+pub enum CompiledRewrite {
     Full(Box<str>),
     /// Replaces the matched prefix. Has no trailing slash.
     Prefix(Box<str>),
@@ -20,7 +20,7 @@ pub(crate) enum CompiledRewrite {
 
 impl CompiledRewrite {
     /// Compiles a fixed path or prefix. `is_raw` permits encoded and double slashes.
-    pub(crate) fn compile(
+    pub fn compile(
         spec: &PathRewrite,
         is_raw: bool,
         path: &str,
@@ -44,13 +44,13 @@ impl CompiledRewrite {
     }
 
     /// Returns the new prefix, without a trailing slash.
-    pub(crate) fn prefix(&self) -> Option<&str> {
+    pub fn prefix(&self) -> Option<&str> {
         if let Self::Prefix(prefix) = self { Some(prefix) } else { None }
     }
 
     /// Returns the new path. `matched` is the matched prefix without trailing slash (Gateway API,
     /// HTTPPathModifier).
-    pub(crate) fn apply<'a>(&'a self, path: &'a str, matched: Option<&str>) -> Cow<'a, str> {
+    pub fn apply<'a>(&'a self, path: &'a str, matched: Option<&str>) -> Cow<'a, str> {
         match self {
             Self::Full(full) => Cow::Borrowed(full),
             Self::Prefix(prefix) => {
@@ -78,15 +78,15 @@ fn after_segments<'p>(path: &'p str, matched: &str) -> &'p str {
 
 /// The parts of a request that its redirect depends on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RedirectedRequest<'a> {
-    pub(crate) method: &'a str,
+pub struct RedirectedRequest<'a> {
+    pub method: &'a str,
     /// `http` or `https`.
-    pub(crate) scheme: &'a str,
+    pub scheme: &'a str,
     /// `host` or `host:port`.
-    pub(crate) authority: &'a str,
+    pub authority: &'a str,
     /// The normalised path.
-    pub(crate) path: &'a str,
-    pub(crate) query: Option<&'a str>,
+    pub path: &'a str,
+    pub query: Option<&'a str>,
 }
 
 /// A compiled redirect.
@@ -102,7 +102,7 @@ pub struct CompiledRedirect {
 
 impl CompiledRedirect {
     /// Redirects to the same URL with HTTPS. The status 308 keeps the method and the body.
-    pub(crate) const TO_HTTPS: Self = Self {
+    pub const TO_HTTPS: Self = Self {
         status: StatusCode::PERMANENT_REDIRECT,
         scheme: Some("https"),
         host: None,
@@ -114,17 +114,12 @@ impl CompiledRedirect {
         Self { status: StatusCode::PERMANENT_REDIRECT, scheme: None, host: None, port: None, path: None };
 
     /// True if the path has neither expressions nor a query.
-    pub(crate) fn is_fixed(path: &PathRewrite) -> bool {
+    pub fn is_fixed(path: &PathRewrite) -> bool {
         !matches!(path, PathRewrite::Full(text) if text.contains(['{', '}', '?']))
     }
 
     /// Compiles a redirect. Leaves out a path that is not fixed.
-    pub(crate) fn compile(
-        spec: &Redirect,
-        is_raw: bool,
-        path: &str,
-        violations: &mut Violations,
-    ) -> Option<Self> {
+    pub fn compile(spec: &Redirect, is_raw: bool, path: &str, violations: &mut Violations) -> Option<Self> {
         let before = violations.len();
         if !matches!(spec.status, 301 | 302 | 303 | 307 | 308) {
             violations.add(format!("{path}.status"), "must be 301, 302, 303, 307 or 308".to_owned());
@@ -154,19 +149,19 @@ impl CompiledRedirect {
     }
 
     /// True if the redirect sets the host.
-    pub(crate) fn sets_host(&self) -> bool {
+    pub fn sets_host(&self) -> bool {
         self.host.is_some()
     }
 
     /// True if a client that follows the redirect to `location` only repeats its request.
-    pub(crate) fn repeats(&self, request: &RedirectedRequest<'_>, location: &str) -> bool {
+    pub fn repeats(&self, request: &RedirectedRequest<'_>, location: &str) -> bool {
         Redirect::next_method(self.status.as_u16(), request.method) == request.method
             && Self::UNCHANGED.location(request, None) == location
     }
 
     /// Returns the value of `Location`. `matched` is the matched prefix. The default port of the
     /// scheme is omitted.
-    pub(crate) fn location(&self, request: &RedirectedRequest<'_>, matched: Option<&str>) -> String {
+    pub fn location(&self, request: &RedirectedRequest<'_>, matched: Option<&str>) -> String {
         let RedirectedRequest { scheme, authority, path, query, .. } = *request;
         let (host, port) = match authority.rsplit_once(':') {
             Some((host, port)) if !port.contains(']') => (host, port.parse::<u16>().ok()),

@@ -10,11 +10,11 @@ use super::reason::Reason;
 
 /// A rejection of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refusal {
+pub struct Refusal {
     /// The kind of the rejection, which determines the HTTP status.
     pub code: Code,
     /// The reason in logs and metrics. It can be more precise than the response.
-    pub(crate) reason: Reason,
+    pub reason: Reason,
     /// The text for the client. It must not help an attacker to guess credentials.
     pub detail: Cow<'static, str>,
     /// Additional response headers, such as `WWW-Authenticate`.
@@ -25,7 +25,7 @@ pub(crate) struct Refusal {
 
 /// Differences from the default response for a rejection.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Form {
+pub struct Form {
     /// The HTTP status.
     pub status: Option<StatusCode>,
     /// The title of the problem document.
@@ -40,12 +40,12 @@ pub(crate) struct Form {
 
 impl Refusal {
     /// Creates a rejection without additional headers.
-    pub(crate) fn new(code: Code, reason: Reason, detail: &'static str) -> Self {
+    pub fn new(code: Code, reason: Reason, detail: &'static str) -> Self {
         Self { code, reason, detail: detail.into(), headers: Vec::new(), form: None }
     }
 
     /// The request body is too large.
-    pub(crate) fn body_too_large(bytes_max: u64) -> Self {
+    pub fn body_too_large(bytes_max: u64) -> Self {
         let form = Form {
             status: Some(StatusCode::PAYLOAD_TOO_LARGE),
             title: Some("The request body is too large"),

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use crate::message::header_map::AppendLine;
 
 /// Adds a request header to `Vary`, unless it is already there.
-pub(crate) fn add(response: &mut HeaderMap, name: &HeaderName) {
+pub fn add(response: &mut HeaderMap, name: &HeaderName) {
     let is_listed = response.get_all(header::VARY).iter().any(|value| {
         let mut tokens = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
         tokens.any(|token| token == b"*" || token.eq_ignore_ascii_case(name.as_str().as_bytes()))

@@ -13,12 +13,12 @@ const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The length of a decoded key.
 const KEY_BYTES: usize = 16;
 /// The value of `Connection` in upgrade requests.
-pub(crate) const UPGRADE: HeaderValue = HeaderValue::from_static("upgrade");
+pub const UPGRADE: HeaderValue = HeaderValue::from_static("upgrade");
 const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
 
 /// The key that the gateway has generated for an HTTP/2 client, to check the target's response.
 #[derive(Debug, Clone)]
-pub(crate) struct Key(HeaderValue);
+pub struct Key(HeaderValue);
 
 /// Marks a response that opens a tunnel.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +43,7 @@ pub(crate) fn to_http1(head: &mut Parts, protocol: &hyper::ext::Protocol) -> Res
 
 impl Key {
     /// True if the target has accepted the WebSocket with the matching `Sec-WebSocket-Accept`.
-    pub(crate) fn is_accepted(&self, headers: &HeaderMap) -> bool {
+    pub fn is_accepted(&self, headers: &HeaderMap) -> bool {
         let accept_value = accept_value(&self.0);
         headers
             .get(header::SEC_WEBSOCKET_ACCEPT)
@@ -62,7 +62,7 @@ fn accept_value(key: &HeaderValue) -> String {
 /// Returns the `Sec-WebSocket-Accept` for an HTTP/1.1 client whose target speaks HTTP/2. Returns an
 /// error if the client requests another upgrade or has not sent exactly one valid key (RFC 6455,
 /// section 4.2.1).
-pub(crate) fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, ErrorResponse> {
+pub fn accept_for_request<B: Body>(request: &Request<B>) -> Result<HeaderValue, ErrorResponse> {
     let headers = request.headers();
     let is_get = request.method() == Method::GET && request.body().is_end_stream();
     let protocol = headers.get(header::UPGRADE).filter(|_| is_get);
@@ -78,7 +78,7 @@ pub(crate) fn accept_for_request<B: Body>(request: &Request<B>) -> Result<Header
 }
 
 /// Converts an HTTP/2 request for a WebSocket upgrade to an extended CONNECT request.
-pub(crate) fn to_connect<B>(request: &mut Request<B>) {
+pub fn to_connect<B>(request: &mut Request<B>) {
     *request.method_mut() = Method::CONNECT;
     for name in [header::UPGRADE, header::SEC_WEBSOCKET_KEY] {
         request.headers_mut().remove(name);
@@ -87,7 +87,7 @@ pub(crate) fn to_connect<B>(request: &mut Request<B>) {
 }
 
 /// Converts the successful response of an HTTP/2 target to the 101 response of HTTP/1.1.
-pub(crate) fn to_switching_protocols(head: &mut response::Parts, accept_value: HeaderValue) {
+pub fn to_switching_protocols(head: &mut response::Parts, accept_value: HeaderValue) {
     head.status = StatusCode::SWITCHING_PROTOCOLS;
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.insert(header::UPGRADE, WEBSOCKET);
@@ -95,12 +95,12 @@ pub(crate) fn to_switching_protocols(head: &mut response::Parts, accept_value: H
 }
 
 /// True if the response is successful, but opens no tunnel.
-pub(crate) fn is_success_without_tunnel<B>(response: &Response<B>) -> bool {
+pub fn is_success_without_tunnel<B>(response: &Response<B>) -> bool {
     response.status().is_success() && response.extensions().get::<OpensTunnel>().is_none()
 }
 
 /// Converts the response that opens a tunnel to the form of HTTP/2.
-pub(crate) fn to_http2<B>(response: &mut Response<B>) {
+pub fn to_http2<B>(response: &mut Response<B>) {
     *response.status_mut() = StatusCode::OK;
     for name in [header::CONNECTION, header::UPGRADE, header::SEC_WEBSOCKET_ACCEPT] {
         response.headers_mut().remove(name);

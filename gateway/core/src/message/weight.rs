@@ -1,7 +1,7 @@
 //! Quality values such as `q=0.5` (RFC 9110, section 12.4.2).
 
 /// Parses a quality value such as `0.5`. Returns it in thousandths, or `None` if it is invalid.
-pub(crate) fn read(text: &[u8]) -> Option<u16> {
+pub fn read(text: &[u8]) -> Option<u16> {
     let (whole, decimals) = match text {
         [whole @ (b'0' | b'1')] => (whole, &[][..]),
         [whole @ (b'0' | b'1'), b'.', decimals @ ..] if decimals.len() <= 3 => (whole, decimals),

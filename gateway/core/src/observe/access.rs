@@ -5,10 +5,10 @@
 mod entry;
 mod format;
 mod line;
-pub(crate) mod otlp;
+pub mod otlp;
 mod policy_fields;
 mod rule;
-pub(crate) mod sinks;
+pub mod sinks;
 mod steps;
 mod syslog;
 mod tcp;
@@ -23,14 +23,13 @@ use std::{
 use base::clock;
 
 use crate::observe::metrics::Metrics;
-
-pub(crate) use entry::{Entry, ExchangeRecord};
-pub(crate) use line::{Field, Fields, Line};
-pub(crate) use policy_fields::{LogField, PolicyFields};
-pub(crate) use rule::{Condition, LogRule, condition};
-pub(crate) use steps::{StepLine, StepTrace};
-pub(crate) use tcp::TcpLine;
-pub(crate) use writer::{LogFile, start};
+pub use entry::{Entry, ExchangeRecord};
+pub use line::{Field, Fields, Line};
+pub use policy_fields::{LogField, PolicyFields};
+pub use rule::{Condition, LogRule, condition};
+pub use steps::{StepLine, StepTrace};
+pub use tcp::TcpLine;
+pub use writer::{LogFile, start};
 
 /// A worker sends its buffer to the writer at each tick, or when it has this many bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -59,14 +58,14 @@ pub enum Destination {
 
 /// Complete lines on their way to the writer.
 #[derive(Debug)]
-pub(crate) struct Lines {
+pub struct Lines {
     bytes: Vec<u8>,
     count: u64,
 }
 
 /// The part of the access log that belongs to one worker.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub struct Log {
     json: bool,
     buffer: RefCell<Vec<u8>>,
     count: Cell<u64>,
@@ -75,12 +74,12 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(json: bool, writer: SyncSender<Lines>, metrics: Arc<Metrics>) -> Self {
+    pub fn new(json: bool, writer: SyncSender<Lines>, metrics: Arc<Metrics>) -> Self {
         Self { json, buffer: RefCell::default(), count: Cell::new(0), writer, metrics }
     }
 
     /// Writes the line of a finished request, unless it belongs only to sinks and taps.
-    pub(crate) fn write(&self, line: &Line<'_>) {
+    pub fn write(&self, line: &Line<'_>) {
         let Entry { is_logged, condition, .. } = line.entry;
         if *is_logged && condition.as_ref().is_none_or(|condition| condition.takes(line)) {
             self.put(|buffer| match self.json {
@@ -91,7 +90,7 @@ impl Log {
     }
 
     /// Writes the line of a finished connection of a TCP route.
-    pub(crate) fn write_tcp(&self, line: &TcpLine<'_>) {
+    pub fn write_tcp(&self, line: &TcpLine<'_>) {
         let now_us = clock::unix_us();
         self.put(|buffer| if self.json { line.json(now_us, buffer) } else { line.text(now_us, buffer) });
     }
@@ -112,7 +111,7 @@ impl Log {
     }
 
     /// Sends the buffer to the writer, or drops it if the writer is too far behind.
-    pub(crate) fn flush(&self) {
+    pub fn flush(&self) {
         let count = self.count.take();
         if count > 0 && self.writer.try_send(Lines { bytes: self.buffer.take(), count }).is_err() {
             self.metrics.access_log_dropped.add(count);

@@ -2,7 +2,7 @@
 //! are read.
 
 mod registry;
-pub(crate) mod responses;
+pub mod responses;
 pub(crate) mod tcp;
 mod workers;
 
@@ -22,11 +22,10 @@ use prometheus::{
 };
 
 use crate::{message::reason::Reason, support::limits::Limit};
-
 pub use registry::Registry;
-pub(crate) use responses::{CountedResponse, ResponseCounts};
-pub(crate) use tcp::End;
-pub(crate) use workers::{Counts, Exported, Workers};
+pub use responses::{CountedResponse, ResponseCounts};
+pub use tcp::End;
+pub use workers::{Counts, Exported, Workers};
 
 /// The upper bounds of the duration histogram, in microseconds.
 const BOUNDS_US: [u64; 14] = [
@@ -35,23 +34,23 @@ const BOUNDS_US: [u64; 14] = [
 ];
 /// The label value for all routes or upstreams without their own metrics. No object can have this
 /// name.
-pub(crate) const OTHERS: &str = "(others)";
+pub const OTHERS: &str = "(others)";
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// A counter that only one thread changes, and that all threads can read.
 #[derive(Debug, Default)]
-pub(crate) struct Count(AtomicU64);
+pub struct Count(AtomicU64);
 
 impl Count {
     /// Adds to the counter. Only one thread writes, so this needs no atomic addition.
-    pub(crate) fn add(&self, more: u64) {
+    pub fn add(&self, more: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(more), Relaxed);
     }
 
-    pub(crate) fn sub(&self, less: u64) {
+    pub fn sub(&self, less: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_sub(less), Relaxed);
     }
 
-    pub(crate) fn get(&self) -> u64 {
+    pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
@@ -69,32 +68,32 @@ impl Default for Refusals {
 /// The counters of one worker, in cache lines that no other thread writes.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct Metrics {
+pub struct Metrics {
     requests: [Count; 5],
     buckets: [Count; BOUNDS_US.len() + 1],
     duration_us: Count,
     refusals: Refusals,
     limits: [Count; Limit::ALL.len()],
-    pub(crate) framing_refusals: Count,
-    pub(crate) connections: Count,
-    pub(crate) connections_total: Count,
-    pub(crate) connections_refused: Count,
-    pub(crate) tunnels: Count,
+    pub framing_refusals: Count,
+    pub connections: Count,
+    pub connections_total: Count,
+    pub connections_refused: Count,
+    pub tunnels: Count,
     pub(crate) access_log_dropped: Count,
-    pub(crate) proxy_header_failures: Count,
-    pub(crate) tls_handshakes: Count,
-    pub(crate) tls_resumptions: Count,
-    pub(crate) tls_handshake_failures: Count,
-    pub(crate) tls_no_certificate: Count,
-    pub(crate) http2_connections_total: Count,
-    pub(crate) http2_floods: Count,
+    pub proxy_header_failures: Count,
+    pub tls_handshakes: Count,
+    pub tls_resumptions: Count,
+    pub tls_handshake_failures: Count,
+    pub tls_no_certificate: Count,
+    pub http2_connections_total: Count,
+    pub http2_floods: Count,
     /// Counts of connections of TCP routes.
-    pub(crate) tcp: tcp::Counts,
+    pub tcp: tcp::Counts,
 }
 
 impl Metrics {
     /// Counts a response with this status and duration.
-    pub(crate) fn count_response(&self, status: http::StatusCode, duration: Duration) {
+    pub fn count_response(&self, status: http::StatusCode, duration: Duration) {
         self.requests[class(status)].add(1);
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.iter().position(|bound| us <= *bound).unwrap_or(BOUNDS_US.len());
@@ -103,17 +102,17 @@ impl Metrics {
     }
 
     /// Counts a response to an invalid request head, which has no duration.
-    pub(crate) fn count_invalid_head(&self, status: http::StatusCode) {
+    pub fn count_invalid_head(&self, status: http::StatusCode) {
         self.requests[class(status)].add(1);
     }
 
     /// Counts a request that the gateway itself rejected or failed to serve.
-    pub(crate) fn count_refusal(&self, reason: Reason) {
+    pub fn count_refusal(&self, reason: Reason) {
         self.refusals.0[reason.index()].add(1);
     }
 
     /// Counts a client that exceeded this limit.
-    pub(crate) fn count_limit(&self, limit: Limit) {
+    pub fn count_limit(&self, limit: Limit) {
         // The number of a limit is its index in `Limit::ALL`, which a test ensures.
         self.limits[limit as usize].add(1);
     }
@@ -125,7 +124,7 @@ pub(crate) fn class(status: http::StatusCode) -> usize {
 }
 
 /// The sum of the counts of all workers.
-pub(crate) struct Collected {
+pub struct Collected {
     workers: Vec<Arc<Metrics>>,
     descs: Vec<Desc>,
 }
@@ -194,7 +193,7 @@ const DURATION: (&str, &str) = (
 );
 
 impl Collected {
-    pub(crate) fn new(workers: Vec<Arc<Metrics>>) -> Result<Self, prometheus::Error> {
+    pub fn new(workers: Vec<Arc<Metrics>>) -> Result<Self, prometheus::Error> {
         let desc = |(name, help): (&str, &str), labels: &[&str]| {
             let labels = labels.iter().map(|label| (*label).to_owned()).collect();
             Desc::new(name.into(), help.into(), labels, HashMap::new())
@@ -228,7 +227,7 @@ impl Collected {
 
 /// Creates a histogram. `counts` returns the number of values for each of the bounds, and then of
 /// the values above them. `sum_us` is the sum of all values in microseconds.
-pub(crate) fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) -> Metric {
+pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) -> Metric {
     let mut histogram = Histogram::default();
     let mut count = 0;
     let buckets = bounds_us.iter().enumerate().map(|(at, bound)| {
@@ -284,7 +283,7 @@ impl Collector for Collected {
     }
 }
 
-pub(crate) fn family((name, help): (&str, &str), kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
+pub fn family((name, help): (&str, &str), kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
     let mut family = MetricFamily::default();
     family.set_name(name.into());
     family.set_help(help.into());
@@ -293,7 +292,7 @@ pub(crate) fn family((name, help): (&str, &str), kind: MetricType, metrics: Vec<
     family
 }
 
-pub(crate) fn labels(labels: &[(&str, &str)]) -> Vec<LabelPair> {
+pub fn labels(labels: &[(&str, &str)]) -> Vec<LabelPair> {
     let pair = |(name, value): &(&str, &str)| {
         let mut pair = LabelPair::default();
         pair.set_name((*name).into());
@@ -303,7 +302,7 @@ pub(crate) fn labels(labels: &[(&str, &str)]) -> Vec<LabelPair> {
     labels.iter().map(pair).collect()
 }
 
-pub(crate) fn counter(label_pairs: &[(&str, &str)], value: u64) -> Metric {
+pub fn counter(label_pairs: &[(&str, &str)], value: u64) -> Metric {
     let mut metric = Metric::from_label(labels(label_pairs));
     let mut counter = ProtoCounter::default();
     counter.set_value(value as f64);
@@ -311,7 +310,7 @@ pub(crate) fn counter(label_pairs: &[(&str, &str)], value: u64) -> Metric {
     metric
 }
 
-pub(crate) fn gauge(label_pairs: &[(&str, &str)], value: f64) -> Metric {
+pub fn gauge(label_pairs: &[(&str, &str)], value: f64) -> Metric {
     let mut metric = Metric::from_label(labels(label_pairs));
     let mut gauge = Gauge::default();
     gauge.set_value(value);

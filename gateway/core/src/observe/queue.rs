@@ -19,7 +19,7 @@ const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>();
 
 /// The kind of data in a chunk. Spools store the numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Content {
+pub enum Content {
     Spans = 1,
     LogRecords = 2,
     SyslogMessages = 3,
@@ -27,7 +27,7 @@ pub(crate) enum Content {
 
 impl Content {
     /// Returns the form of log lines for this type of sink.
-    pub(crate) fn for_lines(kind: SinkType) -> Self {
+    pub fn for_lines(kind: SinkType) -> Self {
         match kind {
             SinkType::Otlp => Self::LogRecords,
             SinkType::Syslog => Self::SyslogMessages,
@@ -37,19 +37,19 @@ impl Content {
 
 /// Spans or log lines in the form in which they are sent.
 #[derive(Debug)]
-pub(crate) struct Chunk {
-    pub(crate) content: Content,
+pub struct Chunk {
+    pub content: Content,
     /// The number of spans or lines.
-    pub(crate) count: u64,
+    pub count: u64,
     /// When it was made, in milliseconds since 1970.
     pub(crate) at_ms: u64,
-    pub(crate) bytes: Box<[u8]>,
+    pub bytes: Box<[u8]>,
     _memory: Option<Permit>,
 }
 
 impl Chunk {
     /// Copies the bytes into this memory. Returns `None` if it is full.
-    pub(crate) fn new(content: Content, count: u64, bytes: &[u8], memory: &Arc<Memory>) -> Option<Self> {
+    pub fn new(content: Content, count: u64, bytes: &[u8], memory: &Arc<Memory>) -> Option<Self> {
         let mut memory = memory.reserve(None);
         let at_ms = clock::unix_ms();
         memory.grow(bytes.len() + CHUNK_OVERHEAD_BYTES).then(|| Self {
@@ -62,13 +62,13 @@ impl Chunk {
     }
 
     /// Returns the record for a spool.
-    pub(crate) fn to_record(&self) -> Vec<u8> {
+    pub fn to_record(&self) -> Vec<u8> {
         [&[self.content as u8][..], &self.count.to_le_bytes(), &self.at_ms.to_le_bytes(), &self.bytes]
             .concat()
     }
 
     /// Reads a record of a spool. Returns `None` if a newer version has written an unknown content.
-    pub(crate) fn from_record(record: &[u8]) -> Option<Self> {
+    pub fn from_record(record: &[u8]) -> Option<Self> {
         let (content, rest) = record.split_first()?;
         let mut all = [Content::Spans, Content::LogRecords, Content::SyslogMessages].into_iter();
         let content = all.find(|known| *known as u8 == *content)?;
@@ -82,8 +82,8 @@ impl Chunk {
 /// The way from the workers to the sender of a sink. It is kept as long as the config has a sink with
 /// the same name.
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
-    pub(crate) chunks: SegQueue<Chunk>,
+pub struct Queue {
+    pub chunks: SegQueue<Chunk>,
     sent: AtomicU64,
     dropped: AtomicU64,
     failures: AtomicU64,
@@ -118,35 +118,35 @@ pub struct SinkState {
 
 impl Queue {
     /// Counts spans or lines that the receiver has accepted.
-    pub(crate) fn count_sent(&self, count: u64) {
+    pub fn count_sent(&self, count: u64) {
         self.sent.fetch_add(count, Relaxed);
     }
 
     /// Counts spans or lines that the receiver never gets.
-    pub(crate) fn count_dropped(&self, count: u64) {
+    pub fn count_dropped(&self, count: u64) {
         self.dropped.fetch_add(count, Relaxed);
         self.dropped_at_ms.store(clock::unix_ms(), Relaxed);
     }
 
     /// Records why a request has failed, or `None` for a success. Returns true if the previous request
     /// had the opposite result.
-    pub(crate) fn record_request(&self, failure: Option<&str>) -> bool {
+    pub fn record_request(&self, failure: Option<&str>) -> bool {
         self.failures.fetch_add(failure.is_some().into(), Relaxed);
         let mut last = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *last, failure.map(str::to_owned)).is_some() != failure.is_some()
     }
 
     /// Records the chunks that are being sent. No data is older.
-    pub(crate) fn set_oldest(&self, chunks: &[Chunk]) {
+    pub fn set_oldest(&self, chunks: &[Chunk]) {
         self.oldest_ms.store(chunks.iter().map(|chunk| chunk.at_ms).min().unwrap_or(0), Relaxed);
     }
 
-    pub(crate) fn set_spool_bytes(&self, bytes: u64) {
+    pub fn set_spool_bytes(&self, bytes: u64) {
         self.spool_bytes.store(bytes, Relaxed);
     }
 
     /// Returns the state of the sink with this name, to which the queue belongs.
-    pub(crate) fn state(&self, name: &Name) -> SinkState {
+    pub fn state(&self, name: &Name) -> SinkState {
         let now_ms = clock::unix_ms();
         let age = |at_ms: &AtomicU64| {
             let at_ms = Some(at_ms.load(Relaxed)).filter(|at_ms| *at_ms > 0)?;

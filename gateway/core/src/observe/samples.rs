@@ -61,11 +61,11 @@ impl fmt::Debug for Samples {
 }
 
 /// Takes the samples of one worker.
-pub(crate) struct Sampler {
+pub struct Sampler {
     /// For requests that a route has taken.
-    pub(crate) routed: SamplingRate,
+    pub routed: SamplingRate,
     /// For all other requests. They have a rate of their own, so that they are found on busy nodes.
-    pub(crate) unrouted: SamplingRate,
+    pub unrouted: SamplingRate,
     taken: RefCell<Vec<Sample>>,
     adjusted_at_ms: Cell<u64>,
     to: Arc<Samples>,
@@ -81,7 +81,7 @@ struct Sample {
 }
 
 impl Sampler {
-    pub(crate) fn new(to: Arc<Samples>) -> Self {
+    pub fn new(to: Arc<Samples>) -> Self {
         Self {
             routed: SamplingRate::default(),
             unrouted: SamplingRate::default(),
@@ -92,7 +92,7 @@ impl Sampler {
     }
 
     /// Takes a request as a sample, after its rate has said that one is due.
-    pub(crate) fn take(&self, head: &Head<'_>, client: IpAddr, route: Option<&Name>) {
+    pub fn take(&self, head: &Head<'_>, client: IpAddr, route: Option<&Name>) {
         let rate = if route.is_some() { &self.routed } else { &self.unrouted };
         let copy = (rate.samples() < COPIES_MAX).then(|| CopiedRequest::new(head, route)).flatten();
         let unrouted_path = route.is_none().then(|| path_shape(head.path));
@@ -100,7 +100,7 @@ impl Sampler {
     }
 
     /// Gives the samples away, and adjusts the rates once a second.
-    pub(crate) fn flush(&self) {
+    pub fn flush(&self) {
         let elapsed_ms = timer::now_ms().saturating_sub(self.adjusted_at_ms.get());
         if elapsed_ms >= 1_000 {
             self.adjusted_at_ms.set(timer::now_ms());

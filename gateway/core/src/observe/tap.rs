@@ -1,5 +1,5 @@
 //! Taps: people watch requests as they end. The node that they have asked reads the tap on each node
-//! several times a second ([ADR 0061](../../../docs/adr/0061-taps-are-polled.md)).
+//! several times a second ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
 
 mod capture;
 
@@ -66,7 +66,7 @@ pub struct TapBatch {
 
 /// All taps of a node.
 #[derive(Debug)]
-pub(crate) struct Taps {
+pub struct Taps {
     all: ArcSwap<Vec<Arc<Tap>>>,
     /// Held while `all` is changed.
     changing: Mutex<()>,
@@ -83,7 +83,7 @@ pub(crate) struct Taps {
 
 /// A tap on this node.
 #[derive(Debug)]
-pub(crate) struct Tap {
+pub struct Tap {
     id: String,
     filter: TapFilter,
     when: Option<Condition>,
@@ -107,7 +107,7 @@ struct Seen {
 }
 
 impl Taps {
-    pub(crate) fn new(has_access_log: bool, policy_fields: Vec<LogField>) -> Self {
+    pub fn new(has_access_log: bool, policy_fields: Vec<LogField>) -> Self {
         Self {
             all: ArcSwap::default(),
             changing: Mutex::default(),
@@ -121,19 +121,19 @@ impl Taps {
     }
 
     /// True if there is a tap.
-    pub(crate) fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
     }
 
     /// True if there is a tap, or if the node logs all requests.
     #[inline]
-    pub(crate) fn is_every_request_wanted(&self) -> bool {
+    pub fn is_every_request_wanted(&self) -> bool {
         self.is_every_request_wanted.load(Relaxed)
     }
 
     /// Returns the tap with this id, and keeps it alive. Begins the tap if there is none. A condition can take
     /// long to compile, so another thread does that, for one tap at a time.
-    pub(crate) async fn open(self: Arc<Self>, id: String, filter: TapFilter) -> Result<Arc<Tap>, TapError> {
+    pub async fn open(self: Arc<Self>, id: String, filter: TapFilter) -> Result<Arc<Tap>, TapError> {
         if let Some(tap) = self.keep_alive(&id) {
             return Ok(tap);
         }
@@ -168,12 +168,12 @@ impl Taps {
     }
 
     /// Ends the tap with this id.
-    pub(crate) fn close(&self, id: &str) {
+    pub fn close(&self, id: &str) {
         self.change(|all| all.retain(|tap| tap.id != id));
     }
 
     /// Closes abandoned taps. `now_ms` is [`timer::now_ms`].
-    pub(crate) fn close_unread(&self, now_ms: u64) {
+    pub fn close_unread(&self, now_ms: u64) {
         let is_unread = |tap: &Arc<Tap>| tap.read_at_ms.load(Relaxed) + timer::millis(UNREAD_MAX) < now_ms;
         if self.is_active() && self.all.load().iter().any(is_unread) {
             self.change(|all| all.retain(|tap| !is_unread(tap)));
@@ -193,7 +193,7 @@ impl Taps {
 
     /// Begins to copy the headers and bodies of a request, if a tap wants them. Bodies are left out unless
     /// `may_show_bodies`.
-    pub(crate) fn capture(&self, headers: &HeaderMap, may_show_bodies: bool) -> Option<Box<Capture>> {
+    pub fn capture(&self, headers: &HeaderMap, may_show_bodies: bool) -> Option<Box<Capture>> {
         let all = self.all.load();
         let filters = all.iter().map(|tap| &tap.filter).filter(|filter| filter.shows_content());
         let body_bytes = filters.map(|filter| if may_show_bodies { filter.body_bytes } else { 0 }).max()?;
@@ -201,7 +201,7 @@ impl Taps {
     }
 
     /// Gives a finished request to the taps that want it.
-    pub(crate) fn record(&self, line: &Line<'_>) {
+    pub fn record(&self, line: &Line<'_>) {
         if self.is_active() {
             self.all.load().iter().for_each(|tap| tap.record(line));
         }
@@ -271,7 +271,7 @@ impl Tap {
 
     /// Takes the requests that wait. `credentials` are headers to hide besides those with usual names. This
     /// can take several milliseconds.
-    pub(crate) fn read(&self, credentials: &[HeaderName]) -> TapBatch {
+    pub fn read(&self, credentials: &[HeaderName]) -> TapBatch {
         let (mut requests, mut bytes) = (Vec::new(), 0);
         while bytes < READ_BYTES_MAX
             && let Some(Seen { line, messages, .. }) = self.seen.pop()

@@ -22,7 +22,7 @@ pub(crate) struct RemoteSpan {
 
 /// The trace context of a request.
 #[derive(Debug)]
-pub(crate) struct Trace {
+pub struct Trace {
     pub(crate) id: TraceId,
     /// The span of the request at this gateway.
     pub(crate) request: SpanId,
@@ -41,7 +41,7 @@ pub(crate) struct Trace {
 impl Trace {
     /// Continues the trace of a trusted proxy, or begins a new one, and propagates it to the
     /// target. `percent` of all new traces are recorded.
-    pub(crate) fn begin(headers: &mut HeaderMap, is_trusted: bool, percent: f64) -> Self {
+    pub fn begin(headers: &mut HeaderMap, is_trusted: bool, percent: f64) -> Self {
         let remote = read(headers);
         let parent = remote.filter(|_| is_trusted);
         if parent.is_none() {

@@ -22,7 +22,7 @@ const _: () = assert!(Reason::COUNT_MAX < u8::MAX as usize, "the number of a rea
 
 /// The records of one worker.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic(Option<Counting>);
+pub struct Traffic(Option<Counting>);
 
 #[derive(Debug)]
 struct Counting {
@@ -65,7 +65,7 @@ impl RouteIds {
 
 /// The parts of a request's record that are known before the request ends.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Labels {
+pub struct Labels {
     epoch: Epoch,
     route: u32,
     consumer: u32,
@@ -74,7 +74,7 @@ pub(crate) struct Labels {
 
 impl Labels {
     /// Records the gRPC status in the headers or trailers of a response, if they have one.
-    pub(crate) fn read_grpc_status(&mut self, headers: &HeaderMap) {
+    pub fn read_grpc_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = headers.get("grpc-status") {
             // A status that is no number counts as "unknown", as in gRPC clients.
             const UNKNOWN: u8 = 2;
@@ -86,7 +86,7 @@ impl Labels {
 
 impl Traffic {
     /// Gives the batches to this receiver. Without one, nothing is counted.
-    pub(crate) fn new(to: Option<SyncSender<Batch>>) -> Self {
+    pub fn new(to: Option<SyncSender<Batch>>) -> Self {
         let reasons: Vec<&str> = Reason::all().map(Reason::as_str).collect();
         Self(to.map(|to| Counting {
             recorder: RefCell::new(Recorder::new(&reasons)),
@@ -98,7 +98,7 @@ impl Traffic {
     }
 
     /// Records the route of a request.
-    pub(crate) fn route(&self, labels: &mut Labels, route: &Name) {
+    pub fn route(&self, labels: &mut Labels, route: &Name) {
         if let Some(counting) = &self.0 {
             let mut recorder = counting.recorder.borrow_mut();
             labels.route = counting.route_ids.borrow_mut().get(route, &mut recorder);
@@ -107,7 +107,7 @@ impl Traffic {
     }
 
     /// Returns the route that was recorded for a request, if it is still known. This is slow.
-    pub(crate) fn route_name(&self, labels: &Labels) -> Option<Name> {
+    pub fn route_name(&self, labels: &Labels) -> Option<Name> {
         let ids = self.0.as_ref()?.route_ids.borrow();
         let mut routes = ids.by_address.values().filter(|(_, id)| *id == labels.route);
         let (name, _) = routes.next().filter(|_| ids.epoch == labels.epoch)?;
@@ -116,14 +116,14 @@ impl Traffic {
     }
 
     /// Records the consumer that sent a request, after its route.
-    pub(crate) fn consumer(&self, labels: &mut Labels, consumer: &Name) {
+    pub fn consumer(&self, labels: &mut Labels, consumer: &Name) {
         if let Some(counting) = &self.0 {
             labels.consumer = counting.recorder.borrow_mut().consumer_id(consumer.as_str());
         }
     }
 
     /// Counts a finished request.
-    pub(crate) fn count(&self, labels: &Labels, outcome: &Outcome) {
+    pub fn count(&self, labels: &Labels, outcome: &Outcome) {
         let Some(counting) = &self.0 else { return };
         let Outcome { status, reason, bytes_in, bytes_out, duration } = outcome;
         let record = Record {
@@ -142,7 +142,7 @@ impl Traffic {
     }
 
     /// Counts a request that was sent to this target. `status` is `None` if there was no response.
-    pub(crate) fn count_attempt(&self, target: &str, status: Option<StatusCode>, began: std::time::Instant) {
+    pub fn count_attempt(&self, target: &str, status: Option<StatusCode>, began: std::time::Instant) {
         let Some(counting) = &self.0 else { return };
         let has_failed = status.is_none_or(|status| status.is_server_error());
         let took = timer::refresh().saturating_duration_since(began);
@@ -152,7 +152,7 @@ impl Traffic {
 
     /// Gives the batch away if it is time. If the receiver is behind, the requests become part of the next
     /// batch, so none gets lost.
-    pub(crate) fn flush(&self) {
+    pub fn flush(&self) {
         let Some(counting) = &self.0 else { return };
         counting.unix_ms.set(clock::unix_ms());
         if timer::now_ms().saturating_sub(counting.given_at_ms.get()) >= INTERVAL_MS {

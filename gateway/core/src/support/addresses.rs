@@ -16,7 +16,7 @@ const SHARDS: usize = 64;
 
 /// The number of connections of each address. An address without connections has no entry.
 #[derive(Debug)]
-pub(crate) struct ConnectionsByAddress {
+pub struct ConnectionsByAddress {
     max: usize,
     hasher: RandomState,
     shards: Box<[Mutex<HashMap<IpAddr, usize>>]>,
@@ -24,20 +24,20 @@ pub(crate) struct ConnectionsByAddress {
 
 /// Counts one connection of an address until this guard is dropped.
 #[derive(Debug)]
-pub(crate) struct ConnectionSlot {
+pub struct ConnectionSlot {
     addresses: Arc<ConnectionsByAddress>,
     address: IpAddr,
 }
 
 impl ConnectionsByAddress {
     /// Allows up to `max` connections for each address.
-    pub(crate) fn new(max: usize) -> Self {
+    pub fn new(max: usize) -> Self {
         Self { max, hasher: RandomState::new(), shards: (0..SHARDS).map(|_| Mutex::default()).collect() }
     }
 
     /// Counts one more connection of this address. Returns `None` if the address has reached its
     /// limit.
-    pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionSlot> {
+    pub fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionSlot> {
         let address = network(address);
         let mut shard = self.shard(address);
         let count = shard.entry(address).or_insert(0);

@@ -14,7 +14,7 @@ use super::{helper::Waiter, memory::Memory};
 
 /// Why a computation gets no more memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shortage {
+pub enum Shortage {
     /// The computation has reached its own limit.
     Limit,
     /// The memory for bodies is used up.
@@ -23,7 +23,7 @@ pub(crate) enum Shortage {
 
 /// Limits the memory of a computation, and charges it to the memory for bodies until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     memory: Arc<Memory>,
     reserved: RefCell<Permit>,
     bytes_max: usize,
@@ -32,31 +32,31 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    pub(crate) fn new(memory: Arc<Memory>, bytes_max: usize, waiter: &Waiter) -> Self {
+    pub fn new(memory: Arc<Memory>, bytes_max: usize, waiter: &Waiter) -> Self {
         let reserved = RefCell::new(memory.reserve(None));
         Self { memory, reserved, bytes_max, shortage: Cell::new(None), waiter: waiter.clone() }
     }
 
     /// Reserves memory until the computation ends.
-    pub(crate) fn reserve(&self, bytes: usize) -> Result<(), Shortage> {
+    pub fn reserve(&self, bytes: usize) -> Result<(), Shortage> {
         self.check_limit(bytes)?;
         if self.reserved.borrow_mut().grow(bytes) { Ok(()) } else { Err(self.fail(Shortage::Memory)) }
     }
 
     /// Reserves memory for one stage of the computation, until the result is dropped. The stage itself
     /// must reserve nothing.
-    pub(crate) fn reserve_for_stage(&self, bytes: usize) -> Result<Permit, Shortage> {
+    pub fn reserve_for_stage(&self, bytes: usize) -> Result<Permit, Shortage> {
         self.check_limit(bytes)?;
         self.memory.charge(bytes).ok_or_else(|| self.fail(Shortage::Memory))
     }
 
     /// Returns why a reservation has failed, if one has.
-    pub(crate) fn shortage(&self) -> Option<Shortage> {
+    pub fn shortage(&self) -> Option<Shortage> {
         self.shortage.get()
     }
 
     /// True once the result is no longer needed.
-    pub(crate) fn is_cancelled(&self) -> bool {
+    pub fn is_cancelled(&self) -> bool {
         self.waiter.is_gone()
     }
 

@@ -31,7 +31,7 @@ const CELLS: u64 = 1 << 14;
 /// The number of requests that the client may still cancel on a connection. The allowance grows
 /// with time and with each answered request, up to a maximum.
 #[derive(Debug, Default)]
-pub(crate) struct Allowance {
+pub struct Allowance {
     left: Cell<u64>,
     max: Cell<u64>,
     /// The allowance includes the growth up to this time.
@@ -41,12 +41,12 @@ pub(crate) struct Allowance {
 
 impl Allowance {
     /// Returns the allowance of a new connection. `max` is the maximum allowance.
-    pub(crate) fn initial(max: u64, is_busy: bool) -> u64 {
+    pub fn initial(max: u64, is_busy: bool) -> u64 {
         max.div_ceil(if is_busy { NEW_FROM_BUSY } else { NEW })
     }
 
     /// Sets the allowance of a new connection.
-    pub(crate) fn reset(&self, max: u64, is_busy: bool, now_ms: u64) {
+    pub fn reset(&self, max: u64, is_busy: bool, now_ms: u64) {
         self.left.set(Self::initial(max, is_busy));
         self.max.set(max);
         self.as_of_ms.set(now_ms);
@@ -54,12 +54,12 @@ impl Allowance {
     }
 
     /// Counts an answered request.
-    pub(crate) fn earn(&self) {
+    pub fn earn(&self) {
         self.left.set(self.max.get().min(self.left.get() + 1));
     }
 
     /// Counts a cancelled request. Returns `false` if the allowance was already used up.
-    pub(crate) fn spend(&self, now_ms: u64) -> bool {
+    pub fn spend(&self, now_ms: u64) -> bool {
         self.may_be_cancelled.set(true);
         let earned = now_ms.saturating_sub(self.as_of_ms.get()) / EARN_MS;
         self.as_of_ms.set(self.as_of_ms.get() + earned * EARN_MS);
@@ -70,7 +70,7 @@ impl Allowance {
 
     /// True if the next request may have been cancelled before the gateway handles it, because the
     /// client has cancelled others or its address is busy.
-    pub(crate) fn may_be_cancelled(&self) -> bool {
+    pub fn may_be_cancelled(&self) -> bool {
         self.may_be_cancelled.get()
     }
 }
@@ -82,7 +82,7 @@ impl Allowance {
 /// addresses. The count is too high for an address that shares both of its cells with other
 /// addresses.
 #[derive(Debug)]
-pub(crate) struct CancellationsByAddress {
+pub struct CancellationsByAddress {
     /// Each cell has a count in its lower 32 bits, and the time of that count in its upper 32 bits,
     /// in units of [`FORGET_MS`].
     cells: Box<[AtomicU64]>,
@@ -92,13 +92,13 @@ pub(crate) struct CancellationsByAddress {
 
 impl CancellationsByAddress {
     /// Creates the counters. `max` is the maximum allowance of a connection.
-    pub(crate) fn new(max: u64) -> Self {
+    pub fn new(max: u64) -> Self {
         let cells = (0..ROWS * CELLS).map(|_| AtomicU64::new(0)).collect();
         Self { cells, hasher: RandomState::new(), busy: max.saturating_mul(BUSY).min(u32::MAX.into()) }
     }
 
     /// Adds to the count of an address. Returns `true` if the address is busy.
-    pub(crate) fn add(&self, address: IpAddr, count: u64, now_ms: u64) -> bool {
+    pub fn add(&self, address: IpAddr, count: u64, now_ms: u64) -> bool {
         // Only 32 bits of the time fit into a cell. They start again at 0 after 497 days.
         let now = (now_ms / FORGET_MS) & u64::from(u32::MAX);
         let after = |cell: u64| {

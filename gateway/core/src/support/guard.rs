@@ -3,7 +3,7 @@
 use base::budget::Permit;
 
 /// Something that an exchange holds until it ends, such as a permit of a concurrency limit.
-pub(crate) trait Guard: std::fmt::Debug {
+pub trait Guard: std::fmt::Debug {
     /// Called when the target has responded or has timed out, at this time since the Unix epoch.
     fn responded(&self, _now_us: u64) {}
 }

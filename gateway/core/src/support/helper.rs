@@ -7,9 +7,9 @@ use tokio::sync::Semaphore;
 
 /// The maximum number of helper threads of a worker. [`run`] uses one at a time, and [`run_turn`]
 /// both.
-pub(crate) const THREADS_MAX: usize = 2;
+pub const THREADS_MAX: usize = 2;
 /// The maximum length of a document that a worker thread reads or changes itself, in bytes.
-pub(crate) const DOCUMENT_BYTES_MAX: usize = 64 << 10;
+pub const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
     /// Lets one whole computation of this worker run at a time.
@@ -18,12 +18,12 @@ thread_local! {
 
 /// Lets a computation check whether its caller still waits for the result.
 #[derive(Debug, Clone)]
-pub(crate) struct Waiter(Weak<()>);
+pub struct Waiter(Weak<()>);
 
 impl Waiter {
     /// True once the caller has stopped waiting, because the client has left or the deadline has
     /// passed.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub fn is_gone(&self) -> bool {
         self.0.strong_count() == 0
     }
 }
@@ -31,14 +31,12 @@ impl Waiter {
 /// Runs a computation on a helper thread. Returns `None` if the worker stops. A panic of the computation
 /// continues in the caller.
 /// If this future is dropped before the computation has begun, it never begins.
-pub(crate) async fn run<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub async fn run<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     run_for(|_| compute()).await
 }
 
 /// Like [`run`], for a long computation that stops itself when it is cancelled.
-pub(crate) async fn run_for<T: Send + 'static>(
-    compute: impl FnOnce(&Waiter) -> T + Send + 'static,
-) -> Option<T> {
+pub async fn run_for<T: Send + 'static>(compute: impl FnOnce(&Waiter) -> T + Send + 'static) -> Option<T> {
     let place = FREE.with(Arc::clone).acquire_owned().await.ok()?;
     let waiting = Arc::new(());
     let waiter = Waiter(Arc::downgrade(&waiting));
@@ -55,12 +53,12 @@ pub(crate) async fn run_for<T: Send + 'static>(
 /// Runs one time slice of a computation that shares the helper with others. If a slice is long, the
 /// others use the second thread. The caller must limit the number of queued slices, since they
 /// still run if this future is dropped.
-pub(crate) async fn run_turn<T: Send + 'static>(turn: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+pub async fn run_turn<T: Send + 'static>(turn: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     panics::spawn_blocking(turn).await.ok()
 }
 
 /// The error of a computation with expressions.
-pub(crate) trait Expensive {
+pub trait Expensive {
     /// True if the computation has reached its limit of cost.
     fn is_cost(&self) -> bool;
 }
@@ -73,7 +71,7 @@ impl Expensive for Failure {
 
 /// Tries a computation with expressions on this thread. Returns `None` if it needs more time than a
 /// worker thread has, and may have it: then a helper thread must do it, with `cost_max`.
-pub(crate) fn try_here<T, E: Expensive>(
+pub fn try_here<T, E: Expensive>(
     cost_max: u64,
     compute: impl FnOnce(u64) -> Result<T, E>,
 ) -> Option<Result<T, E>> {

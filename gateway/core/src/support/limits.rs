@@ -133,7 +133,7 @@ fn check_timeout(time: Duration) -> Result<Duration, String> {
 
 /// A limit that a client has exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Limit {
+pub enum Limit {
     HeadBytes,
     TargetBytes,
     Headers,

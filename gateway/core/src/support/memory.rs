@@ -6,22 +6,22 @@ use base::budget::{Budget, Permit};
 
 /// A budget of bytes. The clients of one network together get at most a quarter of it.
 #[derive(Debug)]
-pub(crate) struct Memory(Arc<Budget>);
+pub struct Memory(Arc<Budget>);
 
 impl Memory {
     /// Creates a budget of this many bytes.
-    pub(crate) fn new(bytes: usize) -> Arc<Self> {
+    pub fn new(bytes: usize) -> Arc<Self> {
         Arc::new(Self(Budget::new(bytes, bytes / 4)))
     }
 
     /// Returns the size of all permits.
-    pub(crate) fn used_bytes(&self) -> usize {
+    pub fn used_bytes(&self) -> usize {
         self.0.used()
     }
 
     /// Returns an empty permit that can grow. `None` stands for many clients, as a trusted proxy
     /// does.
-    pub(crate) fn reserve(&self, client: Option<IpAddr>) -> Permit {
+    pub fn reserve(&self, client: Option<IpAddr>) -> Permit {
         self.0.empty_permit(client)
     }
 
@@ -31,7 +31,7 @@ impl Memory {
     /// The computation itself holds the permit, so that the permit lasts as long as the tree. The
     /// limit per network does not apply: a worker runs one long computation at a time, and a slow
     /// client can't prolong it.
-    pub(crate) fn charge(&self, bytes: usize) -> Option<Permit> {
+    pub fn charge(&self, bytes: usize) -> Option<Permit> {
         self.0.try_acquire(None, bytes)
     }
 }

@@ -71,7 +71,7 @@ impl RateLimits {
     }
 
     /// Creates the counters of a node that is not in a cluster.
-    pub(crate) fn standalone() -> Arc<Self> {
+    pub fn standalone() -> Arc<Self> {
         Self::new(limits::Settings { keys: 10_000, shared_keys: 1, peers: 1, seed: 0 }).0
     }
 
@@ -97,18 +97,18 @@ impl RateLimits {
 
     /// True if the queue has room for another name. The names of quotas, which nodes need to agree
     /// on a count, may use the whole queue. All other names may use a quarter.
-    pub(crate) fn has_room_for_name(&self, is_quota: bool) -> bool {
+    pub fn has_room_for_name(&self, is_quota: bool) -> bool {
         self.names.len() < if is_quota { NAMES_MAX } else { NAMES_MAX / 4 }
     }
 
     /// Queues the name of a key, so that it can be shown to users.
-    pub(crate) fn queue_name(&self, name: KeyName) {
+    pub fn queue_name(&self, name: KeyName) {
         // If the queue is full, the name is dropped. A later request with the same key queues it
         // again.
         let _ = self.names.push(name);
     }
 
-    pub(crate) fn acquire(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) -> Decision {
+    pub fn acquire(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) -> Decision {
         let mut is_due = false;
         let decision = self.limiter.acquire(key, rule, cost, now_us, &mut is_due);
         if is_due {
@@ -117,7 +117,7 @@ impl RateLimits {
         decision
     }
 
-    pub(crate) fn charge(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
+    pub fn charge(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
         let mut is_due = false;
         self.limiter.charge(key, rule, cost, now_us, &mut is_due);
         if is_due {
@@ -126,7 +126,7 @@ impl RateLimits {
     }
 
     /// Counts a request that is now in flight. Returns `None` if the limit is reached.
-    pub(crate) fn acquire_in_flight(&self, key: NonZeroU64, limit: ConcurrencyLimit) -> Option<Acquired> {
+    pub fn acquire_in_flight(&self, key: NonZeroU64, limit: ConcurrencyLimit) -> Option<Acquired> {
         let mut is_due = false;
         let acquired = self.gauges.acquire(key, limit, &mut is_due);
         if is_due {
@@ -135,7 +135,7 @@ impl RateLimits {
         acquired
     }
 
-    pub(crate) fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
+    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
         self.limiter.refund(key, rule, cost, now_us);
     }
 }

@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The number of cache lines.
-pub(crate) const STRIPES: usize = 8;
+pub const STRIPES: usize = 8;
 
 /// Returns the number of this thread. Threads are numbered in the order of their first call.
-pub(crate) fn thread_number() -> usize {
+pub fn thread_number() -> usize {
     thread_local! {
         static NUMBER: usize = {
             static NEXT: AtomicUsize = AtomicUsize::new(0);

@@ -7,13 +7,13 @@ use tokio::task::JoinHandle;
 
 /// Runs a task on this worker. A panic ends only the task, and counts for this kind of operation.
 #[inline]
-pub(crate) fn spawn(operation: Operation, task: impl Future + 'static) -> JoinHandle<()> {
+pub fn spawn(operation: Operation, task: impl Future + 'static) -> JoinHandle<()> {
     tokio::task::spawn_local(panics::contain(operation, task))
 }
 
 /// Creates a future directly on the heap. `Box::pin` would create it on the stack and copy it,
 /// because the future must be dropped if the allocation unwinds.
 #[inline]
-pub(crate) fn pin_in_place<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
+pub fn pin_in_place<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), create()))
 }

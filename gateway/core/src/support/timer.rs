@@ -11,7 +11,7 @@ use std::{
 use rustix::time::{ClockId, clock_gettime};
 
 /// The interval at which deadlines are checked. A deadline can be late by this much.
-pub(crate) const TICK: Duration = Duration::from_millis(50);
+pub const TICK: Duration = Duration::from_millis(50);
 
 /// The common start for the milliseconds of all threads, so that threads can compare them.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -23,17 +23,17 @@ thread_local! {
 
 /// Returns this thread's coarse time in milliseconds, which is never 0. It is the time of the last
 /// [`refresh`].
-pub(crate) fn now_ms() -> u64 {
+pub fn now_ms() -> u64 {
     NOW_MS.get()
 }
 
 /// Returns the CPU time of this thread.
-pub(crate) fn cpu_time() -> Duration {
+pub fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
 /// Reads the clock and updates the coarse time.
-pub(crate) fn refresh() -> Instant {
+pub fn refresh() -> Instant {
     let now = Instant::now();
     let passed = now.saturating_duration_since(*START);
     NOW_MS.set(millis(passed).saturating_add(1));
@@ -42,19 +42,19 @@ pub(crate) fn refresh() -> Instant {
 }
 
 /// Returns the time at which this thread last read the clock.
-pub(crate) fn last() -> Instant {
+pub fn last() -> Instant {
     LAST.get().unwrap_or_else(refresh)
 }
 
 /// Returns the duration in milliseconds, at most `u64::MAX`.
-pub(crate) fn millis(duration: Duration) -> u64 {
+pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The deadlines of a worker's exchanges. All are checked together at each tick, so setting and
 /// clearing a deadline needs no timer of its own.
 #[derive(Debug, Default)]
-pub(crate) struct Deadlines {
+pub struct Deadlines {
     waiting: RefCell<Vec<Option<Waiting>>>,
     free: RefCell<Vec<usize>>,
 }
@@ -67,12 +67,12 @@ struct Waiting {
 
 impl Deadlines {
     /// True if no deadline is set.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.waiting.borrow().len() == self.free.borrow().len()
     }
 
     /// Wakes each task whose deadline has passed, once.
-    pub(crate) fn tick(&self) {
+    pub fn tick(&self) {
         let now = now_ms();
         let mut waiting = self.waiting.borrow_mut();
         for waiting in waiting.iter_mut().flatten().filter(|waiting| waiting.at_ms <= now) {
@@ -82,7 +82,7 @@ impl Deadlines {
     }
 
     /// Wakes the task at this time. Replaces the earlier deadline of this slot.
-    pub(crate) fn set(&self, slot: &mut Option<usize>, at_ms: u64, waker: &Waker) {
+    pub fn set(&self, slot: &mut Option<usize>, at_ms: u64, waker: &Waker) {
         let mut waiting = self.waiting.borrow_mut();
         if let Some(Some(entry)) = slot.and_then(|slot| waiting.get_mut(slot)) {
             entry.at_ms = at_ms;
@@ -103,7 +103,7 @@ impl Deadlines {
     }
 
     /// Clears the deadline of this slot.
-    pub(crate) fn unset(&self, slot: &mut Option<usize>) {
+    pub fn unset(&self, slot: &mut Option<usize>) {
         if let Some(slot) = slot.take() {
             self.waiting.borrow_mut()[slot] = None;
             self.free.borrow_mut().push(slot);
@@ -111,20 +111,20 @@ impl Deadlines {
     }
 
     /// Returns the future's output, or `None` after the duration `limit`.
-    pub(crate) fn within<F: Future + Unpin>(&self, limit: Duration, future: F) -> Until<'_, F> {
+    pub fn within<F: Future + Unpin>(&self, limit: Duration, future: F) -> Until<'_, F> {
         self.until(Some(now_ms().saturating_add(millis(limit))), future)
     }
 
     /// Returns the future's output, or `None` from the time `at_ms` on (see [`now_ms`]). Without
     /// `at_ms` there is no deadline.
-    pub(crate) fn until<F: Future + Unpin>(&self, at_ms: Option<u64>, future: F) -> Until<'_, F> {
+    pub fn until<F: Future + Unpin>(&self, at_ms: Option<u64>, future: F) -> Until<'_, F> {
         Until { future, deadline: at_ms.map(|at_ms| Deadline { deadlines: self, at_ms, slot: None }) }
     }
 }
 
 /// A future with a deadline. Pass a reference or a small future: an `async` block that awaits a
 /// large one would store it twice.
-pub(crate) struct Until<'a, F> {
+pub struct Until<'a, F> {
     future: F,
     deadline: Option<Deadline<'a>>,
 }

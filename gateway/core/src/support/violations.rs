@@ -5,14 +5,14 @@ use model::{Violation, check::VIOLATIONS_MAX};
 
 /// The violations found until now. Only the first [`VIOLATIONS_MAX`] are kept.
 #[derive(Debug, Default)]
-pub(crate) struct Violations {
+pub struct Violations {
     kept: Vec<Violation>,
     count: usize,
 }
 
 impl Violations {
     /// Adds a violation at `path`.
-    pub(crate) fn add(&mut self, path: String, message: String) {
+    pub fn add(&mut self, path: String, message: String) {
         self.count += 1;
         if self.kept.len() < VIOLATIONS_MAX {
             self.kept.push(Violation { path, message });
@@ -20,22 +20,22 @@ impl Violations {
     }
 
     /// Adds the errors in the expression or template at `path`.
-    pub(crate) fn add_problems(&mut self, path: &str, problems: &[Problem]) {
+    pub fn add_problems(&mut self, path: &str, problems: &[Problem]) {
         problems.iter().for_each(|problem| self.add(path.to_owned(), problem.to_string()));
     }
 
     /// Adds several violations.
-    pub(crate) fn extend(&mut self, more: Vec<Violation>) {
+    pub fn extend(&mut self, more: Vec<Violation>) {
         more.into_iter().for_each(|Violation { path, message }| self.add(path, message));
     }
 
     /// Returns the number of violations.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.count
     }
 
     /// Returns the violations that were kept.
-    pub(crate) fn into_vec(self) -> Vec<Violation> {
+    pub fn into_vec(self) -> Vec<Violation> {
         self.kept
     }
 }

@@ -34,11 +34,11 @@ const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 const TICKETS_PER_HANDSHAKE: usize = 1;
 
 /// The implementation of all cryptographic algorithms.
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
 
 /// A configuration without a certificate. Every handshake with it fails with an alert.
-pub(crate) static NO_CERTIFICATE: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|| {
+pub static NO_CERTIFICATE: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|| {
     let config = ServerConfig::builder_with_provider(PROVIDER.clone());
     let config = config.with_protocol_versions(&[&TLS13, &TLS12]).ok()?.with_no_client_auth();
     Some(Arc::new(config.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()))))
@@ -93,20 +93,20 @@ impl CertificateInfo {
 }
 
 /// A server certificate that is ready for use.
-pub(crate) struct ServerCertificate {
+pub struct ServerCertificate {
     pub(crate) name: Name,
     /// The hosts for which the certificate is used, in lower case.
     pub(crate) hosts: Vec<String>,
     pub(crate) default: bool,
     /// The end of the validity, in seconds since the Unix epoch.
     pub(crate) not_after_s: u64,
-    pub(crate) key: Arc<CertifiedKey>,
+    pub key: Arc<CertifiedKey>,
     /// The requirements for client certificates.
-    pub(crate) context: ClientAuthContext,
+    pub context: ClientAuthContext,
     /// True if targets get the complete certificate of the client.
-    pub(crate) forwards_certificate: bool,
+    pub forwards_certificate: bool,
     /// The TLS configuration for handshakes with this certificate.
-    pub(crate) config: Arc<ServerConfig>,
+    pub config: Arc<ServerConfig>,
 }
 
 impl ServerCertificate {
@@ -126,7 +126,7 @@ impl std::fmt::Debug for ServerCertificate {
 }
 
 /// Prepares a certificate for use. Returns all violations if it is invalid.
-pub(crate) fn compile(
+pub fn compile(
     name: &Name,
     spec: &model::Certificate,
     tickets: &Arc<Tickets>,

@@ -15,10 +15,10 @@ use crate::support::Map;
 
 /// How specific a matching host is: the length of the text after `*.` for a wildcard, and the
 /// highest number for an exact name.
-pub(crate) type Specificity = usize;
+pub type Specificity = usize;
 
 /// The value for an exact name.
-pub(crate) const EXACT: Specificity = Specificity::MAX;
+pub const EXACT: Specificity = Specificity::MAX;
 
 /// The certificates for the same host. The longest remaining validity comes first, then the order
 /// of names.
@@ -26,8 +26,8 @@ type Candidates = Arc<[Arc<ServerCertificate>]>;
 
 /// All server certificates of a Plan. Clones share their data.
 #[derive(Clone)]
-pub(crate) struct Certificates {
-    pub(crate) tickets: Arc<Tickets>,
+pub struct Certificates {
+    pub tickets: Arc<Tickets>,
     by_name: OrdMap<Name, Arc<ServerCertificate>>,
     exact: Map<Box<str>, Candidates>,
     /// Certificates for wildcards, by the text after `*.`.
@@ -38,7 +38,7 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    pub(crate) fn new(tickets: Arc<Tickets>, hasher: RandomState) -> Self {
+    pub fn new(tickets: Arc<Tickets>, hasher: RandomState) -> Self {
         Self {
             tickets,
             by_name: OrdMap::new(),
@@ -50,7 +50,7 @@ impl Certificates {
     }
 
     /// Adds a certificate. Replaces the one with the same name.
-    pub(crate) fn insert(&mut self, served: Arc<ServerCertificate>) {
+    pub fn insert(&mut self, served: Arc<ServerCertificate>) {
         self.remove(&served.name.clone());
         for host in &served.hosts {
             let (map, key) = self.place(host);
@@ -65,7 +65,7 @@ impl Certificates {
     }
 
     /// Removes the certificate with this name.
-    pub(crate) fn remove(&mut self, name: &Name) {
+    pub fn remove(&mut self, name: &Name) {
         let Some(served) = self.by_name.remove(name) else { return };
         self.requesting -= usize::from(served.requests_client_certificate());
         for host in &served.hosts {
@@ -88,7 +88,7 @@ impl Certificates {
     /// Returns the certificate for a client: the one for the exact host in its ClientHello,
     /// otherwise the one for a matching wildcard (RFC 9525, section 6.3), otherwise the default. If
     /// there are several, it returns one with a signature algorithm that the client supports.
-    pub(crate) fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
+    pub fn for_client(&self, hello: &ClientHello<'_>) -> Option<&Arc<ServerCertificate>> {
         let candidates = match hello.server_name() {
             Some(name) => self.for_host(&name.to_ascii_lowercase()),
             None => None,
@@ -110,7 +110,7 @@ impl Certificates {
 
     /// Returns how specifically a certificate matches this host, or `None` if only the default
     /// could be used.
-    pub(crate) fn specificity(&self, host: &str) -> Option<Specificity> {
+    pub fn specificity(&self, host: &str) -> Option<Specificity> {
         if self.exact.contains_key(host) {
             return Some(EXACT);
         }
@@ -119,7 +119,7 @@ impl Certificates {
     }
 
     /// True if there is a certificate for a client that sends this host name, or none.
-    pub(crate) fn has_any_for(&self, host: Option<&str>) -> bool {
+    pub fn has_any_for(&self, host: Option<&str>) -> bool {
         self.default.is_some() || host.is_some_and(|host| self.for_host(host).is_some())
     }
 
@@ -129,17 +129,17 @@ impl Certificates {
     }
 
     /// Returns the chain and key of the certificate with this name.
-    pub(crate) fn key(&self, name: &Name) -> Option<Arc<CertifiedKey>> {
+    pub fn key(&self, name: &Name) -> Option<Arc<CertifiedKey>> {
         self.by_name.get(name).map(|served| served.key.clone())
     }
 
     /// Returns the end of each certificate's validity, in seconds since the Unix epoch.
-    pub(crate) fn ends(&self) -> impl Iterator<Item = (&Name, u64)> {
+    pub fn ends(&self) -> impl Iterator<Item = (&Name, u64)> {
         self.by_name.iter().map(|(name, served)| (name, served.not_after_s))
     }
 
     /// True if there are no certificates.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }
 }

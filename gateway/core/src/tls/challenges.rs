@@ -76,7 +76,7 @@ impl Challenges {
     }
 
     /// Returns the content for this path, if an authority asks for it.
-    pub(crate) fn content(&self, path: &str) -> Option<String> {
+    pub fn content(&self, path: &str) -> Option<String> {
         if !self.is_any.load(Relaxed) || !path.starts_with(PATH) {
             return None;
         }
@@ -87,7 +87,7 @@ impl Challenges {
     }
 
     /// Returns the TLS configuration for this handshake, if an authority makes it.
-    pub(crate) fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
+    pub fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         if !self.is_any.load(Relaxed) || !hello.alpn()?.any(|protocol| protocol == PROTOCOL) {
             return None;
         }

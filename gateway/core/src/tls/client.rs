@@ -98,7 +98,7 @@ pub struct ClientCertificate {
 impl ClientCertificate {
     /// Reads a verified certificate. Returns `None` if it can't be read. After the verification,
     /// this should never happen.
-    pub(crate) fn from_der(der: &CertificateDer<'_>, forwards_certificate: bool) -> Option<Self> {
+    pub fn from_der(der: &CertificateDer<'_>, forwards_certificate: bool) -> Option<Self> {
         let info = CertificateInfo::from_der(der).ok()?;
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let common_name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
@@ -132,7 +132,7 @@ impl ClientCertificate {
 
     /// Adds headers that inform the target about the certificate. Replaces existing headers with
     /// the same names.
-    pub(crate) fn add_headers(&self, headers: &mut HeaderMap) {
+    pub fn add_headers(&self, headers: &mut HeaderMap) {
         for (name, value) in &self.headers {
             headers.insert(name, value.clone());
         }

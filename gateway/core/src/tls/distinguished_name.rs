@@ -39,7 +39,7 @@ pub(super) fn to_text(name: &X509Name<'_>) -> String {
 /// Converts a name that a user has written to the form of [`to_text`]. Spaces around separators,
 /// the kind of escapes and the case of attribute types are ignored. Returns `None` if the text is
 /// not a distinguished name.
-pub(crate) fn canonical(text: &str) -> Option<String> {
+pub fn canonical(text: &str) -> Option<String> {
     let mut rest = text;
     let (mut parts, mut attributes) = (Vec::new(), Vec::new());
     loop {

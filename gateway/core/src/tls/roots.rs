@@ -12,7 +12,7 @@ use super::verify::Trusted;
 
 /// Reads trusted certificates of authorities or of single servers from PEM. The error
 /// completes the sentence "This field …".
-pub(crate) fn read_trusted(pem: &str) -> Result<Trusted, String> {
+pub fn read_trusted(pem: &str) -> Result<Trusted, String> {
     let (mut roots, mut single) = (RootCertStore::empty(), Vec::new());
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(|error| format!("is not valid PEM: {error}"))?;
@@ -26,13 +26,13 @@ pub(crate) fn read_trusted(pem: &str) -> Result<Trusted, String> {
 }
 
 /// The certificates of authorities that the system trusts.
-pub(crate) fn trusted_by_system() -> Trusted {
+pub fn trusted_by_system() -> Trusted {
     Trusted { roots: system_roots().clone(), single: Arc::from([]) }
 }
 
 /// The certificates that the system trusts. They are read once, from `SSL_CERT_FILE` and
 /// `SSL_CERT_DIR` or the usual locations of the distribution.
-pub(crate) fn system_roots() -> &'static Arc<RootCertStore> {
+pub fn system_roots() -> &'static Arc<RootCertStore> {
     static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
     ROOTS.get_or_init(|| {
         let found = rustls_native_certs::load_native_certs();
@@ -47,7 +47,7 @@ pub(crate) fn system_roots() -> &'static Arc<RootCertStore> {
 }
 
 /// The cryptography of all TLS connections that the gateway opens.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> =
         LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
     PROVIDER.clone()

@@ -29,7 +29,7 @@ const TAG_BYTES: usize = 16;
 const TICKET_BYTES_MAX: usize = 32 * 1024;
 
 /// Encrypts and decrypts the session tickets of a cluster.
-pub(crate) struct Tickets {
+pub struct Tickets {
     on: bool,
     secret: ArcSwapOption<Prk>,
 }
@@ -43,32 +43,32 @@ impl fmt::Debug for Tickets {
 /// Identifies the requirements for client certificates, as a SHA-256 hash. A ticket is valid only
 /// under the requirements of its handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ClientAuthContext(pub(crate) [u8; 32]);
+pub struct ClientAuthContext(pub(crate) [u8; 32]);
 
 impl ClientAuthContext {
     /// No client certificate is requested.
-    pub(crate) const NO_CLIENT: Self = Self([0; 32]);
+    pub const NO_CLIENT: Self = Self([0; 32]);
 }
 
 impl Tickets {
     /// Creates the tickets without a secret. No tickets are issued before [`Self::set_secret`].
-    pub(crate) fn new(on: bool) -> Arc<Self> {
+    pub fn new(on: bool) -> Arc<Self> {
         Arc::new(Self { on, secret: ArcSwapOption::empty() })
     }
 
     /// Never issues tickets.
-    pub(crate) fn off() -> Arc<Self> {
+    pub fn off() -> Arc<Self> {
         Self::new(false)
     }
 
     /// Sets the secret of the cluster.
-    pub(crate) fn set_secret(&self, secret: Option<&[u8; 32]>) {
+    pub fn set_secret(&self, secret: Option<&[u8; 32]>) {
         let secret = secret.map(|secret| Arc::new(Salt::new(HKDF_SHA256, DOMAIN).extract(secret)));
         self.secret.store(secret);
     }
 
     /// Returns the ticketer for clients with these requirements.
-    pub(crate) fn for_context(self: &Arc<Self>, context: ClientAuthContext) -> Ticketer {
+    pub fn for_context(self: &Arc<Self>, context: ClientAuthContext) -> Ticketer {
         Ticketer { tickets: self.clone(), context }
     }
 
@@ -93,7 +93,7 @@ fn current_period() -> u32 {
 
 /// Encrypts and decrypts tickets for clients with the same requirements.
 #[derive(Clone)]
-pub(crate) struct Ticketer {
+pub struct Ticketer {
     tickets: Arc<Tickets>,
     context: ClientAuthContext,
 }

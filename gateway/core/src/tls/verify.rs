@@ -27,7 +27,7 @@ use super::roots::provider;
 
 /// The certificates that an operator trusts.
 #[derive(Debug, Clone)]
-pub(crate) struct Trusted {
+pub struct Trusted {
     /// As authorities, which may sign other certificates.
     pub(crate) roots: Arc<RootCertStore>,
     /// As the certificates of single servers or clients.
@@ -55,7 +55,7 @@ impl Trusted {
 
 /// A name that the certificate of a server can have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ExpectedName {
+pub enum ExpectedName {
     /// A DNS name or IP address.
     Server(ServerName<'static>),
     /// A URI, as in service meshes.
@@ -64,7 +64,7 @@ pub(crate) enum ExpectedName {
 
 impl ExpectedName {
     /// Reads a DNS name, an IP address or a URI.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if text.contains("://") {
             return Some(Self::Uri(text.into()));
         }
@@ -90,7 +90,7 @@ impl ExpectedName {
 
 /// Accepts the certificate of a server if it is trusted and has an expected name.
 #[derive(Debug)]
-pub(crate) struct ServerVerifier {
+pub struct ServerVerifier {
     trusted: Trusted,
     /// The expected names, of which one is enough. If empty, the name that was sent to the server.
     names: Box<[ExpectedName]>,
@@ -98,7 +98,7 @@ pub(crate) struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    pub(crate) fn new(trusted: Trusted, names: Vec<ExpectedName>) -> Self {
+    pub fn new(trusted: Trusted, names: Vec<ExpectedName>) -> Self {
         Self { trusted, names: names.into(), provider: provider() }
     }
 }
@@ -156,7 +156,7 @@ impl ServerCertVerifier for ServerVerifier {
 
 /// Accepts every certificate of a server. Checks only that the server has its key.
 #[derive(Debug)]
-pub(crate) struct NoVerification(pub(crate) Arc<CryptoProvider>);
+pub struct NoVerification(pub Arc<CryptoProvider>);
 
 impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(

@@ -1,16 +1,14 @@
 //! Runs an expression that decides about a request in every [`Reading`] of the request.
 
 use expression::{COST_ON_WORKER, Facts, Failure, Name, Program, Value};
+use gateway_core::message::{
+    path,
+    reading::{Ambiguous, Reading},
+};
 use smallvec::SmallVec;
 
 use super::{Fact, MessageFacts, RequestView, fact};
-use crate::{
-    message::{
-        path,
-        reading::{Ambiguous, Reading},
-    },
-    policy::exchange::Exchange,
-};
+use crate::exchange::Exchange;
 
 /// This many readings may each use the whole cost limit. More readings share the sum.
 const FULL_COST_READINGS: u64 = 8;
@@ -19,7 +17,7 @@ const FULL_COST_READINGS: u64 = 8;
 pub(crate) type Agreed<T> = Result<Result<T, Failure>, Ambiguous>;
 
 /// An expression with the request that it decides about.
-pub(crate) struct Decision<'r> {
+pub struct Decision<'r> {
     program: &'r Program,
     request: RequestView<'r>,
     method: &'r str,
@@ -30,13 +28,13 @@ pub(crate) struct Decision<'r> {
 
 impl<'r> Decision<'r> {
     /// Prepares a decision about this request.
-    pub(crate) fn new(program: &'r Program, request: RequestView<'r>) -> Self {
+    pub fn new(program: &'r Program, request: RequestView<'r>) -> Self {
         let method = request.method.as_str();
         Self { program, request, method, has_plain_path: false, reading: Reading::default() }
     }
 
     /// Evaluates a condition. `facts` has the values that are not part of the request's head.
-    pub(crate) fn condition(&mut self, facts: &dyn Facts, cost_max: u64) -> Agreed<bool> {
+    pub fn condition(&mut self, facts: &dyn Facts, cost_max: u64) -> Agreed<bool> {
         self.agree(facts, cost_max, |program, facts, cost_max| program.run_condition(facts, cost_max))
     }
 
@@ -73,7 +71,7 @@ impl<'r> Decision<'r> {
 
 impl Exchange<'_> {
     /// Evaluates a condition for the request, as if it had this method and no override.
-    pub(crate) fn condition(&self, program: &Program, method: &str) -> Agreed<bool> {
+    pub fn condition(&self, program: &Program, method: &str) -> Agreed<bool> {
         let reading = Reading::new(self.body.is_some()).with_one_method();
         let mut decision = Decision { method, reading, ..Decision::new(program, self.view()) };
         let agreed = decision.condition(&MessageFacts::head(self.view()), COST_ON_WORKER);
@@ -83,7 +81,7 @@ impl Exchange<'_> {
 
     /// Evaluates an expression by which the request is counted, and converts its value. All
     /// spellings of a path count as one.
-    pub(crate) fn measure<T: PartialEq>(
+    pub fn measure<T: PartialEq>(
         &self,
         program: &Program,
         convert: impl Fn(Value) -> Option<T>,

@@ -3,34 +3,32 @@
 use std::str;
 
 use expression::{Failure, Name, Value};
+use gateway_core::message::{pattern::PathPattern, reading::Reading};
 use http::{HeaderMap, Method};
 
 use super::{Fact, fact};
-use crate::{
-    message::{pattern::PathPattern, reading::Reading},
-    policy::{caller::Caller, exchange::Exchange},
-};
+use crate::{caller::Caller, exchange::Exchange};
 
 /// What expressions can know about a request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct RequestView<'r> {
-    pub(crate) method: &'r Method,
-    pub(crate) scheme: &'static str,
-    pub(crate) host: &'r str,
+pub struct RequestView<'r> {
+    pub method: &'r Method,
+    pub scheme: &'static str,
+    pub host: &'r str,
     /// The normalized path.
-    pub(crate) path: &'r str,
-    pub(crate) query: Option<&'r str>,
-    pub(crate) headers: &'r HeaderMap,
-    pub(crate) params: Params<'r>,
+    pub path: &'r str,
+    pub query: Option<&'r str>,
+    pub headers: &'r HeaderMap,
+    pub params: Params<'r>,
     /// Who sends the request.
-    pub(crate) caller: Option<&'r Caller<'r>>,
+    pub caller: Option<&'r Caller<'r>>,
     /// The present time, in seconds since the Unix epoch.
-    pub(crate) now_s: u64,
+    pub now_s: u64,
 }
 
 /// The variables of the path template that a request has matched.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Params<'r> {
+pub enum Params<'r> {
     /// The path pattern.
     Pattern(&'r PathPattern),
     /// The names and the encoded values.
@@ -39,7 +37,7 @@ pub(crate) enum Params<'r> {
 
 impl RequestView<'_> {
     /// Returns a fact about the request.
-    pub(crate) fn value(&self, fact: Fact) -> Option<Value> {
+    pub fn value(&self, fact: Fact) -> Option<Value> {
         match fact {
             Fact::Method => Some(self.method.as_str().into()),
             Fact::Scheme => Some(self.scheme.into()),
@@ -56,7 +54,7 @@ impl RequestView<'_> {
     ///
     /// # Errors
     /// If the value is not UTF-8.
-    pub(crate) fn entry(&self, fact: Fact, key: &str) -> Result<Option<Value>, Failure> {
+    pub fn entry(&self, fact: Fact, key: &str) -> Result<Option<Value>, Failure> {
         if matches!(fact, Fact::Headers) && key.eq_ignore_ascii_case("host") {
             // A reading has no port, but links need it.
             return Ok(super::header(self.headers, "host"));
@@ -96,7 +94,7 @@ impl RequestView<'_> {
     }
 
     /// Returns about how many bytes [`entry`](Self::entry) reads, in bytes of a text.
-    pub(crate) fn search_size(&self, fact: Fact) -> usize {
+    pub fn search_size(&self, fact: Fact) -> usize {
         match fact {
             // Short parameters take longer than a text of the same length.
             Fact::Query => self.query.map_or(0, str::len).saturating_mul(8),
@@ -109,7 +107,7 @@ impl RequestView<'_> {
 
 /// The facts about a request that some expressions read, as far as copying them takes time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct FactSet {
+pub struct FactSet {
     host: bool,
     path: bool,
     query: bool,
@@ -120,7 +118,7 @@ pub(crate) struct FactSet {
 
 impl FactSet {
     /// Returns the facts for these names.
-    pub(crate) fn of<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
+    pub fn of<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
         let mut facts = Self::default();
         for name in names {
             match fact(name) {
@@ -141,7 +139,7 @@ impl FactSet {
 
 /// A copy of what some expressions read of a request, for later or for another thread.
 #[derive(Debug, Clone)]
-pub(crate) struct RequestCopy {
+pub struct RequestCopy {
     method: Method,
     scheme: &'static str,
     host: Box<str>,
@@ -155,7 +153,7 @@ pub(crate) struct RequestCopy {
 
 impl RequestCopy {
     /// Copies these facts about a request, and its method.
-    pub(crate) fn new(request: &RequestView<'_>, facts: FactSet) -> Self {
+    pub fn new(request: &RequestView<'_>, facts: FactSet) -> Self {
         let text = |is_read, text: &str| if is_read { text.into() } else { Box::default() };
         let params = match request.params {
             _ if !facts.params => Vec::new(),
@@ -180,7 +178,7 @@ impl RequestCopy {
     }
 
     /// Returns the request for expressions.
-    pub(crate) fn view(&self) -> RequestView<'_> {
+    pub fn view(&self) -> RequestView<'_> {
         RequestView {
             method: &self.method,
             scheme: self.scheme,
@@ -197,7 +195,7 @@ impl RequestCopy {
 
 impl Exchange<'_> {
     /// Returns the request for expressions.
-    pub(crate) fn view(&self) -> RequestView<'_> {
+    pub fn view(&self) -> RequestView<'_> {
         RequestView {
             method: self.method,
             scheme: self.arrival.scheme(self.headers).as_str(),
@@ -215,13 +213,11 @@ impl Exchange<'_> {
 #[cfg(test)]
 mod tests {
     use expression::{Facts, Program};
+    use gateway_core::support::violations::Violations;
     use model::Name as ObjectName;
 
     use super::*;
-    use crate::{
-        policy::facts::{MessageFacts, request_scope},
-        support::violations::Violations,
-    };
+    use crate::facts::{MessageFacts, request_scope};
 
     #[test]
     fn a_copy_has_what_the_expressions_read() {

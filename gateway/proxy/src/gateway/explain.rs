@@ -4,17 +4,7 @@
 use std::{borrow::Cow, mem, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request};
-use model::{
-    Config, Name,
-    api::{ExplainRequest, ExplainedCaller, ExplainedPolicy, Explanation, PolicyResult},
-    cluster::Role,
-    credential,
-};
-use serde_json::Value;
-use tokio::{runtime::Handle, time::Instant};
-
-use crate::{
+use gateway_core::{
     client::client_address::ClientAddress,
     message::{
         error::ErrorResponse,
@@ -23,16 +13,28 @@ use crate::{
         reason::Reason,
         refusal::Refusal,
     },
-    plan::{Matched, Plan, explain::ParsedRequest},
-    policy::{
-        BuildContext, Explain, Policy, Purpose,
-        caller::{Caller, CallerFact},
-        exchange::{Environment, Exchange, RoutedRequest, Verdict},
-        hooks::Hooks,
-        outbound::{Outbound, Outcome},
-    },
-    settings::Settings,
     support::{cidr::Cidr, memory::Memory},
+};
+use http::{HeaderMap, HeaderValue, Request};
+use model::{
+    Config, Name,
+    api::{ExplainRequest, ExplainedCaller, ExplainedPolicy, Explanation, PolicyResult},
+    cluster::Role,
+    credential,
+};
+use policy::{
+    BuildContext, Explain, Policy, Purpose,
+    caller::{Caller, CallerFact},
+    exchange::{Environment, Exchange, RoutedRequest, Verdict},
+    hooks::Hooks,
+    outbound::{Outbound, Outcome},
+};
+use serde_json::Value;
+use tokio::{runtime::Handle, time::Instant};
+
+use crate::{
+    plan::{Matched, Plan, explain::ParsedRequest},
+    settings::Settings,
 };
 
 /// How long the policies of a route may wait together.

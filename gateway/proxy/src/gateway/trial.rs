@@ -17,12 +17,17 @@ mod recorder;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use gateway_core::{
+    message::{h1, header_map},
+    support::rate_limits::RateLimits,
+};
 use http::{HeaderName, HeaderValue, Method, Request, Uri, header};
 use http_body_util::Full;
 use model::{
     Config, Entry, Name, Objects, Revision, Route,
     api::{ExplainRequest, Trial, TrialRequest},
 };
+use policy::Catalog;
 use serde_json::json;
 use tokio::{sync::watch, task::JoinSet};
 
@@ -31,13 +36,7 @@ use self::{
     recorder::{Log, Recorder},
 };
 use super::Gateway;
-use crate::{
-    message::{h1, header_map},
-    plan::Plan,
-    policy::Catalog,
-    settings::Settings,
-    support::rate_limits::RateLimits,
-};
+use crate::{plan::Plan, settings::Settings};
 
 /// The time limit for a trial.
 const TIMEOUT: Duration = Duration::from_secs(60);

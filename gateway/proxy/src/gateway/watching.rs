@@ -1,17 +1,17 @@
 //! What the owner of a gateway can do with its taps, sinks and access log.
 
-use http::HeaderName;
-use model::api::TapFilter;
-use tokio::task::JoinHandle;
-
-use super::Gateway;
-use crate::{
+use gateway_core::{
     message::error::Error,
     observe::{
         queue::SinkState,
         tap::{Tap, TapBatch, TapError},
     },
 };
+use http::HeaderName;
+use model::api::TapFilter;
+use tokio::task::JoinHandle;
+
+use super::Gateway;
 
 impl Gateway {
     /// Begins the tap with this id, or keeps it alive. A tap ends 10 seconds after the last call of this

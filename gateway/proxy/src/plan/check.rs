@@ -3,15 +3,15 @@
 
 use std::collections::BTreeSet;
 
-use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
-
-use crate::{
-    plan::{install, own_routes::OwnRoutes, sinks::Sinks},
-    policy::{self, BuildContext, Catalog},
+use gateway_core::{
     support::{packed, violations::Violations},
     tls,
-    upstream::{compiled::TargetHost, token, transport},
 };
+use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
+use policy::{self, BuildContext, Catalog};
+use upstream::{compiled::TargetHost, token, transport};
+
+use crate::plan::{install, own_routes::OwnRoutes, sinks::Sinks};
 
 /// Returns all violations that `change` would add to `config` and that only the data plane can
 /// detect: in policies and their overrides by groups, patterns, rewrites, header names and
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     fn check(config: &Config, change: &Change) -> Vec<Violation> {
-        super::check(&policy::standard_policies(), config, change)
+        super::check(&policies::standard(), config, change)
     }
 
     fn put(kind: Kind, name: &str, doc: &str) -> Op {

@@ -14,6 +14,7 @@ mod tests;
 use std::sync::Arc;
 
 use expression::Program;
+use gateway_core::{message::changes::HeaderText, support::violations::Violations};
 use http::{HeaderName, StatusCode};
 use model::{
     Compose, Route,
@@ -26,8 +27,7 @@ use self::{
     names::{Names, Source, Variables},
     read::Reader,
 };
-use crate::{message::changes::HeaderText, plan::route::PolicyKinds, support::violations::Violations};
-
+use crate::plan::route::PolicyKinds;
 pub(crate) use step::{Each, PlannedStep, RequestBody, Target};
 
 /// A compiled composition. A step is known by its index in the order of the names.

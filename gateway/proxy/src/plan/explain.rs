@@ -2,15 +2,7 @@
 
 use std::{borrow::Cow, cmp::Ordering, sync::Arc};
 
-use http::{HeaderMap, HeaderValue, Method};
-use model::{
-    Name,
-    api::{Candidate, ExplainRequest, ExplainedPolicy, Explanation, PolicyResult},
-    cluster::Role,
-    route::{Listener, Scheme},
-};
-
-use crate::{
+use gateway_core::{
     message::{
         header_map, host,
         matcher::{Arrival, Head},
@@ -19,9 +11,17 @@ use crate::{
         reading::Reading,
         reason::Reason,
     },
-    plan::{CompiledRoute, Plan, paths::Unrouted, router},
     support::limits::Limits,
 };
+use http::{HeaderMap, HeaderValue, Method};
+use model::{
+    Name,
+    api::{Candidate, ExplainRequest, ExplainedPolicy, Explanation, PolicyResult},
+    cluster::Role,
+    route::{Listener, Scheme},
+};
+
+use crate::plan::{CompiledRoute, Plan, paths::Unrouted, router};
 
 /// The maximum number of candidates in an explanation.
 const CANDIDATES_MAX: usize = 100;

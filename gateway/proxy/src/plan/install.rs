@@ -6,15 +6,14 @@ mod stale;
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use aws_lc_rs::hmac;
+use gateway_core::{support::violations::Violations, tls};
 use model::{Code, Config, Entry, Name, Violation, objects::Diff};
+use policy::{BuildContext, Catalog, GroupedPolicy};
+use upstream::compiled::CompiledUpstream;
 
 use self::stale::{dependent_policies, in_build_order, policies_with_changed_overrides};
-use crate::{
-    plan::{Action, CompiledRoute, Plan, own_routes::OwnRoutes, route::PolicyKinds, tcp::CompiledTcpRoute},
-    policy::{BuildContext, Catalog, GroupedPolicy},
-    support::violations::Violations,
-    tls,
-    upstream::compiled::CompiledUpstream,
+use crate::plan::{
+    Action, CompiledRoute, Plan, own_routes::OwnRoutes, route::PolicyKinds, tcp::CompiledTcpRoute,
 };
 
 /// A config can't be compiled. The current Plan stays in use.

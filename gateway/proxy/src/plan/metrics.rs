@@ -9,13 +9,10 @@ mod upstreams;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use gateway_core::observe::metrics::{Registry, counter, family, gauge};
 use prometheus::proto::MetricType;
 
-use crate::{
-    observe::metrics::{Registry, counter, family, gauge},
-    plan::Plan,
-};
-
+use crate::plan::Plan;
 pub(crate) use routes::{CounterIndex, RouteCounts};
 
 /// Registers the metrics of all objects in the current Plan.

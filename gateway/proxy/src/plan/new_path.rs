@@ -3,16 +3,15 @@
 use std::borrow::Cow;
 
 use expression::{COST_ON_WORKER, Facts, Name, Program, Scope, Spelling, Template};
-use model::{route::PathRewrite, template};
-
-use crate::{
+use gateway_core::{
     message::{
         path::{self, RawPath},
         pattern::PathPattern,
         query_edit,
     },
-    support::violations::Violations,
+    support::{DIAGNOSTIC, violations::Violations},
 };
+use model::{route::PathRewrite, template};
 
 /// A new path that depends on the request, or that has a query.
 #[derive(Debug)]
@@ -61,8 +60,7 @@ impl PathText {
         // A part of the matched path can have several segments.
         let part = |program: &Program| pattern.variable(variable(program.text())?, path).map(str::to_owned);
         let rendered = self.path.render_path_with(facts, COST_ON_WORKER, &part);
-        let log =
-            |failure| tracing::debug!(target: "gateway::proxy::path", %failure, "the path can't be built");
+        let log = |failure| tracing::debug!(target: DIAGNOSTIC, %failure, "the path can't be built");
         let new = rendered.map_err(log).ok()?;
         let new = if self.is_raw {
             RawPath::read(&new).ok().map(|_| new)?
@@ -105,9 +103,9 @@ pub(crate) fn join_queries(new: Option<String>, client: Option<&str>) -> Option<
 #[cfg(test)]
 mod tests {
     use http::{HeaderMap, Method};
+    use policy::facts::{MessageFacts, Params, RequestView, head_scope};
 
     use super::*;
-    use crate::policy::facts::{MessageFacts, Params, RequestView, head_scope};
 
     fn render(pattern: &str, text: &str, path: &str) -> Option<String> {
         let mut violations = Violations::default();

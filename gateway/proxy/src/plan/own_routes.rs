@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use ahash::RandomState;
+use gateway_core::message::{matcher::Head, reading::Reading};
 use model::{Config, Entry, Violation};
+use policy::{Catalog, PolicyRoute};
 
-use crate::{
-    message::{matcher::Head, reading::Reading},
-    plan::{CompiledRoute, Plan, route::PolicyKinds, router::Router},
-    policy::{Catalog, PolicyRoute},
-};
+use crate::plan::{CompiledRoute, Plan, route::PolicyKinds, router::Router};
 
 /// The routes of all policies.
 #[derive(Clone)]

@@ -5,17 +5,15 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use gateway_core::message::{
+    matcher::Head,
+    path::{self, BadPath, RawPath},
+    pattern::PathPattern,
+    reading::{Ambiguous, Reading},
+};
 use http::Method;
 
-use crate::{
-    message::{
-        matcher::Head,
-        path::{self, BadPath, RawPath},
-        pattern::PathPattern,
-        reading::{Ambiguous, Reading},
-    },
-    plan::{Action, CompiledRoute, Matched, Plan},
-};
+use crate::plan::{Action, CompiledRoute, Matched, Plan};
 
 /// Why no route takes a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -249,11 +247,11 @@ fn has_more_policies(other: &CompiledRoute, route: &CompiledRoute) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use gateway_core::message::matcher::Arrival;
     use http::HeaderMap;
     use model::{Config, Kind, Name, Revision, config::StoredObject};
 
     use super::*;
-    use crate::message::matcher::Arrival;
 
     fn plan() -> Plan {
         let mut config = Config::default();

@@ -2,13 +2,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use model::{Config, Name, api::Reroute};
-
-use crate::{
+use gateway_core::{
     message::{matcher::Head, reading::Reading},
     observe::samples::RecentRequest,
-    plan::Plan,
 };
+use model::{Config, Name, api::Reroute};
+
+use crate::plan::Plan;
 
 /// A report has at most this many pairs of an old and a new route.
 const REROUTES_MAX: usize = 100;

@@ -6,17 +6,7 @@ mod weighted;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, StatusCode};
-use model::{
-    Config, Entry, Name, Rare, Revision, Route, Violation,
-    api::ExplainedStep,
-    cluster::Role,
-    route::{Mirror, RouteTimeout},
-};
-use siphasher::sip::SipHasher13;
-use smallvec::SmallVec;
-
-use crate::{
+use gateway_core::{
     message::{
         changes::{self, CompiledHeaders},
         header_map,
@@ -24,15 +14,24 @@ use crate::{
         redirect::CompiledRedirect,
     },
     observe::access::{Condition, LogRule},
-    plan::{compose::Composition, metrics::CounterIndex, new_path::PathText},
-    policy::{
-        Catalog, Registration, Stage,
-        facts::{self, FactSet},
-    },
     support::violations::Violations,
 };
-use rare::RareParts;
+use http::{HeaderMap, HeaderName, StatusCode};
+use model::{
+    Config, Entry, Name, Rare, Revision, Route, Violation,
+    api::ExplainedStep,
+    cluster::Role,
+    route::{Mirror, RouteTimeout},
+};
+use policy::{
+    Catalog, Registration, Stage,
+    facts::{self, FactSet},
+};
+use siphasher::sip::SipHasher13;
+use smallvec::SmallVec;
 
+use crate::plan::{compose::Composition, metrics::CounterIndex, new_path::PathText};
+use rare::RareParts;
 pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
 pub(crate) use weighted::Weighted;
 
@@ -403,8 +402,8 @@ mod tests {
             let (_, doc) = docs.into_iter().find(|(kind, _)| name.as_str().starts_with(kind))?;
             Some((model::Kind::Policy, name.as_str(), doc))
         });
-        let config = crate::policy::test::config(&policies.collect::<Vec<_>>());
-        let kinds = PolicyKinds { catalog: &crate::standard_policies(), config: &config };
+        let config = testkit::config(&policies.collect::<Vec<_>>());
+        let kinds = PolicyKinds { catalog: &policies::standard(), config: &config };
         CompiledRoute::compile(&Name::new("r").unwrap(), &entry, &kinds)
     }
 

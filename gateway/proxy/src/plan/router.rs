@@ -14,18 +14,16 @@ use std::{
 
 use ahash::RandomState;
 use compact_str::CompactString;
+use gateway_core::message::{
+    host,
+    matcher::{CompiledMatch, Head},
+    pattern::{SEGMENTS_MAX, Shape},
+    reading::Reading,
+};
 use smallvec::SmallVec;
 
 use self::table::Table;
-use crate::{
-    message::{
-        host,
-        matcher::{CompiledMatch, Head},
-        pattern::{SEGMENTS_MAX, Shape},
-        reading::Reading,
-    },
-    plan::CompiledRoute,
-};
+use crate::plan::CompiledRoute;
 
 mod owner;
 mod table;

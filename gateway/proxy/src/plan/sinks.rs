@@ -2,13 +2,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, uri::PathAndQuery};
-use model::{
-    Config, Name,
-    sink::{self, Sink, SinkHeader, SinkLogs, SinkType},
-};
-
-use crate::{
+use gateway_core::{
     message::header_map,
     observe::{
         access::{
@@ -18,6 +12,11 @@ use crate::{
         queue::Queue,
     },
     support::{memory::Memory, violations::Violations},
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, uri::PathAndQuery};
+use model::{
+    Config, Name,
+    sink::{self, Sink, SinkHeader, SinkLogs, SinkType},
 };
 
 /// Headers of the message itself, which the gateway sets.

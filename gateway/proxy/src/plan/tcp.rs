@@ -6,16 +6,16 @@ use std::sync::{
 };
 
 use ahash::RandomState;
-use imbl::OrdMap;
-use model::{Name, Revision, tcp_route::PROXY_TLS};
-
-use super::route::Weighted;
-use crate::{
+use gateway_core::{
     observe::metrics::Count,
     support::Map,
     tls::certificates::{Certificates, EXACT, Specificity},
-    upstream::stats::ByWorker,
 };
+use imbl::OrdMap;
+use model::{Name, Revision, tcp_route::PROXY_TLS};
+use upstream::stats::ByWorker;
+
+use super::route::Weighted;
 
 /// A compiled TCP route. It refers to its upstreams by name.
 #[derive(Debug)]
@@ -220,10 +220,10 @@ pub(crate) fn normalise_host(named: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use gateway_core::tls::tickets::Tickets;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::tls::tickets::Tickets;
 
     fn compiled(name: &str, spec: &str) -> Arc<CompiledTcpRoute> {
         let spec = Arc::new(serde_json::from_str(spec).unwrap());

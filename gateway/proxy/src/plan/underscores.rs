@@ -1,14 +1,12 @@
 //! Drops request headers whose names have `_`, `.` or other punctuation than `-`. Many servers take
 //! `x_user` for `x-user`, so a client could forge a header that only the target knows.
 
+use gateway_core::message::{grpc::Call, headers};
 use http::{HeaderMap, HeaderName, Method};
 use model::upstream::Protocol;
+use policy::directory::Directory;
 
-use crate::{
-    message::{grpc::Call, headers},
-    plan::{Action, CompiledRoute, Plan},
-    policy::directory::Directory,
-};
+use crate::plan::{Action, CompiledRoute, Plan};
 
 impl Plan {
     /// Drops the headers with punctuation from a request of this route, and returns their names.

@@ -2,17 +2,15 @@
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
+use gateway_core::message::{
+    matcher::{Arrival, Head},
+    pattern::Address,
+};
 use http::{HeaderMap, HeaderValue, Method, header::CONTENT_TYPE};
 use model::{Config, Kind, Name, Op, PolicyCatalog};
+use policy::{BuildContext, Policy};
 
-use crate::{
-    message::{
-        matcher::{Arrival, Head},
-        pattern::Address,
-    },
-    plan::{CompiledRoute, Plan, route::PolicyKinds},
-    policy::{BuildContext, Policy},
-};
+use crate::plan::{CompiledRoute, Plan, route::PolicyKinds};
 
 /// At most this many routes are examined for each policy.
 const ROUTES_MAX: usize = 100;

@@ -2,20 +2,20 @@
 
 use std::{borrow::Cow, future::poll_fn, time::Duration};
 
+use gateway_core::message::{
+    body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal,
+};
 use http::{Response, request::Parts};
 use model::{Code, Name};
+use policy::{
+    GroupedPolicy, Policy, Stage,
+    caller::{Caller, CallerId},
+    exchange::{Exchange, RoutedRequest, Verdict},
+    facts::RequestCopy,
+};
 
 use super::{Flow, Rejection, Start, Target, background::RouteChain, client_address, services::Services};
-use crate::{
-    message::{body::ResponseBody, buffered::Missing, matcher::Head, reason::Reason, refusal::Refusal},
-    plan::{Action, CompiledRoute, Matched, Plan},
-    policy::{
-        GroupedPolicy, Policy, Stage,
-        caller::{Caller, CallerId},
-        exchange::{Exchange, RoutedRequest, Verdict},
-        facts::RequestCopy,
-    },
-};
+use crate::plan::{Action, CompiledRoute, Matched, Plan};
 
 /// How long one policy may wait.
 const WAIT_MAX: Duration = Duration::from_secs(60);

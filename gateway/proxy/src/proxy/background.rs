@@ -2,9 +2,14 @@
 
 use std::{borrow::Cow, pin::Pin, rc::Rc, sync::Arc};
 
+use gateway_core::{
+    client::connection::Connection,
+    message::{matcher::Head, pattern::Address},
+};
 use http::{Method, Request, Version};
 use http_body_util::BodyExt;
 use model::Name;
+use policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain};
 
 use super::{
     Flow, ResponseForm, Start, Target,
@@ -12,12 +17,7 @@ use super::{
     forward::origin_form,
     services::{PinnedPlan, Services},
 };
-use crate::{
-    client::connection::Connection,
-    message::{matcher::Head, pattern::Address},
-    plan::{Action, CompiledRoute, Matched},
-    policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain},
-};
+use crate::plan::{Action, CompiledRoute, Matched};
 
 /// The rest of the route that a request has taken.
 pub(super) struct RouteChain<'f> {

@@ -8,13 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
-use http_body::{Body, Frame, SizeHint};
-use model::Name;
-use panics::{Operation, Panic};
-
-use super::{services::Services, stream::OpenStream, upgrade::Tunnel};
-use crate::{
+use gateway_core::{
     client::{connection::Connection, upload::Progress},
     message::{
         body::{BodyError, ResponseBody},
@@ -24,6 +18,12 @@ use crate::{
     observe::{Outcome, access::ExchangeRecord, traffic::Labels},
     support::{guard::Guard, timer},
 };
+use http::{HeaderValue, StatusCode};
+use http_body::{Body, Frame, SizeHint};
+use model::Name;
+use panics::{Operation, Panic};
+
+use super::{services::Services, stream::OpenStream, upgrade::Tunnel};
 
 /// The body of a response as the client gets it. The exchange ends when this is dropped.
 pub(crate) struct ClientBody {

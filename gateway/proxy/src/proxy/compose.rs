@@ -26,19 +26,7 @@ use std::borrow::Cow;
 use base::{budget::Permit, clock};
 use bytes::Bytes;
 use expression::Value;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
-use model::Code;
-
-use self::{
-    budget::Budget,
-    facts::ClientRequest,
-    large::{Document, Unreadable},
-    respond::INCOMPLETE_PARTS,
-    run::{Composed, FailedStep, Outcome, StepReport, end_ms, run},
-    send::Upstreams,
-};
-use super::{Flow, Rejection, Target, authorize::unreadable, client_address};
-use crate::{
+use gateway_core::{
     client::upload::Content,
     message::{
         body::ResponseBody,
@@ -51,16 +39,29 @@ use crate::{
         refusal::{Form, Refusal},
     },
     observe::access::{StepLine, StepTrace},
-    plan::{
-        Matched,
-        compose::{
-            Composition,
-            counts::{RequestOutcome, StepOutcome},
-        },
-    },
-    policy::{
-        caller::Caller,
-        facts::{Params, RequestView},
+    support::DIAGNOSTIC,
+};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
+use model::Code;
+use policy::{
+    caller::Caller,
+    facts::{Params, RequestView},
+};
+
+use self::{
+    budget::Budget,
+    facts::ClientRequest,
+    large::{Document, Unreadable},
+    respond::INCOMPLETE_PARTS,
+    run::{Composed, FailedStep, Outcome, StepReport, end_ms, run},
+    send::Upstreams,
+};
+use super::{Flow, Rejection, Target, authorize::unreadable, client_address};
+use crate::plan::{
+    Matched,
+    compose::{
+        Composition,
+        counts::{RequestOutcome, StepOutcome},
     },
 };
 
@@ -275,7 +276,7 @@ fn passed_or_refused(composition: &Composition, failed: FailedStep) -> Result<Re
         return Ok(response);
     }
     let name = step.map(|step| &*composition.steps[step].name);
-    tracing::debug!(step = name.unwrap_or(RESPOND), reason = %failure.describe(), "a step of a composition has failed");
+    tracing::debug!(target: DIAGNOSTIC, step = name.unwrap_or(RESPOND), reason = %failure.describe(), "a step of a composition has failed");
     let form = Form {
         status: Some(failure.client_status()),
         title: (failure.client_status() != StatusCode::BAD_REQUEST)

@@ -4,16 +4,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use base::clock;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
-use http_body::Body;
-use model::{Code, route::Scheme};
-
-use super::{
-    Flow, Rejection, Target, UpstreamRef,
-    public_urls::{self, PublicUrls},
-    upgrade,
-};
-use crate::{
+use gateway_core::{
     client::{
         forged,
         upload::{RequestBody, Upload},
@@ -27,16 +18,27 @@ use crate::{
         reason::Reason,
         refusal::Refusal,
     },
+};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, header, request::Parts};
+use http_body::Body;
+use model::{Code, route::Scheme};
+use upstream::{
+    self, TargetResponse, Timeouts, body_timeout::BodyTimeout, caller::Caller, mirror::Copies, pool::Lease,
+    raw_body::RawBody, response_body::TargetBody,
+};
+
+use super::{
+    Flow, Rejection, Target, UpstreamRef,
+    public_urls::{self, PublicUrls},
+    upgrade,
+};
+use crate::{
     plan::{
         Matched,
         new_path::join_queries,
         route::{NewPath, SplitChanges},
     },
     proxy::owned_streams::{OwnedBody, unless_revoked},
-    upstream::{
-        self, TargetResponse, Timeouts, body_timeout::BodyTimeout, caller::Caller, mirror::Copies,
-        pool::Lease, raw_body::RawBody, response_body::TargetBody,
-    },
 };
 
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
@@ -344,7 +346,7 @@ fn clean_head(head: &mut http::response::Parts, version: Version) {
     headers::clean_response(&mut head.headers, false);
     if let Some(protocols) = protocols {
         head.headers.insert(header::UPGRADE, protocols);
-        head.headers.insert(header::CONNECTION, crate::message::websocket::UPGRADE);
+        head.headers.insert(header::CONNECTION, gateway_core::message::websocket::UPGRADE);
     }
     head.version = Version::HTTP_11;
 }

@@ -1,27 +1,25 @@
 //! Requests that policies send to upstreams.
 
-use std::{pin::Pin, rc::Rc};
+use std::pin::Pin;
 
 use bytes::Bytes;
+use gateway_core::{client::upload::RequestBody, message::reason::Reason};
 use http::Request;
 use model::Name;
-
-use super::services::Services;
-use crate::{
-    client::upload::RequestBody,
-    message::reason::Reason,
-    policy::{
-        directory::Directory,
-        outbound::{Outbound, Outcome},
-    },
+use policy::{
+    directory::Directory,
+    outbound::{Outbound, Outcome},
 };
 
-impl Outbound for Rc<Services> {
+use super::services::Services;
+
+impl Outbound for Services {
     fn send(&self, upstream: &Name, mut request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>> {
         // Policies can send the headers of a client.
         self.plan().remove_private_cookies(request.headers_mut());
-        let (services, upstream) = (self.clone(), upstream.clone());
+        let (services, upstream) = (self.this.upgrade(), upstream.clone());
         Box::pin(async move {
+            let services = services.ok_or(Reason::NoTarget)?;
             let found = services.plan().upstream(&upstream).cloned().ok_or(Reason::NoTarget)?;
             let found = if found.is_resolving { services.resolved(found).await } else { found };
             let request = request.map(|bytes| match bytes.is_empty() {

@@ -13,13 +13,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::message::body::{BodyError, BodyStream, ResponseBody};
 use http_body::{Body, Frame, SizeHint};
+use policy::caller::CallerId;
 
-use crate::{
-    message::body::{BodyError, BodyStream, ResponseBody},
-    plan::Plan,
-    policy::caller::CallerId,
-};
+use crate::plan::Plan;
 
 /// The open streams of a worker whose callers are known.
 #[derive(Default)]

@@ -3,9 +3,9 @@
 //! A target often knows only its own address, and the path after the route has changed it. Its
 //! redirects would lead clients past the gateway.
 
+use gateway_core::message::headers;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-
-use crate::{message::headers, upstream::endpoint::Endpoint};
+use upstream::endpoint::Endpoint;
 
 const REFRESH: HeaderName = HeaderName::from_static("refresh");
 
@@ -169,12 +169,12 @@ mod tests {
     use std::sync::Arc;
 
     use model::Name;
-
-    use super::*;
-    use crate::upstream::{
+    use upstream::{
         compiled::{CompileContext, CompiledUpstream},
         names::Names,
     };
+
+    use super::*;
 
     fn upstream() -> CompiledUpstream {
         let spec = serde_json::from_str(r#"{"targets":[{"address":"127.0.0.1:7003"}]}"#).unwrap();

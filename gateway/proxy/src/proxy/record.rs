@@ -1,11 +1,7 @@
 //! Collects the facts about a request for the access log, sinks and taps, and gives them to these when
 //! the request ends.
 
-use http::{HeaderValue, request::Parts};
-use model::route::Scheme;
-
-use super::{client_address, services::Services};
-use crate::{
+use gateway_core::{
     client::{connection::Connection, upload::Upload},
     message::path,
     observe::{
@@ -13,8 +9,12 @@ use crate::{
         access::{Entry, ExchangeRecord, Line},
         trace::Trace,
     },
-    plan::Plan,
 };
+use http::{HeaderValue, request::Parts};
+use model::route::Scheme;
+
+use super::{client_address, services::Services};
+use crate::plan::Plan;
 
 impl Services {
     /// True if the access log, a sink or a tap may want any request. Routes can also switch the log on.

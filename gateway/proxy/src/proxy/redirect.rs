@@ -1,17 +1,17 @@
 //! The response to a request whose route redirects it.
 
-use http::{HeaderValue, Response, header, request::Parts};
-
-use super::{Rejection, Target};
-use crate::{
+use gateway_core::{
     client::connection::Connection,
     message::{
         body::ResponseBody,
         error::ErrorResponse,
         redirect::{CompiledRedirect, RedirectedRequest},
     },
-    plan::{Matched, new_path::join_queries},
 };
+use http::{HeaderValue, Response, header, request::Parts};
+
+use super::{Rejection, Target};
+use crate::plan::{Matched, new_path::join_queries};
 
 /// The response that redirects a request. `new` is the new path with its query, if it depends on the
 /// request.

@@ -4,39 +4,43 @@ use std::{
     cell::{Cell, RefCell},
     net::IpAddr,
     pin::pin,
-    rc::Rc,
+    rc::{Rc, Weak},
     sync::{Arc, mpsc::SyncSender},
 };
 
 use arc_swap::{ArcSwap, Cache};
 use base::clock;
-use http::{HeaderValue, Response};
-
-use crate::{
+use gateway_core::{
     client::connection::Connection,
     message::{body::ResponseBody, error::ErrorResponse, forwarded::RequestIds},
     observe::{access, metrics::Metrics, samples::Sampler, tap::Taps, traffic::Traffic},
-    plan::Plan,
-    policy::{
-        caller::CallerId,
-        exchange::Environment,
-        hooks::{ResponseFacts, ResponseHook},
-    },
-    proxy::{
-        owned_streams::{OwnedStream, OwnedStreams},
-        sinks::SinkBuffers,
-    },
-    settings::Settings,
     support::{
         cancellations::CancellationsByAddress,
         memory::Memory,
         timer::{self, Deadlines},
     },
-    upstream::{self, compiled::CompiledUpstream, metrics::ClientCounts},
+};
+use http::{HeaderValue, Response};
+use policy::{
+    caller::CallerId,
+    exchange::Environment,
+    hooks::{ResponseFacts, ResponseHook},
+};
+use upstream::{self, compiled::CompiledUpstream, metrics::ClientCounts};
+
+use crate::{
+    plan::Plan,
+    proxy::{
+        owned_streams::{OwnedStream, OwnedStreams},
+        sinks::SinkBuffers,
+    },
+    settings::Settings,
 };
 
 /// What a worker thread offers to the exchanges on it.
 pub(crate) struct Services {
+    /// For futures that outlive the call that creates them.
+    pub(super) this: Weak<Self>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) deadlines: Rc<Deadlines>,
     /// Sends requests to upstreams.
@@ -107,7 +111,7 @@ impl std::ops::Deref for PinnedPlan {
 
 impl Services {
     /// The services of the worker with this number.
-    pub(crate) fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Self {
+    pub(crate) fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Rc<Self> {
         let Shared { settings, plan, cancellations, access, taps, client, body_memory, response_memory } =
             shared;
         let WorkerCounts { exchanges: metrics, client: client_counts } = counts;
@@ -122,13 +126,14 @@ impl Services {
         );
         client.has_title_case = settings.options.title_case_headers;
         client.traffic = Traffic::new(settings.traffic.clone());
-        let log = settings.access_log.as_ref().unwrap_or(&settings.route_log);
-        Self {
+        let is_json = settings.access_log.as_ref().unwrap_or(&settings.route_log).json;
+        Rc::new_cyclic(|this| Self {
+            this: this.clone(),
             deadlines: client.deadlines.clone(),
             client: Rc::new(client),
             ids: RequestIds::new(),
             sampler: Sampler::new(settings.samples.clone()),
-            access: access::Log::new(log.json, access, metrics.clone()),
+            access: access::Log::new(is_json, access, metrics.clone()),
             sinks: SinkBuffers::default(),
             taps,
             metrics,
@@ -139,7 +144,7 @@ impl Services {
             turn: Cell::new(0),
             owned_streams: OwnedStreams::default(),
             settings,
-        }
+        })
     }
 
     /// The current Plan, which a request uses to its end.
@@ -163,7 +168,7 @@ impl Services {
     }
 
     /// Returns what policies can use while they decide about a request in this Plan.
-    pub(super) fn environment<'a>(self: &'a Rc<Self>, plan: &'a Plan) -> Environment<'a> {
+    pub(super) fn environment<'a>(&'a self, plan: &'a Plan) -> Environment<'a> {
         let (lease, rates) = (&self.settings.lease, &self.settings.rate_limits);
         Environment { directory: plan, outbound: self, lease, rates, memory: &self.body_memory }
     }

@@ -1,4 +1,4 @@
-//! Sends traces and log lines to sinks ([ADR 0060](../../../docs/adr/0060-the-way-to-a-sink.md)).
+//! Sends traces and log lines to sinks ([ADR 0060](../../../../docs/adr/0060-the-way-to-a-sink.md)).
 //!
 //! Workers write them into buffers of their own, in their final form, and put these into the queue of
 //! the sink. One thread has a task for each sink, which stores and sends the data. So neither requests
@@ -11,13 +11,12 @@ mod transport;
 
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
-use crate::{
-    observe::{
-        access::Line,
-        queue::{Chunk, Content},
-    },
-    plan::sinks::{CompiledSink, Sinks},
+use gateway_core::observe::{
+    access::Line,
+    queue::{Chunk, Content},
 };
+
+use crate::plan::sinks::{CompiledSink, Sinks};
 
 /// A worker hands over a buffer at each tick, or when it has this many bytes.
 const CHUNK_BYTES: usize = 32 << 10;

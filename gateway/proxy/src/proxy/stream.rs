@@ -3,14 +3,14 @@
 use std::rc::Rc;
 
 use base::budget::Permit;
-use http::request::Parts;
-
-use super::services::Services;
-use crate::{
+use gateway_core::{
     client::{connection::Connection, streams::Stream},
     message::error::ErrorResponse,
     support::{limits::Limit, timer},
 };
+use http::request::Parts;
+
+use super::services::Services;
 
 /// The memory of a larger head counts towards `body_memory`.
 const UNCOUNTED_HEAD_BYTES_MAX: usize = 16 * 1024;

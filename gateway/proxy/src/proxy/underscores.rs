@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use base::log_limit::LogLimit;
+use gateway_core::support::DIAGNOSTIC;
 use http::request::Parts;
 
 use super::Flow;
@@ -27,7 +28,7 @@ impl Flow<'_> {
             if !settings.is_trial && REPORTS.admit() {
                 tracing::info!(route = %route.name, header, reason = ADVICE, "a request header was dropped");
             } else {
-                tracing::debug!(header, reason = ADVICE, "a request header was dropped");
+                tracing::debug!(target: DIAGNOSTIC, header, reason = ADVICE, "a request header was dropped");
             }
         }
     }

@@ -4,12 +4,7 @@
 use std::rc::Rc;
 
 use bytes::BytesMut;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
-use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
-use panics::Operation;
-
-use crate::{
+use gateway_core::{
     client::connection::Connection,
     message::{
         body::ResponseBody,
@@ -18,10 +13,15 @@ use crate::{
         headers,
         websocket::{self, Key, UPGRADE},
     },
-    proxy::{owned_streams::OwnedStream, services::Services},
     support::{guard::Guard, task},
-    upstream::{breaker::ConnectionPermit, pool::Lease, raw_body::RawBody},
 };
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use panics::Operation;
+use upstream::{breaker::ConnectionPermit, pool::Lease, raw_body::RawBody};
+
+use crate::proxy::{owned_streams::OwnedStream, services::Services};
 
 /// Protocols that clients can't upgrade to, by their names without a version. Requests in a tunnel for
 /// HTTP or TLS would bypass all routes and policies (h2c smuggling). All protocols that begin with `h2`

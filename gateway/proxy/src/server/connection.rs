@@ -3,19 +3,19 @@
 use std::{rc::Rc, time::Duration};
 
 use bytes::Bytes;
+use gateway_core::{
+    client::{connection::Connection, watched::Watched},
+    message::{error::ErrorResponse, h1},
+    observe::{Outcome, access::Entry, traffic::Labels},
+    support::limits::Limit,
+};
 use tokio::net::TcpStream;
 
 use super::{
     handshake::{self, HandshakeStart},
     http1, http2,
 };
-use crate::{
-    client::{connection::Connection, watched::Watched},
-    message::{error::ErrorResponse, h1},
-    observe::{Outcome, access::Entry, traffic::Labels},
-    proxy::services::Services,
-    support::limits::Limit,
-};
+use crate::proxy::services::Services;
 
 /// Serves a connection until it ends. Detects HTTP/2 without TLS if the settings permit it.
 pub(crate) async fn serve(services: Rc<Services>, stream: TcpStream, connection: Rc<Connection>) {

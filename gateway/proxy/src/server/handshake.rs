@@ -9,16 +9,8 @@ use std::{
     time::Duration,
 };
 
-use rustls::{HandshakeKind, server::Acceptor};
-use tokio::net::TcpStream;
-use tokio_rustls::{
-    LazyConfigAcceptor,
-    server::{StartHandshake, TlsStream},
-};
-
-use crate::{
+use gateway_core::{
     client::{connection::Connection, watched::Watched},
-    proxy::services::Services,
     support::{limits::Limit, timer},
     tls::{
         Handshake,
@@ -26,6 +18,14 @@ use crate::{
         client::ClientCertificate,
     },
 };
+use rustls::{HandshakeKind, server::Acceptor};
+use tokio::net::TcpStream;
+use tokio_rustls::{
+    LazyConfigAcceptor,
+    server::{StartHandshake, TlsStream},
+};
+
+use crate::proxy::services::Services;
 
 /// The least time between two warnings about a missing certificate, in milliseconds.
 const WARNING_INTERVAL_MS: u64 = 60_000;

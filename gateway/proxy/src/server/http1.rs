@@ -3,11 +3,7 @@
 
 use std::{pin::Pin, rc::Rc, task::Poll};
 
-use http::{Method, Response, StatusCode, Version, header};
-use http_body::Body;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::{
+use gateway_core::{
     client::{
         connection::Connection,
         incoming::Incoming,
@@ -25,9 +21,15 @@ use crate::{
         },
         reason::Reason,
     },
+    support::task,
+};
+use http::{Method, Response, StatusCode, Version, header};
+use http_body::Body;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::{
     proxy::{self, client_body::ClientBody, services::Services, upgrade::Tunnel},
     server::connection::refuse_head,
-    support::task,
 };
 
 /// After an early response, at most this many bytes from the client are read and discarded before
@@ -194,8 +196,8 @@ async fn respond(
         // request.
         body.replace_status(StatusCode::BAD_REQUEST, Reason::Invalid);
         let id = body.take_tunnel().and_then(|tunnel| tunnel.id).unwrap_or_else(|| services.ids.create());
-        let message =
-            crate::message::error::ErrorResponse::from_head(ParseError::DataBeforeUpgrade).message(&id);
+        let message = gateway_core::message::error::ErrorResponse::from_head(ParseError::DataBeforeUpgrade)
+            .message(&id);
         send_error(services, wire, connection, ParseError::DataBeforeUpgrade, &message).await;
         return Some(NextStep::Close);
     }

@@ -3,6 +3,10 @@
 use std::{convert::Infallible, error::Error, io, rc::Rc, task::Poll};
 
 use futures::FutureExt;
+use gateway_core::{
+    client::{connection::Connection, incoming::Incoming},
+    support::{cancellations::Allowance, limits::Limits, task, timer},
+};
 use h2::Reason;
 use hyper::{server::conn::http2 as server, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -12,11 +16,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{
-    client::{connection::Connection, incoming::Incoming},
-    proxy::{self, services::Services, stream::OpenStream},
-    support::{cancellations::Allowance, limits::Limits, task, timer},
-};
+use crate::proxy::{self, services::Services, stream::OpenStream};
 
 /// Runs the tasks of a connection's streams on the worker's thread.
 #[derive(Clone)]

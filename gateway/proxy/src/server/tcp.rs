@@ -8,24 +8,24 @@ mod session;
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
+use gateway_core::{
+    client::{connection::Connection, watched::Watched},
+    observe::metrics::End,
+    support::{limits::Limit, timer},
+};
 use model::{Name, tcp_route::PROXY_TLS};
 use rustls::server::Accepted;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_rustls::server::StartHandshake;
+use upstream::{self, stream};
 
 use crate::{
-    client::{connection::Connection, watched::Watched},
-    observe::metrics::End,
     plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},
     proxy::services::Services,
     server::{connection, handshake::HandshakeStart},
-    support::{limits::Limit, timer},
-    upstream::{self, stream},
 };
-
 use hello::{HelloError, Reader};
 use relay::Relay;
-
 pub(crate) use session::TcpSession;
 
 /// The answer to a TLS client whose server name has no route: a fatal alert `unrecognized_name`

@@ -14,6 +14,15 @@ use std::{
     time::Duration,
 };
 
+use gateway_core::{
+    client::{connection::Connection, proxy_protocol},
+    support::{
+        addresses::{ConnectionSlot, ConnectionsByAddress},
+        helper,
+        limits::Limit,
+        task, timer,
+    },
+};
 use model::{Name, tcp_route::PROXY_TLS};
 use panics::Operation;
 use tokio::{
@@ -21,18 +30,11 @@ use tokio::{
     runtime::LocalOptions,
     sync::{Notify, watch},
 };
+use upstream::health::active;
 
 use crate::{
-    client::{connection::Connection, proxy_protocol},
     proxy::services::{self, Services, WorkerCounts},
     server::{connection, tcp},
-    support::{
-        addresses::{ConnectionSlot, ConnectionsByAddress},
-        helper,
-        limits::Limit,
-        task, timer,
-    },
-    upstream::health::active,
 };
 
 /// Connections and pools are checked once in this many ticks.
@@ -113,7 +115,7 @@ struct Worker {
 impl Worker {
     fn new(number: usize, shared: Shared, counts: WorkerCounts) -> Self {
         Self {
-            services: Rc::new(Services::new(number, shared.services.clone(), counts)),
+            services: Services::new(number, shared.services.clone(), counts),
             connections: RefCell::default(),
             accepted: Cell::new(0),
             changed: Notify::new(),

@@ -2,14 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use gateway_core::{client::proxy_protocol::ProxyProtocol, support::cidr::Cidr};
 use model::settings::{
     Heading::{Node, Proxies, Tls},
     Reader, list, optional,
     parse::{Parser, from_str, number_in, one_of, switch, text},
     setting,
 };
-
-use crate::{client::proxy_protocol::ProxyProtocol, support::cidr::Cidr};
 
 /// The default port of name servers.
 const DNS_PORT: u16 = 53;

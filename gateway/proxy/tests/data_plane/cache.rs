@@ -60,8 +60,8 @@ async fn get(client: &mut Client, path: &str, headers: &str) -> ReceivedResponse
     client.response().await
 }
 
-fn page(url: &str) -> gateway::PageAddress {
-    gateway::PageAddress::parse(url).unwrap()
+fn page(url: &str) -> policies_cache::PageAddress {
+    policies_cache::PageAddress::parse(url).unwrap()
 }
 
 fn cache_status(response: &ReceivedResponse) -> &str {
@@ -290,17 +290,17 @@ async fn changes_and_purges_remove_responses() {
         ("http://a.example/a/b?c", &["red".to_owned(), "blue".into()][..])
     );
     for (count, purge) in [
-        gateway::Mark::tag("blue"),
+        policies_cache::Mark::tag("blue"),
         page("a.example/a/b").page().next().unwrap(),
         page("a.example/a/").folder().unwrap()[0],
-        gateway::Mark::route("r"),
+        policies_cache::Mark::route("r"),
     ]
     .into_iter()
     .enumerate()
     {
         let body = get(&mut client, "/a/b?c", "").await.body;
         assert_eq!((&*body, origin.count()), (&*(count + 1).to_string(), count + 1));
-        purges.add(purge, gateway::PurgeKind::Hard);
+        purges.add(purge, policies_cache::PurgeKind::Hard);
         assert_eq!(get(&mut client, "/a/b?c", "").await.body, (count + 2).to_string());
     }
     client.write("POST /a/b HTTP/1.1\r\nHost: A.example:80\r\nContent-Length: 0\r\n\r\n").await;

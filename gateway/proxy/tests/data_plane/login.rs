@@ -15,12 +15,13 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::{Logout, SessionChannels, Settings, trial};
+use gateway::{Settings, trial};
 use model::{
     Kind, Revocation,
     api::{PolicyResult, TrialRequest},
     revocation::RevokedTokens,
 };
+use policies_auth::{Logout, SessionChannels};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -663,7 +664,7 @@ async fn gwctl_uses_up_no_refresh_token() {
         ..TrialRequest::default()
     };
     let config = gateway.config.borrow().as_ref().clone();
-    let tried = trial::run(settings(), gateway::standard_policies(), config, &request).await.unwrap();
+    let tried = trial::run(settings(), policies::standard(), config, &request).await.unwrap();
     assert_eq!(tried.response.status, Some(200), "{tried:?}");
     assert_eq!(provider.grants(), 1);
     assert_eq!(browser.send(&gateway, "GET /a", SCRIPT).await.status, 200);

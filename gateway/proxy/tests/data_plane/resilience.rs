@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{
-    Client, Origin, header, ok, settings, start_with_target, start_with_upstream, unused_address, wait_until,
-};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
+};
+
+use crate::support::{
+    Client, Origin, header, ok, settings, start_with_target, start_with_upstream, unused_address, wait_until,
 };
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -303,8 +304,7 @@ async fn two_gateways_can_not_use_the_same_address() {
     let mut taken = settings();
     taken.listen = gateway.inner.address();
     let (_config, config) = tokio::sync::watch::channel(Default::default());
-    let started =
-        gateway::Gateway::start(taken, gateway::standard_policies(), config, &gateway::Registry::new());
+    let started = gateway::Gateway::start(taken, policies::standard(), config, &gateway::Registry::new());
     assert!(matches!(started, Err(gateway::Error::Listen { .. })));
     wait_until(|| gateway.metric("phalanx_connections ") == Some(0.0)).await;
 }

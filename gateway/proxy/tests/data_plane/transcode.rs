@@ -294,7 +294,7 @@ fn a_change_warns_of_rules_that_clients_can_bypass() {
             (Kind::Route, "r", json!({"policies": ["json"], "upstream": "u"})),
         ],
     );
-    let plan = gateway::Plan::new(gateway::standard_policies()).install(&config).unwrap();
+    let plan = gateway::Plan::new(policies::standard()).install(&config).unwrap();
     for (prefix, policies, expected) in [
         (
             "/items",

@@ -89,7 +89,7 @@ impl Rig {
         settings.listen_tcp = vec![(Name::new(NAME).unwrap(), settings.listen)];
         let (configs, receiver) = watch::channel(Arc::new(base.clone()));
         let registry = Registry::new();
-        let gateway = Gateway::start(settings, gateway::standard_policies(), receiver, &registry).unwrap();
+        let gateway = Gateway::start(settings, policies::standard(), receiver, &registry).unwrap();
         assert_eq!(gateway.installed().borrow().error, None);
         let (examples, requests) = (file["examples"].clone(), requests(&key));
         Self { gateway, registry, configs, base, examples, requests, failures: Vec::new() }
@@ -124,8 +124,8 @@ impl Rig {
             // The valid parts of a document with errors are checked too.
             let (document, mut violations) = Document::read_leniently(&text.to_string());
             let change = document.change(&self.base, false);
-            violations.extend(model::check::check(&self.base, &change, &gateway::standard_policies()));
-            violations.extend(gateway::check(&gateway::standard_policies(), &self.base, &change));
+            violations.extend(model::check::check(&self.base, &change, &policies::standard()));
+            violations.extend(gateway::check(&policies::standard(), &self.base, &change));
             violations.is_empty().then_some(change)
         }));
         self.collect_panics(&label);

@@ -3,6 +3,7 @@
 use std::{fmt, net::IpAddr};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use gateway_core::{message::matcher, support::violations::Violations};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use model::{
     Name, Upstream, Violation,
@@ -11,11 +12,11 @@ use model::{
 use siphasher::sip128::SipHasher13;
 use smallvec::SmallVec;
 
-use crate::{message::matcher, support::violations::Violations, upstream::endpoint::Endpoints};
+use crate::endpoint::Endpoints;
 
 /// Which endpoint should get a request. Empty for most requests.
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Affinity {
+pub struct Affinity {
     /// The hash of the request's key, for the strategy `maglev`.
     pub(crate) hash: Option<u64>,
     /// The index of the endpoint that the request's sticky cookie names.
@@ -23,7 +24,7 @@ pub(crate) struct Affinity {
 }
 
 /// How to read the affinity of requests to an upstream.
-pub(crate) struct AffinityRules {
+pub struct AffinityRules {
     hash_key: Option<Key>,
     sticky: Option<Cookie>,
     /// The same on all nodes, and secret, so that clients can neither choose keys that all lead to
@@ -104,7 +105,7 @@ impl AffinityRules {
     }
 
     /// Reads the affinity of a request.
-    pub(crate) fn read(
+    pub fn read(
         &self,
         headers: &HeaderMap,
         query: Option<&str>,

@@ -4,8 +4,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use base::random;
-
-use crate::support::timer;
+use gateway_core::support::timer;
 
 /// All requests, as the sum of all shares.
 pub(crate) const WHOLE: u64 = 1 << 16;

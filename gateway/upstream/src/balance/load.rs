@@ -5,12 +5,10 @@ use std::{
     time::Instant,
 };
 
+use gateway_core::support::timer;
 use model::upstream::Balance;
 
-use crate::{
-    support::timer,
-    upstream::{endpoint::Endpoint, state::TargetState},
-};
+use crate::{endpoint::Endpoint, state::TargetState};
 
 /// The assumed response time of an endpoint whose first response is still missing (as in Finagle's
 /// `PeakEwma`).
@@ -19,7 +17,7 @@ const UNKNOWN_COST: f32 = 1e15;
 /// Counts a request at its endpoint until it is dropped. Empty if the strategy does not use the
 /// load.
 #[derive(Debug, Default)]
-pub(crate) struct Load(Option<InFlightRequest>);
+pub struct Load(Option<InFlightRequest>);
 
 #[derive(Debug)]
 struct InFlightRequest {

@@ -3,8 +3,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use base::random;
+use gateway_core::support::timer;
 
-use crate::{support::timer, upstream::state::TargetState};
+use crate::state::TargetState;
 
 /// True if the target accepts this request. During the window, it accepts only a part of the
 /// requests.

@@ -2,14 +2,12 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use gateway_core::support::timer;
 use model::Name;
 use serde_json::json;
 
 use super::*;
-use crate::{
-    support::timer,
-    upstream::{compiled::CompileContext, names::Names},
-};
+use crate::{compiled::CompileContext, names::Names};
 
 const STRATEGIES: [&str; 4] = ["round_robin", "random", "least_requests", "p2c"];
 

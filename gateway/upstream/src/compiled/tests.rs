@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use super::*;
-use crate::upstream::names::{
+use crate::names::{
     DnsQuery, Names, ResolvedAddress, SrvRecord,
     tests::{answer, fail},
 };

@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::{Endpoint, Endpoints, Rank};
-use crate::upstream::{
+use crate::{
     compiled::{CompileContext, TargetHost},
     names::{DnsQuery, Resolution, ResolvedAddress, WatchedName},
     state::TargetState,

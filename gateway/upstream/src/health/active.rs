@@ -9,11 +9,10 @@ use std::{
     time::Duration,
 };
 
+use gateway_core::support::timer;
+
 use super::{checked_target::CheckedTarget, probe};
-use crate::{
-    support::timer,
-    upstream::{Client, checks::Checks, compiled::CompiledUpstream},
-};
+use crate::{Client, checks::Checks, compiled::CompiledUpstream};
 
 /// How often due checks are started.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -33,11 +32,7 @@ struct CheckedTargets {
 }
 
 /// Checks the targets of the upstreams that `checked` returns, until this future is dropped.
-pub(crate) async fn run(
-    client: Rc<Client>,
-    checks: Arc<Checks>,
-    checked: impl Fn() -> Vec<Arc<CompiledUpstream>>,
-) {
+pub async fn run(client: Rc<Client>, checks: Arc<Checks>, checked: impl Fn() -> Vec<Arc<CompiledUpstream>>) {
     let mut all = CheckedTargets::default();
     let running = Rc::new(Cell::new(0));
     let _reported = checks.mark_running();

@@ -7,10 +7,9 @@
 
 use std::time::Duration;
 
+use gateway_core::support::timer;
 use model::upstream::Active;
 use smallvec::SmallVec;
-
-use crate::support::timer;
 
 /// The maximum number of other nodes whose results are kept for a target.
 const RESULTS_MAX: usize = 16;

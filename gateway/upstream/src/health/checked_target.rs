@@ -7,6 +7,7 @@ use std::{
 };
 
 use base::random;
+use gateway_core::support::timer;
 use model::upstream::Active;
 use siphasher::sip128::SipHasher13;
 
@@ -15,12 +16,9 @@ use super::{
     probe::CheckFailure,
 };
 use crate::{
-    support::timer,
-    upstream::{
-        checks::{CheckResult, CheckingNodes, Checks},
-        compiled::CompiledUpstream,
-        endpoint::Endpoint,
-    },
+    checks::{CheckResult, CheckingNodes, Checks},
+    compiled::CompiledUpstream,
+    endpoint::Endpoint,
 };
 
 /// The keys of the hash function for digests: digits of e. They must never change, because all

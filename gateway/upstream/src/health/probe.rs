@@ -3,6 +3,7 @@
 use std::{borrow::Cow, rc::Rc, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use gateway_core::client::{connection::Connection, upload::RequestBody};
 use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use model::upstream::{Active, GrpcCheck, HttpCheck};
@@ -15,10 +16,7 @@ use super::super::{
     raw_body::RawBody,
     retry::FailureKind,
 };
-use crate::{
-    client::{connection::Connection, upload::RequestBody},
-    upstream::{Client, attempt::Destination, compiled::CompiledUpstream, endpoint::Endpoint},
-};
+use crate::{Client, attempt::Destination, compiled::CompiledUpstream, endpoint::Endpoint};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("phalanx-health-check");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");

@@ -2,22 +2,20 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use gateway_core::support::timer;
 use model::{
     Name, NodeId,
     api::{TargetCheckResult, TargetHealth, TargetHealthReport},
 };
 
 use super::{check_history::valid_ms, is_ejected, is_unavailable};
-use crate::{
-    support::timer,
-    upstream::{compiled::CompiledUpstream, endpoint::Endpoint},
-};
+use crate::{compiled::CompiledUpstream, endpoint::Endpoint};
 
 /// The maximum number of targets in one response. Unavailable targets come first.
 const TARGETS_MAX: usize = 1_000;
 
 /// Describes the health of these endpoints. `only` limits the result to one upstream.
-pub(crate) fn targets_health<'p>(
+pub fn targets_health<'p>(
     endpoints: impl Iterator<Item = (&'p Arc<CompiledUpstream>, &'p Endpoint)>,
     only: Option<&Name>,
 ) -> TargetHealthReport {

@@ -10,11 +10,11 @@ use std::{
 
 use base::{backoff::Backoff, random};
 use futures::{StreamExt, stream::FuturesUnordered};
+use gateway_core::{message::error::Error, observe::metrics::Registry};
 use prometheus::{IntCounter, IntGauge};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::{Names, Resolution, WatchedName, resolver::Resolver};
-use crate::{message::error::Error, observe::metrics::Registry};
 
 /// The limits for the time until a name is resolved again, whatever its TTL is.
 const TTL_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
@@ -25,14 +25,14 @@ const QUERIES_MAX: usize = 64;
 
 /// The metrics of DNS queries.
 #[derive(Clone)]
-pub(crate) struct DnsMetrics {
+pub struct DnsMetrics {
     lookups: IntCounter,
     failures: IntCounter,
     failing: IntGauge,
 }
 
 impl DnsMetrics {
-    pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+    pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let (lookups, failures, failing) = (
             ("phalanx_dns_lookups_total", "DNS queries for names of targets."),
             ("phalanx_dns_failures_total", "DNS queries for names of targets that failed."),
@@ -52,7 +52,7 @@ impl DnsMetrics {
 
 /// Starts the thread. It uses these DNS servers, or the system's servers if the list is empty. It
 /// ends when the sender of `ended` is dropped.
-pub(crate) fn start(
+pub fn start(
     names: Arc<Names>,
     receiver: mpsc::UnboundedReceiver<Weak<WatchedName>>,
     servers: Vec<SocketAddr>,

@@ -25,7 +25,7 @@ const ADDRESSES_MAX: usize = 1_000;
 const HOSTS_MAX: usize = 256;
 
 /// A DNS client that follows changes of the system's configuration.
-pub(crate) struct Resolver {
+pub struct Resolver {
     /// Replaces the system's DNS servers. Empty if those are used.
     servers: Vec<SocketAddr>,
     resolver: TokioResolver,
@@ -34,21 +34,21 @@ pub(crate) struct Resolver {
 }
 
 /// The answer to a query.
-pub(crate) struct Answer {
-    pub(crate) addresses: Arc<[ResolvedAddress]>,
+pub struct Answer {
+    pub addresses: Arc<[ResolvedAddress]>,
     /// How long the answer is valid.
     pub(crate) ttl: Duration,
 }
 
 impl Resolver {
     /// Uses these DNS servers, or the system's servers if the list is empty.
-    pub(crate) fn new(servers: Vec<SocketAddr>) -> Result<Self, NetError> {
+    pub fn new(servers: Vec<SocketAddr>) -> Result<Self, NetError> {
         let modified = modified();
         Ok(Self { resolver: build(&servers)?, servers, modified })
     }
 
     /// Reads the system's files again if they have changed.
-    pub(crate) fn refresh(&mut self) {
+    pub fn refresh(&mut self) {
         let modified = modified();
         if modified != self.modified {
             match build(&self.servers) {
@@ -62,19 +62,19 @@ impl Resolver {
     }
 
     /// Returns a client for one query. All clients share their statistics about the servers.
-    pub(crate) fn handle(&self) -> Handle {
+    pub fn handle(&self) -> Handle {
         Handle(self.resolver.clone())
     }
 }
 
 /// A client for one query.
-pub(crate) struct Handle(TokioResolver);
+pub struct Handle(TokioResolver);
 
 impl Handle {
     /// Resolves a name. If a host has IPv4 and IPv6 addresses, the IPv4 addresses are used.
     /// `before` is the previous result: if a host of a service can't be resolved now, its previous
     /// addresses stay.
-    pub(crate) async fn resolve(&self, query: &DnsQuery, before: &Resolution) -> Result<Answer, NetError> {
+    pub async fn resolve(&self, query: &DnsQuery, before: &Resolution) -> Result<Answer, NetError> {
         let (mut addresses, until) = match query {
             DnsQuery::Host(name) => {
                 let (ips, until) = self.addresses(read_name(name)?).await?;

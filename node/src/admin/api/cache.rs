@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use gateway::{Mark, PageAddress};
 use http::StatusCode;
 use model::{
     Purge,
     api::{CacheReport, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, PurgeResult, StoredPages},
     cluster::{ClusterChange, ClusterOutcome},
 };
+use policies_cache::{Mark, PageAddress};
 
 use super::{
     content,

@@ -45,7 +45,7 @@ fn examples(schema: &Value, components: &Value) -> Vec<(String, Value)> {
 
 #[test]
 fn each_field_with_free_text_is_hidden_or_known_to_be_public() {
-    let components = json!(schema::components(&gateway::standard_policies().schemas()));
+    let components = json!(schema::components(&policies::standard().schemas()));
     let (mut hidden, mut shown) = (0, Vec::new());
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()) {
         for (path, mut spec) in examples(&components[schema::component(kind)], &components) {

@@ -2,12 +2,10 @@
 
 use model::{Change, Config, Kind, Op};
 use serde_json::{Value, json};
+use testkit::{config, run_in};
 
 use super::*;
-use crate::{
-    plan::{self, Plan},
-    policy::test::{config, run_in},
-};
+use crate::KIT;
 
 fn put(name: &str, policy: Value) -> Op {
     Op::Put { kind: Kind::Policy, name: Name::new(name).unwrap(), doc: model::document::canonical(&policy) }
@@ -23,8 +21,7 @@ fn violations(ops: Vec<Op>) -> Vec<String> {
         put("callers", json!({"type": "any-of", "policies": ["keys", "logins"]})),
     ];
     config.apply(&Change { base: config.revision, ops: policies });
-    let violations =
-        plan::check::check(&crate::standard_policies(), &config, &Change { base: config.revision, ops });
+    let violations = gateway::check(KIT.catalog(), &config, &Change { base: config.revision, ops });
     violations.iter().map(|violation| violation.to_string()).collect()
 }
 
@@ -56,10 +53,11 @@ fn only_policies_that_check_credentials_can_be_in_the_list() {
 fn a_certificate_can_be_one_of_the_credentials() {
     let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
     // Leaked, because exchanges borrow the certificate.
-    let certificate = crate::tls::ClientCertificate::from_der(made.cert.der(), true).unwrap();
+    let certificate = gateway_core::tls::ClientCertificate::from_der(made.cert.der(), true).unwrap();
     let certificate: &'static _ = Box::leak(Box::new(certificate));
     let allow = json!({"names": ["dns:b.example"]}).to_string();
-    let plan = Plan::empty()
+    let plan = KIT
+        .plan()
         .install(&config(&[
             (Kind::Policy, "certificates", r#"{"type": "client-certificate"}"#),
             (Kind::Policy, "others", &format!(r#"{{"type": "client-certificate", "allow": {allow}}}"#)),

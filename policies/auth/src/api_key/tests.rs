@@ -1,14 +1,13 @@
 //! Tests of API keys: which requests pass, and what the target gets.
 
+use gateway::Plan;
+use gateway_core::support::lease::Moment;
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, config::Secrets, key};
+use testkit::{World, config, run_in, run_under};
 
 use super::*;
-use crate::{
-    plan::Plan,
-    policy::test::{World, config, policy, run_in, run_under},
-    support::lease::Moment,
-};
+use crate::KIT;
 
 fn credential(seed: u8) -> String {
     key::generate(&[seed; 40]).unwrap()
@@ -37,7 +36,7 @@ fn config_with_keys() -> Config {
 }
 
 fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (Code, Reason)> {
-    let built = policy(doc).unwrap();
+    let built = KIT.policy(doc).unwrap();
     let prepare = |exchange: &mut Exchange<'_>| {
         for (name, value) in headers {
             exchange
@@ -51,7 +50,7 @@ fn run(plan: &Plan, doc: &str, headers: &[(&'static str, &str)]) -> Result<(), (
 
 #[test]
 fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
-    let plan = Plan::empty().install(&config_with_keys()).unwrap();
+    let plan = KIT.plan().install(&config_with_keys()).unwrap();
     let (closed, key) = (r#"{"type":"api-key","on_partition":"deny","partition_after":"1h"}"#, credential(1));
     let isolated = Err((Code::Unavailable, Reason::Isolated));
     assert_eq!(run(&plan, closed, &[("x-api-key", &key)]), isolated);
@@ -61,7 +60,7 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
     let lease = &world.lease;
     lease.confirm(Moment::now());
     let with_lease = |doc: &str| {
-        let built = policy(doc).unwrap();
+        let built = KIT.policy(doc).unwrap();
         let value = HeaderValue::from_str(&key).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
             exchange.headers.try_append("x-api-key", value).unwrap();
@@ -69,14 +68,15 @@ fn deny_on_partition_refuses_all_requests_of_an_isolated_node() {
         run_under(&world, &plan, &*built, prepare, |_| ()).map_err(|refusal| (refusal.code, refusal.reason))
     };
     assert_eq!(with_lease(closed), Ok(()));
-    let refused = policy(r#"{"type":"api-key","on_partition":"deny","partition_after":"4s"}"#).unwrap_err();
+    let refused =
+        KIT.policy(r#"{"type":"api-key","on_partition":"deny","partition_after":"4s"}"#).unwrap_err();
     assert_eq!(refused[0].path, "policies.p.partition_after");
-    assert!(policy(r#"{"type":"api-key","on_partition":"ajar"}"#).is_err());
+    assert!(KIT.policy(r#"{"type":"api-key","on_partition":"ajar"}"#).is_err());
 }
 
 #[test]
 fn only_valid_keys_of_permitted_consumers_pass() {
-    let plan = Plan::empty().install(&config_with_keys()).unwrap();
+    let plan = KIT.plan().install(&config_with_keys()).unwrap();
     let any = r#"{"type":"api-key"}"#;
     let gold = r#"{"type":"api-key","allow":{"groups":["gold"]}}"#;
     let named = r#"{"type":"api-key","allow":{"consumers":["plain"]}}"#;
@@ -100,7 +100,7 @@ fn only_valid_keys_of_permitted_consumers_pass() {
 #[test]
 fn a_revoked_key_is_refused_after_the_next_config() {
     let mut config = config_with_keys();
-    let plan = Plan::empty().install(&config).unwrap();
+    let plan = KIT.plan().install(&config).unwrap();
     config.remove(Kind::Key, &Name::new("k1").unwrap());
     let next = plan.install(&config).unwrap();
     let key = credential(1);
@@ -110,7 +110,7 @@ fn a_revoked_key_is_refused_after_the_next_config() {
 
 #[test]
 fn the_target_gets_the_consumer_but_not_the_key() {
-    let plan = Plan::empty().install(&config_with_keys()).unwrap();
+    let plan = KIT.plan().install(&config_with_keys()).unwrap();
     let key = credential(1);
     for (doc, header, value) in [
         (r#"{"type":"api-key"}"#, "x-api-key", key.clone()),
@@ -129,13 +129,13 @@ fn the_target_gets_the_consumer_but_not_the_key() {
                 Some("acme")
             );
         };
-        assert_eq!(run_in(&plan, &*policy(doc).unwrap(), prepare, seen), Ok(()));
+        assert_eq!(run_in(&plan, &*KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
     }
     let doc = r#"{"type":"api-key","in":{"query":"k"}}"#;
     let prepare = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("a=1&%6b={key}&b").into());
     let seen = |exchange: &Exchange<'_>| assert_eq!(exchange.query.as_deref(), Some("a=1&b"));
-    assert_eq!(run_in(&plan, &*policy(doc).unwrap(), prepare, seen), Ok(()));
+    assert_eq!(run_in(&plan, &*KIT.policy(doc).unwrap(), prepare, seen), Ok(()));
     let twice = |exchange: &mut Exchange<'_>| exchange.query = Some(format!("k={key}&%6b=x").into());
-    let refusal = run_in(&plan, &*policy(doc).unwrap(), twice, |_| ()).unwrap_err();
+    let refusal = run_in(&plan, &*KIT.policy(doc).unwrap(), twice, |_| ()).unwrap_err();
     assert_eq!(refusal.reason, Reason::KeyRepeated);
 }

@@ -2,12 +2,12 @@
 
 use expression::Failure;
 use model::credential;
-
-use super::{Authorize, Doubt, Mismatch, Rule, TooManyMethods};
-use crate::policy::{
+use policy::{
     exchange::Exchange,
     sentence::{list, quoted},
 };
+
+use super::{Authorize, Doubt, Mismatch, Rule, TooManyMethods};
 
 /// The maximum number of rules in an explanation.
 const RULES_MAX: usize = 10;

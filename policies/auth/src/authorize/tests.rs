@@ -1,15 +1,14 @@
 use expression::Value;
+use gateway_core::message::reason::Reason;
 use http::HeaderValue;
-use serde_json::json;
-
-use crate::{
-    message::reason::Reason,
-    policy::{
-        caller::{AccessToken, Caller},
-        exchange::Exchange,
-        test::{policy, run},
-    },
+use policy::{
+    caller::{AccessToken, Caller},
+    exchange::Exchange,
 };
+use serde_json::json;
+use testkit::run;
+
+use crate::KIT;
 
 /// A caller in the group `ops` with a token that has the scope `orders.read`.
 fn caller() -> Caller<'static> {
@@ -27,7 +26,7 @@ fn caller() -> Caller<'static> {
 fn decide(rules: serde_json::Value, prepare: impl FnOnce(&mut Exchange<'_>)) -> Result<(), Reason> {
     let mut spec = json!({"type": "authorize"});
     spec.as_object_mut().unwrap().extend(rules.as_object().unwrap().clone());
-    run(&*policy(&spec.to_string()).unwrap(), prepare).map_err(|refusal| refusal.reason)
+    run(&*KIT.policy(&spec.to_string()).unwrap(), prepare).map_err(|refusal| refusal.reason)
 }
 
 #[test]
@@ -58,7 +57,7 @@ fn a_rule_must_match_with_all_its_fields() {
 fn deny_comes_first_and_a_missing_scope_is_named() {
     let rules = json!({"deny": [{"methods": ["GET"]}], "allow": [{"groups": ["ops"]}]});
     assert_eq!(decide(rules, |exchange| exchange.caller = Some(caller())), Err(Reason::RuleDenied));
-    let policy = policy(
+    let policy = KIT.policy(
         r#"{"type": "authorize", "allow": [{"groups": ["x"]}, {"groups": ["ops"], "scopes": ["a", "b"]}]}"#,
     );
     let refusal = run(&*policy.unwrap(), |exchange| exchange.caller = Some(caller())).unwrap_err();
@@ -108,6 +107,6 @@ fn violations_name_their_fields() {
         (r#"{"type": "authorize", "deny": [{"addresses": ["x"]}]}"#, "policies.p.deny[0].addresses[0]"),
         (r#"{"type": "authorize", "deny": [{"when": "claims.a"}]}"#, "policies.p.deny[0].when"),
     ] {
-        assert_eq!(policy(text).unwrap_err()[0].path, want, "{text}");
+        assert_eq!(KIT.policy(text).unwrap_err()[0].path, want, "{text}");
     }
 }

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::digest::{Context, SHA256};
 use http::HeaderName;
 use moka::sync::Cache;
+use policy::exchange::Exchange;
 
 use super::Acceptance;
-use crate::policy::exchange::Exchange;
 
 /// The memory for the cached decisions of a policy.
 const BYTES_MAX: u64 = 4 * 1024 * 1024;

@@ -1,22 +1,22 @@
 //! The request to the service that decides.
 
 use bytes::Bytes;
+use gateway_core::message::{
+    error::X_REQUEST_ID,
+    forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
+    path, reading,
+    reason::Reason,
+    refusal::Refusal,
+};
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Version, header, header::InvalidHeaderValue,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Version,
+    header::{self, InvalidHeaderValue},
 };
 use model::Code;
+use policy::exchange::Exchange;
 
 use super::Service;
-use crate::{
-    message::{
-        error::X_REQUEST_ID,
-        forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
-        path, reading,
-        reason::Reason,
-        refusal::Refusal,
-    },
-    policy::{exchange::Exchange, identity},
-};
+use crate::identity;
 
 /// Headers that describe the body or the client's connection, or that make a response depend on
 /// what the client has cached. The service gets requests without a body.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use gateway_core::{message::changes, support::violations::Violations};
 use http::{HeaderName, Uri};
 use model::Name;
 use schemars::JsonSchema;
@@ -11,7 +12,7 @@ use super::{
     Service,
     cache::{Decisions, KeyPart},
 };
-use crate::{message::changes, policy::identity::OwnFields, support::violations::Violations};
+use crate::identity::OwnFields;
 
 /// The maximum number of headers in a list.
 const HEADERS_MAX: usize = 64;

@@ -1,10 +1,9 @@
 //! Tests of the config, and of the service's decisions.
 
+use testkit::{config, run_in};
+
 use super::*;
-use crate::{
-    plan::Plan,
-    policy::test::{config, policy, run_in},
-};
+use crate::KIT;
 
 fn response(status: u16, headers: &[(&'static str, &'static str)]) -> Outcome {
     let mut response = Response::new(ResponseBody::empty());
@@ -20,20 +19,16 @@ fn compile(fields: &str) -> ForwardAuth {
     let doc = format!(r#"{{"type": "forward-auth", "upstream": "a", {fields}}}"#);
     let name = Name::new("p").unwrap();
     let WithShared(spec, shared) =
-        crate::policy::parse_spec::<ForwardAuthPolicy>(&name, &serde_json::from_str(&doc).unwrap()).unwrap();
+        policy::parse_spec::<ForwardAuthPolicy>(&name, &serde_json::from_str(&doc).unwrap()).unwrap();
     let mut violations = Violations::default();
     let (service, decisions) = spec.compile("policies.p", &mut violations).unwrap();
-    ForwardAuth {
-        identity: shared.compile(&name, crate::policy::test::context(), &mut violations),
-        service,
-        decisions,
-    }
+    ForwardAuth { identity: shared.compile(&name, KIT.context(), &mut violations), service, decisions }
 }
 
 #[test]
 fn the_service_decides_and_its_headers_replace_those_of_the_client() {
-    let plan = Plan::empty().install(&config(&[])).unwrap();
-    let any = policy(r#"{"type": "request-id"}"#).unwrap();
+    let plan = KIT.plan().install(&config(&[])).unwrap();
+    let any = KIT.policy(r#"{"type": "request-id"}"#).unwrap();
     let strict = compile(r#""take": ["x-user", "x-roles"]"#);
     let shadow = compile(r#""take": ["x-user", "x-roles"], "shadow": true"#);
     for (outcome, want) in [
@@ -84,8 +79,8 @@ fn copy(response: &Response<ResponseBody>) -> Response<ResponseBody> {
 
 #[test]
 fn an_acceptance_counts_for_equal_requests_only() {
-    let plan = Plan::empty().install(&config(&[])).unwrap();
-    let any = policy(r#"{"type": "request-id"}"#).unwrap();
+    let plan = KIT.plan().install(&config(&[])).unwrap();
+    let any = KIT.policy(r#"{"type": "request-id"}"#).unwrap();
     let policy = compile(
         r#""send": ["cookie", "x-a"], "cache": {"by": ["cookie", "x-a", "method", "path"], "ttl": "10s"}"#,
     );
@@ -129,7 +124,7 @@ fn violations_name_their_fields() {
         (r#""send": ["cookie"], "cache": {"by": ["a b"], "ttl": "1s"}"#, &["cache.by"]),
     ] {
         let violations =
-            policy(&format!(r#"{{"type": "forward-auth", "upstream": "a", {fields}}}"#)).unwrap_err();
+            KIT.policy(&format!(r#"{{"type": "forward-auth", "upstream": "a", {fields}}}"#)).unwrap_err();
         let found: Vec<&str> =
             violations.iter().filter_map(|one| one.path.strip_prefix("policies.p.")).collect();
         assert_eq!(found, paths, "{violations:?}");

@@ -2,12 +2,11 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
-
-use crate::policy::exchange::Exchange;
+use policy::exchange::Exchange;
 
 /// What the sender of a token must prove (RFC 7800).
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::policy) enum Binding {
+pub(crate) enum Binding {
     None,
     /// A client certificate with this SHA-256 fingerprint in hexadecimal digits (RFC 8705, section
     /// 3.1).
@@ -18,7 +17,7 @@ pub(in crate::policy) enum Binding {
 
 impl Binding {
     /// Reads the claim `cnf` (RFC 7800, section 3.1; RFC 8705, section 3.1).
-    pub(in crate::policy) fn from_claims(claims: &Value) -> Self {
+    pub(crate) fn from_claims(claims: &Value) -> Self {
         let Some(confirmation) = claims.member("cnf") else { return Self::None };
         let members = confirmation.members().unwrap_or_default();
         let [(name, value)] = &*members else { return Self::Unsupported };

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use expression::{COST_ON_WORKER, Facts, Template, Value};
 use http::{HeaderName, HeaderValue};
+use policy::caller::AccessToken;
 
 use super::{Identity, binding::Binding};
-use crate::policy::caller::AccessToken;
 
 /// The longest header for targets, in bytes.
 const HEADER_BYTES_MAX: usize = 8 * 1024;
@@ -16,7 +16,7 @@ const GROUPS_MAX: usize = 1_000;
 /// The identity that a policy's expressions derive from the claims of a credential. Whether its
 /// consumer and groups exist is checked for each request.
 #[derive(Debug)]
-pub(in crate::policy) struct ClaimedIdentity {
+pub(crate) struct ClaimedIdentity {
     pub(super) token: Arc<AccessToken>,
     pub(super) binding: Binding,
     /// `None` if the policy does not ask for a consumer.
@@ -50,12 +50,12 @@ impl Facts for ClaimFacts<'_> {
 impl Identity {
     /// Evaluates the expressions of the policy for these claims. Revocations use `issuer` if the
     /// claims have no `iss`.
-    pub(in crate::policy) fn read(&self, claims: Value, issuer: &str) -> ClaimedIdentity {
+    pub(crate) fn read(&self, claims: Value, issuer: &str) -> ClaimedIdentity {
         self.read_token(AccessToken::new(claims, issuer))
     }
 
     /// Evaluates the expressions of the policy for the claims of this token.
-    pub(in crate::policy) fn read_token(&self, token: AccessToken) -> ClaimedIdentity {
+    pub(crate) fn read_token(&self, token: AccessToken) -> ClaimedIdentity {
         let claims = &token.claims;
         ClaimedIdentity {
             consumer: self.claimed_consumer(claims),

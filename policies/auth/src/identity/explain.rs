@@ -1,27 +1,21 @@
 //! Says in words why a known caller is refused, or is in no group.
 
 use expression::{COST_ON_WORKER, Value};
+use gateway_core::message::reason::Reason;
+use policy::{
+    exchange::Exchange,
+    sentence::{list, quoted},
+};
 
 use super::{
     ClaimedIdentity, Identity,
     claims::{ClaimFacts, ConsumerClaim},
 };
-use crate::{
-    message::reason::Reason,
-    policy::{
-        exchange::Exchange,
-        sentence::{list, quoted},
-    },
-};
 
 impl Identity {
     /// Says why these claims put the caller in no group, or returns `None` if they name a group of the
     /// config.
-    pub(in crate::policy) fn explain_groups(
-        &self,
-        exchange: &Exchange<'_>,
-        claims: &Value,
-    ) -> Option<String> {
+    pub(crate) fn explain_groups(&self, exchange: &Exchange<'_>, claims: &Value) -> Option<String> {
         if let Err(failure) = self.groups.as_ref()?.run(&ClaimFacts(claims), COST_ON_WORKER) {
             return Some(format!("`groups` has failed: {failure}"));
         }
@@ -34,7 +28,7 @@ impl Identity {
     }
 
     /// Says why a request with these claims was refused.
-    pub(in crate::policy) fn explain(
+    pub(crate) fn explain(
         &self,
         exchange: &Exchange<'_>,
         found: &ClaimedIdentity,
@@ -54,11 +48,7 @@ impl Identity {
 }
 
 /// Says why the caller may not be this consumer. `named` is its name or an alias.
-pub(in crate::policy) fn explain_consumer(
-    exchange: &Exchange<'_>,
-    named: &str,
-    reason: Reason,
-) -> Option<String> {
+pub(crate) fn explain_consumer(exchange: &Exchange<'_>, named: &str, reason: Reason) -> Option<String> {
     let named = quoted(named);
     Some(match reason {
         Reason::ConsumerUnknown => format!("no consumer has the name or alias {named}"),

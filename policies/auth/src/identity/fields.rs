@@ -3,18 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use expression::{Program, Scope, Template};
+use gateway_core::{message::changes, support::violations::Violations};
 use http::HeaderName;
 use model::{Name, Violation, document};
+use policy::{BuildContext, PolicySpec};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::Identity;
-use crate::{
-    message::changes,
-    policy::{BuildContext, PolicySpec},
-    support::violations::Violations,
-};
 
 /// The maximum number of headers for targets.
 const HEADERS_MAX: usize = 64;
@@ -103,13 +100,13 @@ fn scope() -> Scope {
 
 impl SharedFields {
     /// Sets the default of the field `consumer`.
-    pub(in crate::policy) fn with_consumer(mut self, default: &str) -> Self {
+    pub(crate) fn with_consumer(mut self, default: &str) -> Self {
         self.consumer.get_or_insert_with(|| default.to_owned());
         self
     }
 
     /// Compiles the fields.
-    pub(in crate::policy) fn compile(
+    pub(crate) fn compile(
         self,
         name: &Name,
         context: BuildContext<'_>,

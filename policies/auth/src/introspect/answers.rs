@@ -12,11 +12,12 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
+use gateway_core::message::reason::Reason;
 use http::Response;
 use moka::sync::Cache;
 
 use super::{ProviderFailure, ProviderResponse};
-use crate::{message::reason::Reason, policy::identity::ClaimedIdentity};
+use crate::identity::ClaimedIdentity;
 
 /// The memory for the answers of a policy about valid tokens.
 const BYTES_MAX: u64 = 32 * 1024 * 1024;

@@ -3,7 +3,12 @@
 use std::{sync::atomic::AtomicBool, time::Duration};
 
 use base::log_limit::LogLimit;
+use gateway_core::{message::oauth::parse_url, support::violations::Violations};
 use model::Name;
+use policy::{
+    BuildContext,
+    credential_source::{CredentialSource, SourcesSpec},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -12,17 +17,11 @@ use super::{
     answers::{Answers, Durations},
 };
 use crate::{
-    message::oauth::parse_url,
-    policy::{
-        BuildContext,
-        credential_source::{CredentialSource, SourcesSpec},
-        identity::{Identity, OwnFields},
-        provider::{
-            KeySource, Providers, TlsSpec,
-            client::{ClientSpec, Credentials},
-        },
+    identity::{Identity, OwnFields},
+    provider::{
+        KeySource, Providers, TlsSpec,
+        client::{ClientSpec, Credentials},
     },
-    support::violations::Violations,
 };
 
 /// The maximum time for which an answer is cached.

@@ -13,7 +13,7 @@ use compact_str::CompactString;
 use moka::{Expiry, sync::Cache};
 
 use super::token::LEEWAY_S;
-use crate::policy::identity::ClaimedIdentity;
+use crate::identity::ClaimedIdentity;
 
 /// The memory for checked tokens on a node.
 const BYTES_MAX: u64 = 64 * 1024 * 1024;

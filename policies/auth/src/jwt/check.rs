@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use compact_str::CompactString;
 use expression::Value;
+use gateway_core::message::reason::Reason;
+use policy::caller::AccessToken;
 
 use super::{
     Jwt, Keys,
@@ -11,11 +13,10 @@ use super::{
     key_set::{Algorithm, KeySet, Signature},
     token::{Claims, TOKEN_BYTES_MAX, Token, is_expired, is_refresh_or_event},
 };
-use crate::{message::reason::Reason, policy::caller::AccessToken};
 
 /// Why a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::policy) enum Problem {
+pub(crate) enum Problem {
     Refused(Reason),
     /// The key of the token is not known. The keys had this version; `None`: there were none.
     UnknownKey(Option<u64>),
@@ -33,7 +34,7 @@ impl From<Reason> for Problem {
 impl Token<'_> {
     /// Checks the claims with this function, and then the signature, which takes longer. Returns the
     /// claims, and the value of the function. `keys` are `None` if the keys of the provider are not known.
-    pub(in crate::policy) fn verify<T>(
+    pub(crate) fn verify<T>(
         mut self,
         keys: Option<&KeySet>,
         check: impl FnOnce(&Claims) -> Result<T, Reason>,

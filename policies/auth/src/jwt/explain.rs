@@ -2,6 +2,12 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
+use gateway_core::message::reason::Reason;
+use policy::{
+    credential_source,
+    exchange::Exchange,
+    sentence::{list, quoted, span},
+};
 
 use super::{
     Jwt, Keys,
@@ -10,15 +16,7 @@ use super::{
     key_set::Algorithm,
     token::{Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event},
 };
-use crate::{
-    message::reason::Reason,
-    policy::{
-        credential_source,
-        exchange::Exchange,
-        identity::Binding,
-        sentence::{list, quoted, span},
-    },
-};
+use crate::identity::Binding;
 
 impl Jwt {
     /// Says why the token of a request was refused.

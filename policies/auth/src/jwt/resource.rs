@@ -1,9 +1,8 @@
 //! The metadata of a protected API, by which clients find the issuer of its tokens (RFC 9728). Clients of
 //! the Model Context Protocol need it.
 
+use gateway_core::message::oauth::parse_url;
 use http::{HeaderValue, Uri};
-
-use crate::message::oauth::parse_url;
 
 /// Where the metadata of an API is.
 #[derive(Debug, PartialEq, Eq)]

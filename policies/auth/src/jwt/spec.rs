@@ -2,7 +2,12 @@
 
 use std::sync::Arc;
 
+use gateway_core::{message::oauth::parse_url, support::violations::Violations};
 use model::{Config, Kind, Name, policy::Reference};
+use policy::{
+    PolicyRoute,
+    credential_source::{CredentialSource, SourcesSpec},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -14,15 +19,9 @@ use super::{
     token::{Expected, is_scope},
 };
 use crate::{
-    message::oauth::parse_url,
-    policy::{
-        PolicyRoute,
-        credential_source::{CredentialSource, SourcesSpec},
-        identity::OwnFields,
-        provider::{KeySource, Providers, TlsSpec},
-        token_issuer::{self, keys::published},
-    },
-    support::violations::Violations,
+    identity::OwnFields,
+    provider::{KeySource, Providers, TlsSpec},
+    token_issuer::{self, keys::published},
 };
 
 /// The maximum number of audiences, and of scopes.

@@ -9,16 +9,12 @@ use aws_lc_rs::{
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::header::{AUTHORIZATION, COOKIE};
 use model::Kind;
+use policy::Policy;
 use serde_json::{Value, json};
+use testkit::{caller, config, run, run_in, waits};
 
 use super::*;
-use crate::{
-    plan::Plan,
-    policy::{
-        Policy,
-        test::{caller, config, policy, run, run_in, waits},
-    },
-};
+use crate::KIT;
 
 /// The time of all requests here, in seconds.
 const NOW_S: u64 = 1_000;
@@ -57,7 +53,7 @@ impl Signer {
             "type": "jwt", "issuer": "https://idp", "audience": ["shop"], "keys": {"set": {"keys": [self.jwk("k")]}}
         });
         spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        policy(&spec.to_string()).unwrap()
+        KIT.policy(&spec.to_string()).unwrap()
     }
 }
 
@@ -168,7 +164,7 @@ fn a_token_is_found_in_its_source_and_removed() {
     let signer = Signer::new();
     let sources = json!(["bearer", {"header": "x-token"}, {"cookie": "t"}, {"query": "access_token"}]);
     let (policy, token) = (signer.policy(json!({"in": sources})), signer.token(json!({})));
-    let plan = Plan::empty().install(&config(&[])).unwrap();
+    let plan = KIT.plan().install(&config(&[])).unwrap();
     let send = |headers: &[(HeaderName, &str)], query: &str| {
         let prepare = |exchange: &mut Exchange<'_>| {
             for (name, value) in headers {
@@ -207,7 +203,8 @@ fn claims_become_consumers_groups_and_headers() {
     let policy = signer.policy(json!({
         "consumer": "claims.client", "groups": "claims.realm.roles", "headers": {"x-mail": "<{claims.mail}>", "x-none": "{claims.none}"}
     }));
-    let plan = Plan::empty()
+    let plan = KIT
+        .plan()
         .install(&config(&[
             (Kind::Group, "ops", r#"{"aliases": ["Shop Admins"]}"#),
             (Kind::Group, "team", "{}"),
@@ -262,7 +259,7 @@ fn claims_become_consumers_groups_and_headers() {
 fn a_token_bound_to_a_certificate_needs_this_certificate() {
     let signer = Signer::new();
     let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
-    let certificate = crate::tls::ClientCertificate::from_der(made.cert.der(), false).unwrap();
+    let certificate = gateway_core::tls::ClientCertificate::from_der(made.cert.der(), false).unwrap();
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, made.cert.der());
     let token = format!("Bearer {}", signer.token(json!({"cnf": {"x5t#S256": encode(digest)}})));
     // Leaked, because exchanges borrow the certificate.
@@ -301,7 +298,7 @@ fn without_keys_a_request_waits_unless_the_policy_is_a_shadow() {
     let token = format!("Bearer {}", signer.token(json!({})));
     for (shadow, want) in [(false, true), (true, false)] {
         let doc = json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"], "shadow": shadow});
-        let policy = policy(&doc.to_string()).unwrap();
+        let policy = KIT.policy(&doc.to_string()).unwrap();
         let prepare = |exchange: &mut Exchange<'_>| {
             drop(exchange.headers.insert(AUTHORIZATION, token.parse().unwrap()))
         };
@@ -330,7 +327,7 @@ fn violations_name_their_fields() {
     ] {
         let mut spec = json!({"type": "jwt", "issuer": "https://idp", "audience": ["shop"]});
         spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        let violations = policy(&spec.to_string()).unwrap_err();
+        let violations = KIT.policy(&spec.to_string()).unwrap_err();
         assert_eq!(violations[0].path, want, "{violations:?}");
     }
 }

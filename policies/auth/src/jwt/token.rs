@@ -3,10 +3,10 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
+use gateway_core::message::reason::Reason;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
 use super::key_set::Algorithm;
-use crate::message::reason::Reason;
 
 /// The longest token, in bytes. A token of Entra with 200 groups has some 12 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 * 1024;
@@ -114,7 +114,7 @@ impl<'t> Token<'t> {
 /// True for the claims of refresh tokens of some providers, and of logout tokens and other
 /// events (RFC 8417). Such tokens can look like access tokens (RFC 8725, section 3.12), and providers
 /// confirm them as active (RFC 7662, section 2.1).
-pub(in crate::policy) fn is_refresh_or_event(claims: &Value) -> bool {
+pub(crate) fn is_refresh_or_event(claims: &Value) -> bool {
     let is_refresh = |value: Value| {
         let kinds = ["refresh", "refresh_token", "offline"];
         value.as_text().is_some_and(|text| kinds.iter().any(|kind| text.eq_ignore_ascii_case(kind)))
@@ -202,6 +202,6 @@ pub(super) fn is_access_token(media_type: &str) -> bool {
 }
 
 /// True if a text can be the name of a scope (RFC 6749, section 3.3).
-pub(in crate::policy) fn is_scope(text: &str) -> bool {
+pub(crate) fn is_scope(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'))
 }

@@ -3,19 +3,15 @@
 use std::{net::IpAddr, sync::Arc};
 
 use base::{clock, percent};
+use gateway_core::message::{matcher::parameter, reason::Reason, refusal::Refusal};
 use http::Method;
+use policy::exchange::{Exchange, Verdict};
 
 use super::{
     Login, page, random_id, redirect, seal::Proofs, session::Session, site::Site, start::State,
     tokens::GrantProblem,
 };
-use crate::{
-    message::{matcher::parameter, reason::Reason, refusal::Refusal},
-    policy::{
-        exchange::{Exchange, Verdict},
-        provider::{ProviderRequest, ProviderResponse},
-    },
-};
+use crate::provider::{ProviderRequest, ProviderResponse};
 
 /// Errors of providers that pages may show (RFC 6749, section 4.1.2.1; OpenID Connect Core, section
 /// 3.1.2.6). Anybody can write a link with another text.

@@ -4,8 +4,7 @@
 use base::cookie;
 use http::{HeaderMap, HeaderValue};
 use model::Name;
-
-use crate::policy::credential_source::CredentialSource;
+use policy::credential_source::CredentialSource;
 
 /// The names of all cookies of logins begin with this.
 pub(super) const PREFIX: &str = "__Host-auth-";

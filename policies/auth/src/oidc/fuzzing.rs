@@ -2,12 +2,12 @@
 
 use http::{HeaderMap, HeaderValue, header};
 use model::{Name, RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
+use policy::credential_source;
 
 use super::{
     cookies::{self, Cookies},
     seal::{Purpose, Sealer},
 };
-use crate::policy::credential_source;
 
 const HOST: &str = "shop.example";
 

@@ -4,24 +4,26 @@
 use std::sync::Arc;
 
 use base::percent;
+use gateway_core::{
+    client::upload::Content,
+    message::{
+        body::ResponseBody, header_map::AppendLine, matcher::parameter, reason::Reason, refusal::Refusal,
+    },
+};
 use http::{Method, Response, StatusCode, header};
 use model::{
     Code, Revocation,
     revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE_S, RevokedTokens},
 };
+use policy::{
+    csrf,
+    exchange::{Exchange, Verdict},
+};
 
 use super::{Login, is_get, page, redirect, site::Site};
 use crate::{
-    client::upload::Content,
-    message::{
-        body::ResponseBody, header_map::AppendLine, matcher::parameter, reason::Reason, refusal::Refusal,
-    },
-    policy::{
-        csrf,
-        exchange::{Exchange, Verdict},
-        identity,
-        jwt::token::{Claims, LEEWAY_S, is_expired},
-    },
+    identity,
+    jwt::token::{Claims, LEEWAY_S, is_expired},
 };
 
 /// The largest form with a logout token, in bytes.

@@ -2,10 +2,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use gateway_core::observe::metrics::counter;
 use model::Name;
 use prometheus::proto::Metric;
-
-use crate::observe::metrics::counter;
 
 pub(super) const LOGINS: (&str, &str) =
     ("phalanx_logins_total", "Logins of people with a `login` policy: `success` or `failure`.");

@@ -1,19 +1,17 @@
 //! Pages for people whose login does not work. They give the reason, and a way out.
 
 use bytes::Bytes;
+use gateway_core::message::{
+    body::ResponseBody,
+    html,
+    reason::Reason,
+    refusal::{Form, Refusal},
+};
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::Code;
 
 use super::{SessionProblem, session::Session};
-use crate::{
-    message::{
-        body::ResponseBody,
-        html,
-        reason::Reason,
-        refusal::{Form, Refusal},
-    },
-    policy::identity,
-};
+use crate::identity;
 
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");

@@ -10,16 +10,12 @@ use std::{
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
+use gateway_core::message::refusal::Refusal;
 use http::Response;
+use policy::exchange::{Exchange, Verdict};
 
 use super::{Login, OpenSession, SessionProblem, page, session::Grant, tokens::GrantProblem};
-use crate::{
-    message::refusal::Refusal,
-    policy::{
-        exchange::{Exchange, Verdict},
-        provider::refresh::{self, Answer, Answers, TokenRefresh},
-    },
-};
+use crate::provider::refresh::{self, Answer, Answers, TokenRefresh};
 
 /// The backoff after a provider could not be reached, in seconds. Valid tokens stay in use.
 const PAUSE_S: u64 = 10;

@@ -6,10 +6,9 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use expression::Value;
 use model::revocation::{CLOCK_DIFFERENCE_S, RevokedTokens};
+use policy::{caller::AccessToken, revocations};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
-
-use crate::policy::{caller::AccessToken, revocations};
 
 /// Claims that are always stored. Revocations select sessions by the first three, and the others say
 /// that the provider has left out the groups.

@@ -1,12 +1,9 @@
 //! What the headers of a browser say about its request.
 
+use gateway_core::message::{forwarded, host, oauth::is_loopback};
 use http::{HeaderName, Method, header};
 use model::route::Scheme;
-
-use crate::{
-    message::{forwarded, host, oauth::is_loopback},
-    policy::exchange::Exchange,
-};
+use policy::exchange::Exchange;
 
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 /// The longest path with a query to which people return after a login, in bytes.

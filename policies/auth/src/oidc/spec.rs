@@ -2,20 +2,20 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use gateway_core::{
+    message::oauth::{encode_parameters, parse_url},
+    support::violations::Violations,
+};
 use model::{Name, rotating_key::SESSION_IDLE_S_MAX};
+use policy::BuildContext;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::{Login, Warnings, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
 use crate::{
-    message::oauth::{encode_parameters, parse_url},
-    policy::{
-        BuildContext,
-        identity::{Identity, OwnFields},
-        jwt::token::Expected,
-        provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
-    },
-    support::violations::Violations,
+    identity::{Identity, OwnFields},
+    jwt::token::Expected,
+    provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
 };
 
 /// The maximum number of scopes, and of claims.

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use aws_lc_rs::digest;
 use base::percent;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use gateway_core::message::refusal::Refusal;
+use policy::exchange::{Exchange, Verdict};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Login, SessionProblem, page, random_id, redirect, seal::Purpose, site, site::Site};
-use crate::{
-    message::refusal::Refusal,
-    policy::exchange::{Exchange, Verdict},
+use super::{
+    Login, SessionProblem, page, random_id, redirect,
+    seal::Purpose,
+    site::{self, Site},
 };
 
 /// The maximum number of attempts, and of successful logins of a browser, within [`ATTEMPTS_S`].

@@ -1,6 +1,7 @@
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::{HeaderMap, HeaderValue, header};
 use model::{RotatingKey, cluster::Secret, rotating_key::KeyAlgorithm};
+use policy::credential_source::remove_cookies_with_prefix;
 use serde_json::json;
 
 use super::{
@@ -9,7 +10,7 @@ use super::{
     session::{Grant, Rules, Session},
     *,
 };
-use crate::policy::{credential_source::remove_cookies_with_prefix, test::policy};
+use crate::KIT;
 
 fn sealer(used_from_s: &[u64], issuer: &str) -> Sealer {
     let key = |from: &u64| RotatingKey {
@@ -143,10 +144,10 @@ fn tokens_are_refreshed_before_they_expire() {
 #[test]
 fn violations_name_their_fields() {
     let good = r#"{"type": "login", "issuer": "https://a", "client": {"id": "shop", "secret": "s"}}"#;
-    assert!(policy(good).is_ok());
+    assert!(KIT.policy(good).is_ok());
     let bad = r#"{"type": "login", "issuer": "a", "client": {"id": "", "secret": "s"}, "scopes": ["email"],
         "session": {"idle": "31d", "lifetime": "1s"}}"#;
-    let violations = policy(bad).unwrap_err();
+    let violations = KIT.policy(bad).unwrap_err();
     let paths: Vec<&str> = violations.iter().map(|violation| &*violation.path).collect();
     assert_eq!(
         paths,
@@ -158,6 +159,6 @@ fn violations_name_their_fields() {
             "policies.p.client.id"
         ]
     );
-    let hidden = policy(&good.replace("\"type\"", "\"hide\": false, \"type\"")).unwrap_err();
+    let hidden = KIT.policy(&good.replace("\"type\"", "\"hide\": false, \"type\"")).unwrap_err();
     assert!(hidden[0].path.contains("hide"), "{hidden:?}");
 }

@@ -6,11 +6,12 @@ use base::clock;
 use bytes::Bytes;
 use expression::Value;
 use futures::FutureExt;
+use gateway_core::message::reason::Reason;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize;
 
 use super::{Login, session::Grant};
-use crate::{message::reason::Reason, policy::jwt::token::Claims};
+use crate::jwt::token::Claims;
 
 /// Errors of the token endpoint that are not about one session (RFC 6749, section 5.2).
 const GENERAL_ERRORS: [&str; 5] = [

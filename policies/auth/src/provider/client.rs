@@ -4,21 +4,21 @@ use std::fmt;
 
 use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
+use gateway_core::support::violations::Violations;
 use http::HeaderValue;
 use model::{Config, Kind, Name, policy::Reference, upstream::ClientMethod};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Endpoints;
-use crate::support::violations::Violations;
 
 /// How the gateway identifies itself to a provider.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
-pub(in crate::policy) struct ClientSpec {
+pub(crate) struct ClientSpec {
     /// The id that the provider has given to the gateway.
-    pub(in crate::policy) id: String,
+    pub(crate) id: String,
     /// The name of the secret with the client secret.
     secret: Name,
     /// How the gateway sends its id and secret. By default in the `Authorization` header, unless the
@@ -28,12 +28,12 @@ pub(in crate::policy) struct ClientSpec {
 
 impl ClientSpec {
     /// Returns the reference to the secret, for a policy that has this as its field `client`.
-    pub(in crate::policy) fn reference(&self) -> Reference {
+    pub(crate) fn reference(&self) -> Reference {
         Reference::new("client.secret", Kind::Secret, &self.secret)
     }
 
     /// Returns the credentials for requests to the provider. Errors are reported below this path.
-    pub(in crate::policy) fn credentials(
+    pub(crate) fn credentials(
         &self,
         path: &str,
         config: Option<&Config>,

@@ -20,23 +20,20 @@ use base::{
 };
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
+use gateway_core::{message::error::Error, observe::metrics::Registry};
 use model::credential::hide_in_urls;
+use policy::StartContext;
 use prometheus::{IntCounterVec, IntGaugeVec, Opts};
 use tokio::sync::{Notify, Semaphore, oneshot};
+use upstream::names::resolver::Resolver;
 
 use self::{
     document::Documents,
     http::{Client, FetchError},
     store::Store,
 };
-use crate::{
-    message::error::Error,
-    observe::metrics::Registry,
-    policy::{
-        StartContext,
-        provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks, Providers},
-    },
-    upstream::names::resolver::Resolver,
+use crate::provider::{
+    Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks, Providers,
 };
 
 /// The time between two fetches.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use tokio::sync::watch;
+use upstream::token::{TokenRequest, TokenSource};
 
 use super::{KeySource, Provider, ProviderRequest, Providers, client::Credentials};
-use crate::upstream::token::{TokenRequest, TokenSource};
 
 /// An access token that the thread for providers renews, as long as an upstream uses it.
 #[derive(Debug)]

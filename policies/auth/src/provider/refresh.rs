@@ -21,9 +21,9 @@ use tokio::sync::oneshot;
 use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::Credentials};
 
 /// How long the answers of providers are kept, for requests with the old cookies.
-pub(in crate::policy) const ANSWER_KEPT: Duration = Duration::from_secs(60);
+pub(crate) const ANSWER_KEPT: Duration = Duration::from_secs(60);
 /// The maximum number of cached answers.
-pub(in crate::policy) const ANSWERS_MAX: u64 = 10_000;
+pub(crate) const ANSWERS_MAX: u64 = 10_000;
 /// How long the responsible node may take, in which it waits for the provider.
 const OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long the gateway waits for new tokens, also after all requests have given up. A slow provider
@@ -31,20 +31,20 @@ const OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(6);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The answer of a provider, for which several requests can wait. `None` if there is none.
-pub(in crate::policy) type Answer = Shared<BoxFuture<'static, Option<Arc<Response<Bytes>>>>>;
+pub(crate) type Answer = Shared<BoxFuture<'static, Option<Arc<Response<Bytes>>>>>;
 
 /// The answers of providers, by the id of the refresh.
-pub(in crate::policy) type Answers = Cache<[u8; 32], Answer, ahash::RandomState>;
+pub(crate) type Answers = Cache<[u8; 32], Answer, ahash::RandomState>;
 
 /// Returns an empty cache for answers.
-pub(in crate::policy) fn answers() -> Answers {
+pub(crate) fn answers() -> Answers {
     let answers = Cache::builder().max_capacity(ANSWERS_MAX).time_to_live(ANSWER_KEPT);
     answers.build_with_hasher(ahash::RandomState::new())
 }
 
 /// Returns the answer with this id, and calls `ask` if there is none. The call continues even if
 /// all waiting requests are cancelled.
-pub(in crate::policy) fn ask_once<F>(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> F) -> Answer
+pub(crate) fn ask_once<F>(answers: &Answers, id: [u8; 32], ask: impl FnOnce() -> F) -> Answer
 where
     F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
 {
@@ -74,7 +74,7 @@ impl fmt::Debug for TokenRefresh {
 }
 
 impl TokenRefresh {
-    pub(in crate::policy) fn new(
+    pub(crate) fn new(
         provider: &KeySource,
         client: &Credentials,
         refresh_token: Box<str>,
@@ -130,7 +130,7 @@ pub type RefreshJob = (TokenRefresh, oneshot::Sender<Refreshed>);
 impl Providers {
     /// Refreshes tokens through the node that is responsible for the session. If that fails, this node does
     /// it only after the present tokens have expired: the other node may have done it, too.
-    pub(in crate::policy) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
+    pub(crate) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
         let (sender, receiver) = oneshot::channel();
         let is_asked =
             self.sessions.as_ref().is_some_and(|to| to.refreshes.try_send((refresh.clone(), sender)).is_ok());

@@ -1,22 +1,21 @@
 //! The TLS settings for connections to a provider.
 
+use gateway_core::{support::violations::Violations, tls::roots};
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use crate::{support::violations::Violations, tls::roots};
 
 /// How to connect to a provider.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
-pub(in crate::policy) struct TlsSpec {
+pub(crate) struct TlsSpec {
     /// The CAs that may sign the provider's certificate, as PEM. By default, the system's CAs.
     ca: Option<String>,
 }
 
 impl TlsSpec {
     /// Checks and returns the authorities. Errors are reported below this path.
-    pub(in crate::policy) fn compile(self, path: &str, violations: &mut Violations) -> Option<Box<str>> {
+    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Option<Box<str>> {
         let ca = self.ca?;
         if let Err(error) = roots::read_trusted(&ca) {
             violations.add(format!("{path}.tls.ca"), error);

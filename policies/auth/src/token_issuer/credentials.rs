@@ -4,11 +4,12 @@ use std::borrow::Cow;
 
 use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
+use gateway_core::message::matcher::parameter;
 use http::{HeaderMap, header};
 use model::Name;
+use policy::exchange::Exchange;
 
 use super::TokenError;
-use crate::{message::matcher::parameter, policy::exchange::Exchange};
 
 /// Returns the consumer and the name of its key.
 ///

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use gateway_core::support::violations::Violations;
 use model::{
     Config, Name, Violation,
     rotating_key::{KeyAlgorithm, TOKEN_LIFETIME_S_MAX},
@@ -9,7 +10,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::{policy::jwt::token::is_scope, support::violations::Violations};
+use crate::jwt::token::is_scope;
 
 /// The maximum number of audiences, and of scopes.
 const ENTRIES_MAX: usize = 64;

@@ -7,15 +7,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::message::body::{BodyError, BodyStream};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
 use super::{Complete, Content, End, part_at};
-use crate::message::body::{BodyError, BodyStream};
 
 /// Reads a body that is complete or arrives.
 #[derive(Debug)]
-pub(in crate::policy::cache) struct Reader {
+pub(crate) struct Reader {
     pub(super) content: Arc<Content>,
     /// The place among the readers of an arriving body.
     pub(super) slot: Option<usize>,

@@ -6,15 +6,15 @@ use std::{
 };
 
 use futures::{FutureExt, stream};
+use gateway_core::{
+    message::body::{BodyError, BodyStream},
+    support::memory::Memory,
+};
 use http_body::{Body, Frame};
 use http_body_util::StreamBody;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::{
-    message::body::{BodyError, BodyStream},
-    support::memory::Memory,
-};
 
 /// The body of a target, whose parts the test sends.
 struct Sent(Pin<Box<dyn Body<Data = Bytes, Error = BodyError>>>);

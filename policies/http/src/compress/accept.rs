@@ -1,10 +1,10 @@
 //! Parses `Accept-Encoding` (RFC 9110, section 12.5.3).
 
+use gateway_core::message::weight;
 use http::{HeaderMap, header};
 use smallvec::SmallVec;
 
 use super::encoding::{ENCODINGS, Encoding};
-use crate::message::weight;
 
 /// The encodings that a client accepts, in order of its preference.
 pub(super) type Accepted = SmallVec<[Encoding; ENCODINGS.len()]>;
@@ -52,11 +52,11 @@ fn read(element: &[u8]) -> Option<(&[u8], u16)> {
 
 #[cfg(test)]
 mod tests {
+    use Encoding::{Br, Gzip, Zstd};
     use http::HeaderValue;
     use proptest::prelude::*;
 
     use super::*;
-    use Encoding::{Br, Gzip, Zstd};
 
     fn accepted(lines: &[&str]) -> Vec<Encoding> {
         let mut headers = HeaderMap::new();

@@ -6,13 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::message::body::{BodyError, BodyStream, ResponseBody};
 use http_body::{Body, Frame};
 
 use super::{
     encoding::{Encoder, Encoding},
     memory::MemoryReservation,
 };
-use crate::message::body::{BodyError, BodyStream, ResponseBody};
 
 /// The maximum size of the input for one call of the encoder.
 const SLICE_BYTES: usize = 16 * 1024;

@@ -2,10 +2,9 @@
 
 use std::io::{self, Write};
 
+use gateway_core::support::violations::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use crate::support::violations::Violations;
 
 /// All encodings, in the order of the enum.
 pub(crate) const ENCODINGS: [Encoding; 3] = [Encoding::Gzip, Encoding::Br, Encoding::Zstd];

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use gateway_core::{observe::metrics::Count, support::limits::Limits};
+
 use super::metrics::CompressCounts;
-use crate::{observe::metrics::Count, support::limits::Limits};
 
 /// The budgets of all workers, by their number.
 #[derive(Debug)]

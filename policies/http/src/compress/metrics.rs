@@ -1,9 +1,9 @@
 //! Metrics of compressed responses.
 
+use gateway_core::observe::metrics::{Count, Counts, Workers};
 use prometheus::proto::MetricFamily;
 
 use super::encoding::{ENCODINGS, Encoding};
-use crate::observe::metrics::{Count, Counts, Workers};
 
 /// The counts of compressed responses of one worker.
 #[derive(Debug, Default)]

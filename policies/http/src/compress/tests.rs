@@ -7,15 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::message::body::{BodyError, BodyStream};
+use http::HeaderName;
 use http_body::Frame;
 use proptest::prelude::*;
+use testkit::respond;
 
 use super::*;
-use crate::{
-    message::body::{BodyError, BodyStream},
-    policy::test::{policy, respond},
-};
-use http::HeaderName;
+use crate::KIT;
 
 static GET: Method = Method::GET;
 static HEAD: Method = Method::HEAD;
@@ -75,7 +74,7 @@ fn run(
             exchange.headers.try_append(name, HeaderValue::from_static(value)).unwrap();
         }
     };
-    respond(&*policy(doc).unwrap(), prepare, response)
+    respond(&*KIT.policy(doc).unwrap(), prepare, response)
 }
 
 fn compress_for(encodings: &'static str, response: Response<ResponseBody>) -> Response<ResponseBody> {
@@ -317,9 +316,9 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
     let facts = ResponseFacts {
         problem: None,
         id: &HeaderValue::from_static("id"),
-        rates: &crate::support::rate_limits::RateLimits::standalone(),
+        rates: &gateway_core::support::rate_limits::RateLimits::standalone(),
         now_us: &|| 0,
-        memory: &crate::policy::test::MEMORY,
+        memory: &testkit::MEMORY,
         worker: 0,
         is_from_policy: false,
         has_recovered: Default::default(),
@@ -352,7 +351,7 @@ fn errors_name_their_field() {
         ),
     ] {
         let found: Vec<String> =
-            policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
+            KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
         assert_eq!(found, places, "{doc}");
     }
 }

@@ -1,11 +1,10 @@
 //! The origins that a `cors` policy permits: exact ones, wildcards, regular expressions, or all.
 
+use gateway_core::{message::matcher, support::violations::Violations};
 use http::HeaderValue;
 use regex::Regex;
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use crate::{message::matcher, support::violations::Violations};
 
 /// The maximum number of origins in a policy.
 pub(super) const ORIGINS_MAX: usize = 256;

@@ -1,5 +1,7 @@
+use testkit::respond;
+
 use super::*;
-use crate::policy::test::{policy, respond};
+use crate::KIT;
 
 static GET: Method = Method::GET;
 static OPTIONS: Method = Method::OPTIONS;
@@ -11,7 +13,7 @@ fn cors_headers(
     request: &str,
     response: Response<ResponseBody>,
 ) -> Vec<String> {
-    let policy = policy(doc).unwrap();
+    let policy = KIT.policy(doc).unwrap();
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.method = method;
         for line in request.lines() {
@@ -136,7 +138,7 @@ fn requests_from_other_origins_can_be_refused() {
 
 #[test]
 fn errors_of_the_gateway_get_cors_headers() {
-    let policy = policy(SHOP).unwrap();
+    let policy = KIT.policy(SHOP).unwrap();
     let origin = HeaderValue::from_static("https://shop.example");
     let prepare = |exchange: &mut Exchange<'_>| drop(exchange.headers.insert(header::ORIGIN, origin));
     let mut response = empty();
@@ -158,7 +160,7 @@ fn errors_name_their_field() {
         ),
     ] {
         let found: Vec<String> =
-            policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
+            KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
         assert_eq!(found, places, "{doc}");
     }
 }

@@ -1,9 +1,9 @@
 //! Chooses the format of a page by the `Accept` header (RFC 9110, section 12.5.1).
 
+use gateway_core::message::accept;
 use http::HeaderValue;
 
 use super::page::Format;
-use crate::message::accept;
 
 /// Returns the media types that stand for a format.
 fn types(format: Format) -> &'static [(&'static str, &'static str)] {
@@ -28,8 +28,9 @@ pub(super) fn choose(accepted: &[HeaderValue], have: impl Fn(Format) -> bool) ->
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use Format::{Html, Json, Text};
+
+    use super::*;
 
     #[test]
     fn the_accept_header_selects_the_format() {

@@ -2,11 +2,10 @@
 
 use std::fmt::Write;
 
+use gateway_core::{message::html, support::violations::Violations};
 use http::{HeaderValue, StatusCode};
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use crate::{message::html, support::violations::Violations};
 
 /// The largest page, in bytes per format.
 const TEXT_BYTES_MAX: usize = 16_384;

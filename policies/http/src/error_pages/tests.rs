@@ -1,8 +1,8 @@
+use gateway_core::message::grpc::WithStatus;
+use testkit::respond_to;
+
 use super::*;
-use crate::{
-    message::grpc::WithStatus,
-    policy::test::{policy, respond_to},
-};
+use crate::KIT;
 
 const PAGES: &str = r#"{"type": "error-pages", "pages": {
     "404": {"html": "<p>{{code}} {{request_id}}", "json": "{\"is\": {{status}}}"},
@@ -33,7 +33,7 @@ fn replaced(doc: &str, status: u16, problem: Option<&'static str>, accept: &'sta
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.headers.insert(header::ACCEPT, HeaderValue::from_static(accept));
     };
-    let response = respond_to(&*policy(doc).unwrap(), prepare, response, problem);
+    let response = respond_to(&*KIT.policy(doc).unwrap(), prepare, response, problem);
     assert_eq!(
         (response.status().as_u16(), &response.headers()[header::RETRY_AFTER]),
         (status, &HeaderValue::from_static("7"))
@@ -83,7 +83,7 @@ fn fixed_responses_of_routes_are_not_replaced() {
     let given = |body: &'static str| {
         let mut response = Response::new(ResponseBody::full(Bytes::from_static(body.as_bytes())));
         *response.status_mut() = StatusCode::IM_A_TEAPOT;
-        let response = respond_to(&*policy(all).unwrap(), |_| (), response, None);
+        let response = respond_to(&*KIT.policy(all).unwrap(), |_| (), response, None);
         http_body::Body::size_hint(response.body()).exact().unwrap()
     };
     assert_eq!(given("short and stout"), 15);
@@ -105,7 +105,7 @@ fn errors_name_their_field() {
         ),
     ] {
         let found: Vec<String> =
-            policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
+            KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
         assert_eq!(found, places, "{doc}");
     }
 }

@@ -6,20 +6,19 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::{
+    message::body::{BodyError, BodyStream, ResponseBody},
+    support::helper,
+};
 use http::Response;
 use http_body::{Body, Frame};
 use model::Name;
+use policy::{
+    exchange::{Exchange, Verdict},
+    hooks::{ResponseFacts, ResponseHook},
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use crate::{
-    message::body::{BodyError, BodyStream, ResponseBody},
-    policy::{
-        exchange::{Exchange, Verdict},
-        hooks::{ResponseFacts, ResponseHook},
-    },
-    support::helper,
-};
 
 /// A panic, as a bug would cause it.
 #[derive(Debug, Deserialize, JsonSchema)]

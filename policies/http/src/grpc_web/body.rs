@@ -7,16 +7,15 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::{BufMut, Bytes, BytesMut};
-use http::HeaderMap;
-use http_body::{Body, Frame, SizeHint};
-
-use crate::{
+use gateway_core::{
     client::filter::BodyFilter,
     message::{
         body::{BodyError, BodyStream, ResponseBody},
         grpc,
     },
 };
+use http::HeaderMap;
+use http_body::{Body, Frame, SizeHint};
 
 /// The first byte of a frame with trailers (grpc/doc/PROTOCOL-WEB.md): the highest bit, without
 /// compression.

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt;
+use testkit::{respond, run};
 
 use super::*;
-use crate::policy::test::{policy, respond, run};
+use crate::KIT;
 
 fn web() -> Arc<dyn Policy> {
-    policy(r#"{"type":"grpc-web"}"#).unwrap()
+    KIT.policy(r#"{"type":"grpc-web"}"#).unwrap()
 }
 
 fn prepare_request(exchange: &mut Exchange<'_>, kind: &'static str, accept: Option<&'static str>) {
@@ -30,8 +31,8 @@ fn requests_are_converted_to_grpc() {
         ("application/grpc-webs", "application/grpc-webs"),
     ] {
         let is_web = kind != grpc;
-        crate::policy::test::run_in(
-            &crate::plan::Plan::empty().install(&crate::policy::test::config(&[])).unwrap(),
+        testkit::run_in(
+            &KIT.plan().install(&testkit::config(&[])).unwrap(),
             &*web(),
             |exchange| prepare_request(exchange, kind, None),
             |exchange| {

@@ -1,13 +1,10 @@
-use crate::{
-    plan::Plan,
-    policy::{
-        hooks::Hooks,
-        test::{World, caller, config, policy, run_under},
-    },
-    support::rate_limits::{Pushers, RateLimits},
-};
+use gateway::Plan;
+use gateway_core::support::rate_limits::{Pushers, RateLimits};
+use policy::hooks::Hooks;
+use testkit::{World, caller, config, run_under};
 
 use super::*;
+use crate::KIT;
 
 struct Node {
     world: World,
@@ -20,7 +17,7 @@ impl Node {
         let settings = limits::Settings { keys: 100, shared_keys: 10, peers: 2, seed: 0 };
         let (rates, pushers) = RateLimits::new(settings);
         let world = World { rates: Some(rates), ..World::default() };
-        Self { world, plan: Plan::empty().install(&config(&[])).unwrap(), pushers }
+        Self { world, plan: KIT.plan().install(&config(&[])).unwrap(), pushers }
     }
 
     /// Runs the policy once. Returns the hooks that hold the request in flight.
@@ -41,7 +38,7 @@ impl Node {
 #[test]
 fn requests_in_flight_are_limited() {
     let mut node = Node::new();
-    let built = policy(r#"{"type":"concurrency","by":"consumer","limit":4}"#).unwrap();
+    let built = KIT.policy(r#"{"type":"concurrency","by":"consumer","limit":4}"#).unwrap();
     let mut held = node.in_flight(&*built, 4);
     node.pushers.in_flight.poll(1, |_| ());
     held.extend(node.in_flight(&*built, 9));
@@ -61,7 +58,7 @@ fn requests_in_flight_are_limited() {
 #[test]
 fn shadow_mode_admits_all_requests() {
     let node = Node::new();
-    let built = policy(r#"{"type":"concurrency","shadow":true,"scope":"node","limit":2}"#).unwrap();
+    let built = KIT.policy(r#"{"type":"concurrency","shadow":true,"scope":"node","limit":2}"#).unwrap();
     assert_eq!(node.in_flight(&*built, 5).len(), 5);
     assert_eq!(built.stats().unwrap().sums(), [2, 0, 3]);
 }
@@ -69,7 +66,7 @@ fn shadow_mode_admits_all_requests() {
 #[test]
 fn the_adaptive_limit_grows_while_targets_stay_fast() {
     let node = Node::new();
-    let built = policy(r#"{"type":"concurrency","adaptive":{"min":2,"max":50,"tolerance":2}}"#).unwrap();
+    let built = KIT.policy(r#"{"type":"concurrency","adaptive":{"min":2,"max":50,"tolerance":2}}"#).unwrap();
     let held = node.in_flight(&*built, 5);
     assert_eq!(held.len(), 2);
     let refusal = node.run(&*built, |_| ()).unwrap_err();
@@ -83,7 +80,7 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
     // A change of the policy keeps the limit that was found.
     let narrower: model::Policy =
         serde_json::from_str(r#"{"type":"concurrency","adaptive":{"min":1,"max":30}}"#).unwrap();
-    let context = BuildContext { previous_stats: built.stats(), ..crate::policy::test::context() };
+    let context = BuildContext { previous_stats: built.stats(), ..KIT.context() };
     let changed = context.build(&Name::new("p").unwrap(), &narrower).unwrap();
     assert!((20..=30).contains(&node.in_flight(&*changed, 100).len()));
 }
@@ -91,7 +88,7 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
 #[test]
 fn all_errors_are_reported_with_their_field() {
     let places = |text: &str| -> Vec<String> {
-        policy(text).unwrap_err().into_iter().map(|violation| violation.path).collect()
+        KIT.policy(text).unwrap_err().into_iter().map(|violation| violation.path).collect()
     };
     assert_eq!(places(r#"{"type":"concurrency"}"#), ["policies.p"]);
     assert_eq!(places(r#"{"type":"concurrency","limit":1,"adaptive":{}}"#), ["policies.p"]);

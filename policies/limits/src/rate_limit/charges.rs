@@ -2,15 +2,11 @@
 
 use std::{num::NonZeroU64, sync::Arc};
 
+use gateway_core::{message::body::ResponseBody, support::rate_limits::RateLimits};
 use http::{HeaderMap, HeaderName, Response};
 use limits::Rule;
+use policy::hooks::{ResponseFacts, ResponseHook};
 use smallvec::SmallVec;
-
-use crate::{
-    message::body::ResponseBody,
-    policy::hooks::{ResponseFacts, ResponseHook},
-    support::rate_limits::RateLimits,
-};
 
 /// The charge of a request on one counter.
 #[derive(Debug, Clone)]

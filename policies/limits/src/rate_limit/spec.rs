@@ -3,31 +3,30 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use expression::Program;
+use gateway_core::{message::reading, support::violations::Violations};
 use http::HeaderName;
 use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
 use model::Name;
+use policy::{
+    BuildContext,
+    exchange::Exchange,
+    facts::{self, head_scope},
+    parse_part,
+    refused::RefusalSpec,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
-use super::charges::CostHeader;
 use super::{
     Limit, RateLimit, Span,
     calendar::{Calendar, Length},
+    charges::CostHeader,
     fields, per,
 };
 use crate::{
-    message::reading,
-    policy::{
-        BuildContext,
-        exchange::Exchange,
-        facts::{self, head_scope},
-        parse_part,
-        partition::{By, group_with_own_counters},
-        refused::RefusalSpec,
-        scope::{Counting, OnPartition},
-    },
-    support::violations::Violations,
+    partition::{By, group_with_own_counters},
+    scope::{Counting, OnPartition},
 };
 
 /// The maximum number of limits in a policy.

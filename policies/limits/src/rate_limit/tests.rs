@@ -1,20 +1,18 @@
 use std::net::IpAddr;
 
+use gateway::Plan;
+use gateway_core::{message::body::ResponseBody, support::rate_limits::RateLimits};
 use http::{HeaderMap, Response};
 use model::{Kind, Violation};
+use policy::{
+    GroupedPolicy,
+    caller::Caller,
+    hooks::{Hooks, ResponseFacts},
+};
+use testkit::{World, caller, config, run_under};
 
 use super::*;
-use crate::{
-    message::body::ResponseBody,
-    plan::Plan,
-    policy::{
-        GroupedPolicy,
-        caller::Caller,
-        hooks::{Hooks, ResponseFacts},
-        test::{World, caller, config, policy, run_under},
-    },
-    support::rate_limits::RateLimits,
-};
+use crate::KIT;
 
 const MINUTE_US: u64 = 60_000_000;
 
@@ -44,7 +42,7 @@ impl Node {
     fn new() -> Self {
         let settings = limits::Settings { keys: 100, shared_keys: 10, peers: 2, seed: 0 };
         let world = World { rates: Some(RateLimits::new(settings).0), ..World::default() };
-        let plan = Plan::empty().install(&config(&[])).unwrap();
+        let plan = KIT.plan().install(&config(&[])).unwrap();
         Self { world, plan, now_us: 20_000 * 86_400_000_000 }
     }
 
@@ -73,13 +71,13 @@ impl Node {
             id: &HeaderValue::from_static("id"),
             rates: self.rates(),
             now_us: &|| self.now_us,
-            memory: &crate::policy::test::MEMORY,
+            memory: &testkit::MEMORY,
             worker: 0,
             is_from_policy: false,
             has_recovered: Default::default(),
             log_fields: Default::default(),
         };
-        outcome.hooks.apply(&mut response, &facts);
+        testkit::apply_hooks(&mut outcome.hooks, &mut response, &facts);
         response.into_parts().0.headers
     }
 
@@ -94,7 +92,7 @@ fn name(text: &str) -> Name {
 }
 
 fn errors(doc: &str) -> Vec<String> {
-    policy(doc)
+    KIT.policy(doc)
         .unwrap_err()
         .into_iter()
         .map(|Violation { path, message }| format!("{path}: {message}"))
@@ -104,7 +102,7 @@ fn errors(doc: &str) -> Vec<String> {
 #[test]
 fn requests_above_the_limit_are_refused_with_headers() {
     let node = Node::new();
-    let built = policy(r#"{"type":"rate-limit","limit":{"requests":3,"per":"1m"}}"#).unwrap();
+    let built = KIT.policy(r#"{"type":"rate-limit","limit":{"requests":3,"per":"1m"}}"#).unwrap();
     let first = node.run(&*built, |_| ());
     assert!(first.refused.is_none());
     assert_eq!(first.header("ratelimit-policy"), r#""p";q=3;w=60"#);
@@ -128,7 +126,7 @@ fn the_longest_exceeded_limit_is_reported_and_the_others_are_not_charged() {
     let node = Node::new();
     let text = r#"{"type":"rate-limit","limits":{
         "burst":{"requests":2,"per":"1s"},"day":{"requests":3,"per":"1d"}}}"#;
-    let built = policy(text).unwrap();
+    let built = KIT.policy(text).unwrap();
     let first = node.run(&*built, |_| ());
     assert_eq!(first.header("ratelimit-policy"), r#""p/day";q=3;w=86400, "p/burst";q=2;w=1"#);
     assert_eq!(first.header("ratelimit"), r#""p/day";r=2;t=86400, "p/burst";r=1;t=1"#);
@@ -146,7 +144,8 @@ fn the_longest_exceeded_limit_is_reported_and_the_others_are_not_charged() {
 fn requests_are_counted_separately_by_their_properties() {
     let node = Node::new();
     let by = |by: &str| {
-        policy(&format!(r#"{{"type":"rate-limit","by":{by},"limit":{{"requests":1,"per":"1m"}}}}"#)).unwrap()
+        KIT.policy(&format!(r#"{{"type":"rate-limit","by":{by},"limit":{{"requests":1,"per":"1m"}}}}"#))
+            .unwrap()
     };
     let consumer = |name: &'static str| {
         move |exchange: &mut Exchange<'_>| {
@@ -194,7 +193,8 @@ fn requests_are_counted_separately_by_their_properties() {
 #[test]
 fn shadow_mode_refuses_nothing_and_adds_no_headers() {
     let node = Node::new();
-    let built = policy(r#"{"type":"rate-limit","shadow":true,"limit":{"requests":1,"per":"1m"}}"#).unwrap();
+    let built =
+        KIT.policy(r#"{"type":"rate-limit","shadow":true,"limit":{"requests":1,"per":"1m"}}"#).unwrap();
     assert_eq!(node.admits(&*built, 3, |_| ()), 3);
     assert_eq!(built.stats().unwrap().sums(), [1, 0, 2]);
     assert!(node.run(&*built, |_| ()).hooks.headers().is_empty());
@@ -203,17 +203,18 @@ fn shadow_mode_refuses_nothing_and_adds_no_headers() {
 #[test]
 fn a_burst_limits_the_requests_at_once() {
     let node = Node::new();
-    let built = policy(r#"{"type":"rate-limit","limit":{"requests":600,"per":"1m","burst":20}}"#).unwrap();
+    let built =
+        KIT.policy(r#"{"type":"rate-limit","limit":{"requests":600,"per":"1m","burst":20}}"#).unwrap();
     assert_eq!(node.run(&*built, |_| ()).header("ratelimit-policy"), r#""p";q=20;w=2"#);
     assert_eq!(node.admits(&*built, 30, |_| ()), 19);
-    let built = policy(r#"{"type":"rate-limit","limit":{"requests":1,"per":"1s","burst":20}}"#).unwrap();
+    let built = KIT.policy(r#"{"type":"rate-limit","limit":{"requests":1,"per":"1s","burst":20}}"#).unwrap();
     assert_eq!(node.run(&*built, |_| ()).header("ratelimit-policy"), r#""p";q=20;w=20"#);
 }
 
 #[test]
 fn expressions_choose_the_counter_and_the_cost() {
     let node = Node::new();
-    let built = policy(
+    let built = KIT.policy(
         r#"{"type":"rate-limit","by":{"expression":"request.headers['x-org'].lowerAscii()"},"limit":{"requests":10,"per":"1m"},
             "cost":{"expression":{"value":"int(request.headers['x-cost']) * 2","max":6}}}"#,
     )
@@ -235,7 +236,7 @@ fn expressions_choose_the_counter_and_the_cost() {
 fn the_cost_is_fixed_or_read_from_a_header() {
     let node = Node::new();
     let with_cost = |cost: &str| {
-        policy(&format!(r#"{{"type":"rate-limit","cost":{cost},"limit":{{"requests":10,"per":"1m"}}}}"#))
+        KIT.policy(&format!(r#"{{"type":"rate-limit","cost":{cost},"limit":{{"requests":10,"per":"1m"}}}}"#))
             .unwrap()
     };
     assert_eq!(node.admits(&*with_cost("4"), 5, |_| ()), 2);
@@ -272,7 +273,7 @@ fn an_isolated_node_follows_on_partition() {
         let text = format!(
             r#"{{"type":"rate-limit","on_partition":"{on_partition}","limit":{{"requests":8,"per":"1m"}}}}"#
         );
-        let built = policy(&text).unwrap();
+        let built = KIT.policy(&text).unwrap();
         let refused = node.run(&*built, |_| ()).refused.map(|refusal| refusal.code);
         (1 + node.admits(&*built, 20, |_| ()), refused)
     };
@@ -286,7 +287,7 @@ fn refusals_can_be_customized() {
     let node = Node::new();
     let text = r#"{"type":"rate-limit","limit":{"requests":1,"per":"1m"},"headers":false,
         "refusal":{"status":503,"body":"slow down","headers":{"x-docs":"https://docs.example"}}}"#;
-    let built = policy(text).unwrap();
+    let built = KIT.policy(text).unwrap();
     assert!(node.run(&*built, |_| ()).hooks.headers().is_empty());
     let outcome = node.run(&*built, |_| ());
     assert_eq!(outcome.header("x-docs"), "https://docs.example");
@@ -325,7 +326,7 @@ fn groups_have_their_own_limits_and_config_changes_keep_the_counts() {
             exchange.caller = caller(if groups.is_empty() { "a" } else { "b" })
         })
     };
-    let plan = Plan::empty().install(&of(3, 5)).unwrap();
+    let plan = KIT.plan().install(&of(3, 5)).unwrap();
     assert_eq!(admits(&plan, &[], 9), 3);
     assert_eq!(admits(&plan, &["silver", "gold"], 9), 5);
     let plan = plan.install(&of(4, 8)).unwrap();
@@ -349,7 +350,7 @@ fn variants_for_groups_have_separate_counters_unless_consumers_are_counted() {
         (Kind::Policy, "p", r#"{"type":"rate-limit","by":"address","limit":{"requests":2,"per":"1m"}}"#),
         (Kind::Group, "gold", r#"{"policies":{"p":{"limits":{"minute":{"requests":5,"per":"1m"}}}}}"#),
     ];
-    let plan = Plan::empty().install(&config(&objects)).unwrap();
+    let plan = KIT.plan().install(&config(&objects)).unwrap();
     let policy: &GroupedPolicy = &plan.policies[&name("p")];
     assert_eq!(node.admits(policy.for_groups(&[name("gold")]), 9, |_| ()), 5, "limits in the place of limit");
     assert_eq!(node.admits(policy.for_groups(&[]), 9, |_| ()), 2);
@@ -368,7 +369,7 @@ fn the_cost_is_capped_at_its_maximum() {
 #[test]
 fn reported_names_hide_credentials() {
     let node = Node::new();
-    let built = policy(r#"{"type":"rate-limit","by":["address","consumer",{"header":"x-api-token"},{"header":"x-t"}],"limit":{"requests":1,"per":"1m"}}"#).unwrap();
+    let built = KIT.policy(r#"{"type":"rate-limit","by":["address","consumer",{"header":"x-api-token"},{"header":"x-t"}],"limit":{"requests":1,"per":"1m"}}"#).unwrap();
     let prepare = |exchange: &mut Exchange<'_>| {
         exchange.caller = caller("acme");
         exchange.headers.insert("x-api-token", "s3cret".parse().unwrap());
@@ -427,7 +428,8 @@ fn all_errors_are_reported_with_their_field() {
 #[test]
 fn the_limit_recovers_with_time() {
     let mut node = Node::new();
-    let built = policy(r#"{"type":"rate-limit","scope":"node","limit":{"requests":4,"per":"1m"}}"#).unwrap();
+    let built =
+        KIT.policy(r#"{"type":"rate-limit","scope":"node","limit":{"requests":4,"per":"1m"}}"#).unwrap();
     assert_eq!(node.admits(&*built, 9, |_| ()), 4);
     node.now_us += MINUTE_US + MINUTE_US / 2;
     assert_eq!(node.admits(&*built, 9, |_| ()), 2);
@@ -440,7 +442,7 @@ fn a_quota_counts_by_calendar_period() {
     let mut node = Node::new();
     let text = r#"{"type":"quota","by":"consumer","limits":{
         "day":{"requests":2,"per":"day"},"month":{"requests":3,"per":"month","time_zone":"Europe/Berlin"}}}"#;
-    let built = policy(text).unwrap();
+    let built = KIT.policy(text).unwrap();
     let first = node.run(&*built, |_| ());
     assert!(
         first.header("ratelimit-policy").starts_with(r#""p/month";q=3;pk="#),

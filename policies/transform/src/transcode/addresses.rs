@@ -4,15 +4,13 @@
 use std::collections::BTreeMap;
 
 use expression::Spelling;
+use gateway_core::message::{matcher::Head, pattern::Address, reason::Reason, refusal::Refusal};
 use http::Method;
 use model::{Code, Name};
+use policy::{FieldNames, RequestUse, exchange::Exchange};
 use transcode::Schema;
 
 use super::Transcode;
-use crate::{
-    message::{matcher::Head, pattern::Address, reason::Reason, refusal::Refusal},
-    policy::{FieldNames, RequestUse, exchange::Exchange},
-};
 
 /// The standard methods for reflection and health checks. They change nothing, and have no JSON form.
 const STANDARD_METHODS: [&str; 4] = [

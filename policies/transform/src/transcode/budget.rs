@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
+use gateway_core::support::{helper::Waiter, memory::Memory};
 use transcode::Budget;
-
-use crate::support::{helper::Waiter, memory::Memory};
 
 /// The most work on a worker thread, which takes less than a millisecond.
 const WORK_ON_WORKER: usize = 256 << 10;

@@ -11,13 +11,7 @@ use std::{
 use base::budget::Permit;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use http_body::{Body, Frame, SizeHint};
-use model::{Code, Name};
-use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
-
-use super::{Transcode, budget::Limits};
-use crate::{
+use gateway_core::{
     message::{
         body::{BodyError, BodyStream, ResponseBody},
         buffered::Missing,
@@ -26,9 +20,15 @@ use crate::{
         reason::Reason,
         refusal::Form,
     },
-    policy::hooks::{ResponseFacts, ResponseHook},
-    support::{helper, memory::Memory},
+    support::{DIAGNOSTIC, helper, memory::Memory},
 };
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http_body::{Body, Frame, SizeHint};
+use model::{Code, Name};
+use policy::hooks::{ResponseFacts, ResponseHook};
+use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
+
+use super::{Transcode, budget::Limits};
 
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
 /// Headers that say something about the gRPC response.
@@ -105,7 +105,7 @@ impl ToJson {
     }
 
     fn unreadable(&self, reason: &dyn Display) -> ErrorResponse {
-        tracing::debug!(policy = %self.policy, %reason, "the response of a gRPC service can't be converted");
+        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, %reason, "the response of a gRPC service can't be converted");
         ErrorResponse::from_target(Reason::InvalidResponse)
     }
 }
@@ -261,7 +261,7 @@ struct JsonStream {
 
 /// Logs why a stream ends early.
 fn failed(problem: &dyn Display) -> BodyError {
-    tracing::debug!(%problem, "a stream of a gRPC service has ended with an error");
+    tracing::debug!(target: DIAGNOSTIC, %problem, "a stream of a gRPC service has ended with an error");
     BodyError::Service
 }
 

@@ -1,7 +1,7 @@
 //! Tests of the settings. Requests and responses are tested with a real service, in
-//! `tests/data_plane/transcode.rs`.
+//! `gateway/proxy/tests/data_plane/transcode.rs`.
 
-use crate::policy::test::policy;
+use crate::KIT;
 
 #[test]
 fn wrong_settings_are_refused() {
@@ -12,7 +12,7 @@ fn wrong_settings_are_refused() {
         (r#"{"type":"transcode","schema":"s","max":"17MiB"}"#, "max: may be at most 16MiB"),
         (r#"{"type":"transcode","schema":"s","unknown_query":"keep"}"#, "unknown_query"),
     ] {
-        let problems = policy(config).unwrap_err();
+        let problems = KIT.policy(config).unwrap_err();
         let text = problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
         assert!(text.contains(expected), "{config}: {text}");
     }

@@ -2,8 +2,7 @@
 
 use expression::{Failure, InvalidJson};
 use formats::{Fault, FormError, InvalidXml};
-
-use crate::{
+use gateway_core::{
     message::reading::Ambiguous,
     support::{budget::Shortage, helper::Expensive},
 };

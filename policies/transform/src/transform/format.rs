@@ -6,12 +6,7 @@ use base::media_type;
 use bytes::Bytes;
 use expression::{Problem, Spelling, Value};
 use formats::{Envelope, Form, SoapVersion, Xml};
-use http::{HeaderMap, HeaderValue, header};
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-use super::error::MappingError;
-use crate::{
+use gateway_core::{
     message::{
         accept,
         changed_body::ContentKind,
@@ -19,6 +14,11 @@ use crate::{
     },
     support::{budget::Budget, violations::Violations},
 };
+use http::{HeaderMap, HeaderValue, header};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::error::MappingError;
 
 /// The format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]

@@ -3,18 +3,7 @@
 use std::{pin::Pin, sync::Arc};
 
 use expression::COST_ON_HELPER;
-use http::{HeaderMap, Method, Response, StatusCode, header};
-use http_body::Body;
-use model::{Code, Name};
-
-use super::{
-    Transform,
-    error::MappingError,
-    format::Format,
-    mapping::{Changes, Mapping, Work},
-    soap,
-};
-use crate::{
+use gateway_core::{
     message::{
         body::ResponseBody,
         buffered::Missing,
@@ -23,12 +12,23 @@ use crate::{
         reason::Reason,
         vary,
     },
-    policy::{
-        facts::{MessageFacts, RequestCopy},
-        hooks::{ResponseFacts, ResponseHook},
-        stats::PolicyStats,
-    },
-    support::helper,
+    support::{DIAGNOSTIC, helper},
+};
+use http::{HeaderMap, Method, Response, StatusCode, header};
+use http_body::Body;
+use model::{Code, Name};
+use policy::{
+    facts::{MessageFacts, RequestCopy},
+    hooks::{ResponseFacts, ResponseHook},
+    stats::PolicyStats,
+};
+
+use super::{
+    Transform,
+    error::MappingError,
+    format::Format,
+    mapping::{Changes, Mapping, Work},
+    soap,
 };
 
 /// Changes the response to one request.
@@ -142,7 +142,7 @@ impl ResponseHook for TransformResponse {
 
     fn failure(&self) -> Option<ErrorResponse> {
         let Some(Err(error)) = &self.outcome else { return None };
-        tracing::debug!(policy = %self.policy, %error, "a response can't be transformed");
+        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, %error, "a response can't be transformed");
         self.stats.refuse();
         Some(match error {
             MappingError::NoMemory => {

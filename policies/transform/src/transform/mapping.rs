@@ -4,7 +4,25 @@ use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use expression::{COST_ON_HELPER, COST_ON_WORKER, Edit, Problem, Program, Reason, Scope, Value};
+use gateway_core::{
+    message::{
+        changed_body::ContentKind,
+        changes::{self, CompiledHeaders, RenderedHeaders},
+        decoding::BodyEncoding,
+    },
+    support::{
+        DIAGNOSTIC,
+        budget::Budget,
+        helper::{Expensive, Waiter},
+        memory::Memory,
+        violations::Violations,
+    },
+};
 use http::{HeaderMap, StatusCode, header};
+use policy::{
+    facts::{Decision, FactSet, MessageFacts},
+    stats::PolicyStats,
+};
 
 use super::{
     error::MappingError,
@@ -12,23 +30,6 @@ use super::{
     metrics::MappingCounts,
     query::{ChangedQuery, CompiledQuery},
     spec::{EditSpec, MappingSpec, Otherwise},
-};
-use crate::{
-    message::{
-        changed_body::ContentKind,
-        changes::{self, CompiledHeaders, RenderedHeaders},
-        decoding::BodyEncoding,
-    },
-    policy::{
-        facts::{Decision, FactSet, MessageFacts},
-        stats::PolicyStats,
-    },
-    support::{
-        budget::Budget,
-        helper::{Expensive, Waiter},
-        memory::Memory,
-        violations::Violations,
-    },
 };
 
 /// The largest `max`.
@@ -308,7 +309,7 @@ impl Mapping {
                 Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
                 Ok(false) => return Ok(Changes::default()),
                 Err(failure) => {
-                    tracing::debug!(%failure, "a condition has failed");
+                    tracing::debug!(target: DIAGNOSTIC, %failure, "a condition has failed");
                     return Ok(Changes { failures: vec![failure.reason()], ..self.removals() });
                 }
             }

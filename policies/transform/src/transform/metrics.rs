@@ -6,13 +6,12 @@ use std::{
 };
 
 use expression::Reason;
-use prometheus::proto::MetricType;
-
-use crate::{
+use gateway_core::{
     observe::metrics::{counter, histogram, labels},
-    policy::StartContext,
     support::stripes::{self, STRIPES},
 };
+use policy::StartContext;
+use prometheus::proto::MetricType;
 
 const FAILURES: (&str, &str) = (
     "phalanx_expression_failures_total",

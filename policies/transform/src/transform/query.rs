@@ -3,13 +3,13 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use expression::{Name, Scope, Spelling, Template};
+use gateway_core::{
+    message::{changes, path, query_edit},
+    support::{DIAGNOSTIC, violations::Violations},
+};
+use policy::facts::MessageFacts;
 
 use super::spec::QueryChanges;
-use crate::{
-    message::{changes, path, query_edit},
-    policy::facts::MessageFacts,
-    support::violations::Violations,
-};
 
 /// The compiled changes to the query.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl CompiledQuery {
             match changes::render_limited(template, facts, cost_max) {
                 Ok(values) => added.extend(values.into_iter().map(|value| (name.clone(), value))),
                 Err(failure) => {
-                    tracing::debug!(parameter = name, %failure, "an expression has failed");
+                    tracing::debug!(target: DIAGNOSTIC, parameter = name, %failure, "an expression has failed");
                     failures.push(failure.reason());
                 }
             }

@@ -2,13 +2,10 @@
 
 use expression::Problem;
 use formats::SoapVersion;
+use gateway_core::message::{error::ErrorResponse, reason::Reason, refusal::Form};
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use model::Code;
-
-use crate::{
-    message::{error::ErrorResponse, reason::Reason, refusal::Form},
-    policy::exchange::Exchange,
-};
+use policy::exchange::Exchange;
 
 /// The header with the action in SOAP 1.1.
 const SOAP_ACTION: HeaderName = HeaderName::from_static("soapaction");
@@ -17,14 +14,14 @@ const DETAIL_BYTES_MAX: usize = 16 << 10;
 
 /// The head of SOAP requests.
 #[derive(Debug)]
-pub(in crate::policy) struct SoapRequest {
+pub(crate) struct SoapRequest {
     content_type: HeaderValue,
     /// The `SOAPAction` of version 1.1.
     action: Option<HeaderValue>,
 }
 
 impl SoapRequest {
-    pub(in crate::policy) fn new(version: SoapVersion, action: &str) -> Result<Self, Problem> {
+    pub(crate) fn new(version: SoapVersion, action: &str) -> Result<Self, Problem> {
         let is_valid = action.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'"' | b'\\'));
         let values = HeaderValue::try_from(version.content_type(action))
             .and_then(|content_type| Ok((content_type, HeaderValue::try_from(format!("\"{action}\""))?)));

@@ -15,10 +15,10 @@ use super::format::{FormSpec, Format, XmlSpec};
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
     /// Changes to requests before they are forwarded.
-    pub(in crate::policy) request: Option<RequestSpec>,
+    pub(crate) request: Option<RequestSpec>,
     /// Changes to responses before the client gets them. Errors of the gateway itself are not
     /// changed.
-    pub(in crate::policy) response: Option<MappingSpec>,
+    pub(crate) response: Option<MappingSpec>,
 }
 
 /// Changes to requests.
@@ -179,7 +179,7 @@ impl Otherwise {
 
 impl RequestSpec {
     /// Makes requests SOAP envelopes.
-    pub(in crate::policy) fn wrap(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
+    pub(crate) fn wrap(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
         self.soap = Some(version);
         self.to = Some(Format::Soap);
         self.xml.get_or_insert_default().namespaces.extend(namespaces.clone());
@@ -188,11 +188,7 @@ impl RequestSpec {
 
 impl MappingSpec {
     /// Takes the bodies of responses out of their SOAP envelopes. By default, they become JSON.
-    pub(in crate::policy) fn unwrap_envelope(
-        &mut self,
-        version: SoapVersion,
-        namespaces: &BTreeMap<String, String>,
-    ) {
+    pub(crate) fn unwrap_envelope(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
         self.soap = Some(version);
         if matches!(&self.to, FormatsSpec::Several(formats) if formats.is_empty()) {
             self.to = FormatsSpec::One(Format::Json);

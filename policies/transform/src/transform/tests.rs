@@ -1,7 +1,9 @@
-//! The mapping of single messages. gateway/tests/data_plane/transform.rs sends them over sockets.
+//! The mapping of single messages. gateway/proxy/tests/data_plane/transform.rs sends them over sockets.
 
 use bytes::Bytes;
+use gateway_core::{message::pattern::PathPattern, support::violations::Violations};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use policy::facts::{MessageFacts, Params, RequestView, response_scope};
 use serde_json::{Value, json};
 
 use super::{
@@ -9,14 +11,7 @@ use super::{
     mapping::{Changes, Mapping, Work},
     spec::Spec,
 };
-use crate::{
-    message::pattern::PathPattern,
-    policy::{
-        facts::{MessageFacts, Params, RequestView, response_scope},
-        test::policy,
-    },
-    support::violations::Violations,
-};
+use crate::KIT;
 
 /// Runs the `response` of a config on a body.
 fn run(response: &Value, body: &str) -> Result<Changes, MappingError> {
@@ -135,7 +130,7 @@ fn violations_name_their_fields() {
         "query": {"set": {"q": "{"}},
         "max": "17MiB",
     }, "response": {"status": "response.stat"}});
-    let violations = policy(&doc.to_string()).unwrap_err();
+    let violations = KIT.policy(&doc.to_string()).unwrap_err();
     let paths: Vec<&str> = violations.iter().map(|violation| &*violation.path).collect();
     assert_eq!(
         paths,
@@ -153,7 +148,7 @@ fn violations_name_their_fields() {
         ]
     );
     assert!(violations[5].message.contains("body"), "{violations:?}");
-    assert!(policy(r#"{"type": "transform"}"#).unwrap_err()[0].message.contains("request"));
+    assert!(KIT.policy(r#"{"type": "transform"}"#).unwrap_err()[0].message.contains("request"));
 }
 
 #[test]

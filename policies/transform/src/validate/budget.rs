@@ -6,8 +6,7 @@ use std::{
 };
 
 use base::budget::Permit;
-
-use crate::support::{
+use gateway_core::support::{
     helper::{self, Waiter},
     memory::Memory,
 };

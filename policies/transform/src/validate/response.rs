@@ -3,23 +3,24 @@
 use std::{pin::Pin, sync::Arc};
 
 use contract::{Operation, Violation};
+use gateway_core::{
+    message::{
+        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
+        reason::Reason,
+    },
+    support::DIAGNOSTIC,
+};
 use http::{HeaderMap, Method, Response, StatusCode};
 use model::Name;
+use policy::{
+    hooks::{ResponseFacts, ResponseHook},
+    stats::PolicyStats,
+};
 
 use super::{
     Validate,
     budget::{self, Budget, Overloaded},
     content_type, decode,
-};
-use crate::{
-    message::{
-        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
-        reason::Reason,
-    },
-    policy::{
-        hooks::{ResponseFacts, ResponseHook},
-        stats::PolicyStats,
-    },
 };
 
 /// Checks the response to one request.
@@ -108,7 +109,7 @@ impl ResponseHook for CheckResponse {
 
     fn failure(&self) -> Option<ErrorResponse> {
         let problem = self.problem.as_ref()?;
-        tracing::debug!(policy = %self.policy, problem, "a response does not match the description of its API");
+        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, problem, "a response does not match the description of its API");
         if self.is_shadow {
             self.stats.would_refuse();
             return None;

@@ -1,7 +1,8 @@
 use model::{Change, Config, Kind, Op, document};
+use testkit::run;
 
 use super::*;
-use crate::policy::test::run;
+use crate::KIT;
 
 const DOCUMENT: &str = r#"
 openapi: 3.1.0
@@ -22,7 +23,7 @@ fn compiled(files: &[(&str, &str)], fields: &str) -> BuildResult {
     config.apply(&Change { base: config.revision, ops });
     let policy =
         serde_json::from_str(&format!(r#"{{"type": "validate", "schema": "shop"{fields}}}"#)).unwrap();
-    BuildContext::check(&crate::standard_policies(), &config).build(&name("p"), &policy)
+    BuildContext::check(KIT.catalog(), &config).build(&name("p"), &policy)
 }
 
 #[test]

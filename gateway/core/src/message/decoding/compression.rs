@@ -38,7 +38,7 @@ enum Format {
 }
 
 /// Removes the compression of a body in steps.
-pub(crate) struct Decompression {
+pub struct Decompression {
     /// `Ok(None)` if the body is not compressed.
     format: Result<Option<Format>, DecodeError>,
     body: Bytes,
@@ -68,7 +68,7 @@ struct Input {
 
 /// Returns the body without compression. `encoding` is the value of `Content-Encoding`. A body that
 /// takes too long counts as too large.
-pub(crate) fn decompress(
+pub fn decompress(
     encoding: Option<&HeaderValue>,
     body: Bytes,
     bytes_max: usize,
@@ -102,17 +102,17 @@ impl Decompression {
 
     /// Refuses bytes after the compressed data. A reader that ignores the compression could find
     /// something in them.
-    pub(crate) fn strict(self) -> Self {
+    pub fn strict(self) -> Self {
         Self { is_strict: true, ..self }
     }
 
     /// True if the body is compressed.
-    pub(crate) fn is_needed(&self) -> bool {
+    pub fn is_needed(&self) -> bool {
         self.format != Ok(None)
     }
 
     /// Decompresses a few more bytes. Returns the whole result after the last step.
-    pub(crate) fn step(&mut self) -> Result<Option<Bytes>, DecodeError> {
+    pub fn step(&mut self) -> Result<Option<Bytes>, DecodeError> {
         let Some(format) = self.format? else { return Ok(Some(take(&mut self.body))) };
         let decoder = match &mut self.decoder {
             Some(decoder) => decoder,

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use bytes::BytesMut;
 
 /// The initial capacity of a buffer. Most heads with small bodies fit into it.
-pub(crate) const BYTES: usize = 8 * 1024;
+pub const BYTES: usize = 8 * 1024;
 /// Larger buffers are not returned to the pool.
 const KEPT_BYTES_MAX: usize = 4 * BYTES;
 /// The maximum number of buffers in each pool of a thread.
@@ -23,7 +23,7 @@ fn take_read() -> BytesMut {
 
 /// Makes room for reading `bytes` bytes. Existing free space of at least a quarter of that is
 /// enough.
-pub(crate) fn make_room(buf: &mut BytesMut, bytes: usize) {
+pub fn make_room(buf: &mut BytesMut, bytes: usize) {
     if buf.capacity() == 0 && bytes <= BYTES {
         *buf = take_read();
     }
@@ -33,7 +33,7 @@ pub(crate) fn make_room(buf: &mut BytesMut, bytes: usize) {
 }
 
 /// Returns a buffer for reading to the pool, unless it has data or parts of it are in use.
-pub(crate) fn give_read(mut buf: BytesMut) {
+pub fn give_read(mut buf: BytesMut) {
     if buf.is_empty() && buf.try_reclaim(BYTES) && buf.capacity() <= KEPT_BYTES_MAX {
         READ.with_borrow_mut(|kept| {
             if kept.len() < KEPT_MAX {

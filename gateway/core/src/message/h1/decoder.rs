@@ -15,7 +15,7 @@ const TRAILERS_MAX: usize = 100;
 
 /// A decoder for the body of a message.
 #[derive(Debug)]
-pub(crate) enum Decoder {
+pub enum Decoder {
     /// A body with a known length. This many bytes are left.
     Length(u64),
     /// A body in chunks.
@@ -26,7 +26,7 @@ pub(crate) enum Decoder {
 
 /// The result of decoding a part of a body.
 #[derive(Debug)]
-pub(crate) enum Decoded {
+pub enum Decoded {
     /// Data of the body.
     Data(Bytes),
     /// The trailers. The body ends with them.
@@ -39,7 +39,7 @@ pub(crate) enum Decoded {
 
 /// A decoder for a body in chunks.
 #[derive(Debug)]
-pub(crate) struct Chunked {
+pub struct Chunked {
     part: Part,
     chunks: Chunks,
     trailers: Lines,
@@ -60,7 +60,7 @@ enum Part {
 
 impl Decoder {
     /// Creates a decoder for a body with this length.
-    pub(crate) fn length(length: u64) -> Self {
+    pub fn length(length: u64) -> Self {
         Self::Length(length)
     }
 
@@ -81,7 +81,7 @@ impl Decoder {
     }
 
     /// True if the body has ended.
-    pub(crate) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         match self {
             Self::Length(left) => *left == 0,
             Self::Chunked(chunked) => chunked.part == Part::End,
@@ -90,7 +90,7 @@ impl Decoder {
     }
 
     /// Returns the number of missing bytes, if it is known.
-    pub(crate) fn left(&self) -> Option<u64> {
+    pub fn left(&self) -> Option<u64> {
         match self {
             Self::Length(left) => Some(*left),
             Self::Chunked(chunked) => (chunked.part == Part::End).then_some(0),
@@ -99,7 +99,7 @@ impl Decoder {
     }
 
     /// Removes the next part of the body from `buf`.
-    pub(crate) fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
+    pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Decoded, ParseError> {
         match self {
             Self::Length(0) => Ok(Decoded::End),
             Self::Length(_) | Self::Close if buf.is_empty() => Ok(Decoded::More),

@@ -6,7 +6,7 @@ use super::date;
 
 /// The framing of a message body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Framing {
+pub enum Framing {
     /// The message has no body, whatever its headers say (RFC 9110, section 6.4.1).
     None,
     /// A body of this many bytes.
@@ -22,7 +22,7 @@ pub(crate) const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
 /// Which `Connection` header a response gets from the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Persistence {
+pub enum Persistence {
     /// No header: the connection stays open by default.
     Implied,
     /// `keep-alive`: the connection stays open for an HTTP/1.0 client.
@@ -41,7 +41,7 @@ fn status_line(out: &mut Vec<u8>, status: StatusCode) {
 
 /// Writes the head of a response. `length` is the length of a body that is not sent, for responses
 /// without `Content-Length`.
-pub(crate) fn response(
+pub fn response(
     out: &mut Vec<u8>,
     status: StatusCode,
     headers: &HeaderMap,
@@ -93,7 +93,7 @@ pub(crate) fn response(
 
 /// Writes the head of an interim response, which has no body (RFC 9110, section 8.6; RFC 9112,
 /// section 6.1).
-pub(crate) fn interim(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
+pub fn interim(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
     status_line(out, status);
     for (name, value) in headers {
         if !matches!(*name, header::CONTENT_LENGTH | header::TRANSFER_ENCODING) {
@@ -105,7 +105,7 @@ pub(crate) fn interim(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap
 
 /// Writes the head of a request, with its target in origin form. If there is no `Host` header, writes
 /// one with this authority (RFC 9112, section 3.2).
-pub(crate) fn request(
+pub fn request(
     out: &mut Vec<u8>,
     method: &Method,
     uri: &Uri,
@@ -136,7 +136,7 @@ pub(crate) fn request(
 
 /// Writes the header names of a complete head as `Content-Length`, for old programs that compare them
 /// exactly. A body after the head stays unchanged.
-pub(crate) fn to_title_case(head: &mut [u8]) {
+pub fn to_title_case(head: &mut [u8]) {
     /// Names that are usually written in another way.
     const OTHERS: [&[u8]; 7] = [
         b"ETag",

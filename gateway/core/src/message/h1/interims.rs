@@ -5,16 +5,16 @@ use std::cell::RefCell;
 /// Interim responses that were received but not written to the client, as encoded heads. Nearly
 /// always empty, and then without allocated memory.
 #[derive(Debug, Default)]
-pub(crate) struct Interims(RefCell<Vec<u8>>);
+pub struct Interims(RefCell<Vec<u8>>);
 
 impl Interims {
     /// Adds a head. `write` writes it into the buffer.
-    pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn push(&self, write: impl FnOnce(&mut Vec<u8>)) {
         write(&mut self.0.borrow_mut());
     }
 
     /// Removes and returns all heads.
-    pub(crate) fn take(&self) -> Vec<u8> {
+    pub fn take(&self) -> Vec<u8> {
         self.0.take()
     }
 }

@@ -23,18 +23,18 @@ use tokio::{
 use super::buffers;
 
 /// A stream in both directions.
-pub(crate) trait Duplex: AsyncRead + AsyncWrite + Unpin {}
+pub trait Duplex: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
 
 /// A stream whose type can be found out, to reach the socket below it.
-pub(crate) trait Layer: Duplex + Any {}
+pub trait Layer: Duplex + Any {}
 
 impl<T: Duplex + Any> Layer for T {}
 
 /// The stream of a connection. Plain TCP is the most frequent case, so it needs no dynamic
 /// dispatch.
-pub(crate) enum Io {
+pub enum Io {
     /// The socket itself.
     Tcp(TcpStream),
     /// TLS or another layer on a socket.
@@ -44,11 +44,7 @@ pub(crate) enum Io {
 impl Io {
     /// Reads into the free capacity of `buf`. Returns 0 at the end of the stream. Needs no system
     /// call while no data has arrived.
-    pub(crate) fn poll_read_into(
-        &mut self,
-        cx: &mut Context<'_>,
-        buf: &mut BytesMut,
-    ) -> Poll<io::Result<usize>> {
+    pub fn poll_read_into(&mut self, cx: &mut Context<'_>, buf: &mut BytesMut) -> Poll<io::Result<usize>> {
         tokio_util::io::poll_read_buf(Pin::new(self), cx, buf)
     }
 
@@ -76,7 +72,7 @@ impl Io {
     /// True if neither data nor the end of the stream has arrived. Needs no system call in this
     /// case. Also works when the task has used up its tokio budget, which makes other reads return
     /// `Pending`.
-    pub(crate) fn is_quiet(&mut self) -> bool {
+    pub fn is_quiet(&mut self) -> bool {
         let mut byte = [0];
         match self {
             Self::Tcp(io) => {
@@ -93,7 +89,7 @@ impl Io {
 
     /// Makes the close reset the connection, so that the peer does not take an incomplete message
     /// for a complete one. TLS has its own end marker, so this has no effect there.
-    pub(crate) fn reset_on_close(&self) {
+    pub fn reset_on_close(&self) {
         if let Self::Tcp(io) = self {
             // If this fails, the connection ends without a reset.
             let _ = SockRef::from(io).set_linger(Some(Duration::ZERO));
@@ -162,13 +158,13 @@ impl AsyncWrite for Io {
 
 /// A stream whose first bytes were already read.
 #[derive(Debug)]
-pub(crate) struct WithFirstBytes {
+pub struct WithFirstBytes {
     first: BytesMut,
     io: Io,
 }
 
 impl WithFirstBytes {
-    pub(crate) fn new(first: BytesMut, io: Io) -> Self {
+    pub fn new(first: BytesMut, io: Io) -> Self {
         let mut rewound = Self { first, io };
         rewound.release_buffer();
         rewound

@@ -11,7 +11,7 @@ use super::ParseError;
 
 /// The lines found until now.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub struct Lines {
     /// The position of each line's CR.
     ends: SmallVec<[u32; 16]>,
     /// The beginning of the current line.

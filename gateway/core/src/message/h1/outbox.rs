@@ -25,7 +25,7 @@ const COPIED_BYTES_MAX: usize = 8 * 1024;
 
 /// The reason why a message was not sent completely.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SendError {
+pub enum SendError {
     /// The connection failed.
     #[error(transparent)]
     Io(io::Error),
@@ -41,7 +41,7 @@ pub(crate) enum SendError {
 ///
 /// The socket is borrowed only during a write, because the body may read from the same socket.
 #[derive(Debug)]
-pub(crate) struct Outbox {
+pub struct Outbox {
     /// The data to write first, from position `at` on.
     out: Vec<u8>,
     at: usize,
@@ -64,7 +64,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// Starts a message. `head` writes its head into the buffer.
-    pub(crate) fn new(framing: Framing, head: impl FnOnce(&mut Vec<u8>)) -> Self {
+    pub fn new(framing: Framing, head: impl FnOnce(&mut Vec<u8>)) -> Self {
         let mut out = buffers::take_write();
         head(&mut out);
         let is_complete = matches!(framing, Framing::None | Framing::Length(0));
@@ -83,17 +83,17 @@ impl Outbox {
     }
 
     /// Closes the connection after the message.
-    pub(crate) fn close_connection_after(&mut self) {
+    pub fn close_connection_after(&mut self) {
         self.closes_connection = true;
     }
 
     /// Returns the number of bytes written.
-    pub(crate) fn written_bytes(&self) -> u64 {
+    pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
     /// True if the receiver does not read at the moment.
-    pub(crate) fn is_waiting(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         self.is_waiting
     }
 
@@ -183,7 +183,7 @@ impl Outbox {
 
     /// Sends the message to its end. When the body has no more data for the moment, the available
     /// data is written at once. Trailers are dropped unless `takes_trailers` is true.
-    pub(crate) fn poll_send<B>(
+    pub fn poll_send<B>(
         &mut self,
         io: &RefCell<Io>,
         mut body: Pin<&mut B>,

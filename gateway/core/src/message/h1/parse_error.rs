@@ -4,7 +4,7 @@ use crate::support::limits::Limit;
 
 /// An error in an HTTP/1.1 message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ParseError {
+pub enum ParseError {
     /// A line ends with LF alone, or contains a CR.
     LineEnd,
     /// A header line begins with white space, or has white space before its colon.
@@ -46,7 +46,7 @@ pub(crate) enum ParseError {
 
 impl ParseError {
     /// Returns the limit that the message exceeds, or `None` if it violates a rule of HTTP.
-    pub(crate) fn limit(self) -> Option<Limit> {
+    pub fn limit(self) -> Option<Limit> {
         match self {
             Self::HeadTooLarge => Some(Limit::HeadBytes),
             Self::HeadersTooMany => Some(Limit::Headers),
@@ -56,7 +56,7 @@ impl ParseError {
     }
 
     /// Returns the description for the client.
-    pub(crate) fn detail(self) -> &'static str {
+    pub fn detail(self) -> &'static str {
         match self {
             Self::LineEnd => "A line of the head does not end with CR LF, or contains a CR",
             Self::WhiteSpace => "A header line begins with white space, or has white space before its colon",

@@ -18,28 +18,28 @@ const ADDED_LINES: usize = 6;
 
 /// A parsed head, with the framing of the body and the options of the connection.
 #[derive(Debug)]
-pub(crate) struct Head {
+pub struct Head {
     /// Boxed because it is moved often.
-    pub(crate) parts: Box<Parts>,
-    pub(crate) decoder: Decoder,
+    pub parts: Box<Parts>,
+    pub decoder: Decoder,
     /// True if the client may send another request on the connection.
-    pub(crate) keep_alive: bool,
+    pub keep_alive: bool,
     /// True if the client waits for a 100 response before it sends the body.
-    pub(crate) expects: bool,
+    pub expects: bool,
     /// True if the client accepts trailers.
-    pub(crate) trailers: bool,
+    pub trailers: bool,
 }
 
 /// Parses the heads of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Reader {
+pub struct Reader {
     lines: Lines,
     empty_lines: u8,
 }
 
 impl Reader {
     /// Removes a head from `buf`, or returns `None` if it is incomplete.
-    pub(crate) fn read(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Head>, ParseError> {
+    pub fn read(&mut self, buf: &mut BytesMut, limits: &Limits) -> Result<Option<Head>, ParseError> {
         while self.lines.count() == 0 && buf.starts_with(b"\r\n") {
             self.empty_lines += 1;
             if self.empty_lines > EMPTY_LINES_MAX {

@@ -6,30 +6,30 @@ use http::{Method, Response, StatusCode, Version, response::Parts};
 use super::{ParseError, decoder::Decoder, fields, lines::Lines, repair};
 
 /// The maximum number of header lines of a response.
-pub(crate) const HEADERS_MAX: usize = 200;
+pub const HEADERS_MAX: usize = 200;
 /// The number of header lines that the gateway may add before it forwards a response.
 const ADDED_LINES: usize = 4;
 
 /// A parsed head, with the framing of the body.
 #[derive(Debug)]
-pub(crate) struct Head {
-    pub(crate) parts: Parts,
-    pub(crate) decoder: Decoder,
+pub struct Head {
+    pub parts: Parts,
+    pub decoder: Decoder,
     /// True if the connection can carry another request after this response.
-    pub(crate) keep_alive: bool,
+    pub keep_alive: bool,
 }
 
 impl Head {
     /// True if another head follows this one (RFC 9110, section 15.2). After a 101 response, the
     /// connection carries another protocol.
-    pub(crate) fn is_interim(&self) -> bool {
+    pub fn is_interim(&self) -> bool {
         self.parts.status.is_informational() && self.parts.status != StatusCode::SWITCHING_PROTOCOLS
     }
 }
 
 /// Removes a head from `buf`, or returns `None` if it is incomplete. `method` is the method of the
 /// request.
-pub(crate) fn read(
+pub fn read(
     lines: &mut Lines,
     buf: &mut BytesMut,
     method: &Method,

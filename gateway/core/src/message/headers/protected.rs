@@ -80,11 +80,11 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// Which protected headers of a peer are forwarded.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Trust {
+pub struct Trust {
     /// Headers about the client's address and connection.
-    pub(crate) addresses: bool,
+    pub addresses: bool,
     /// Headers about the client's identity, and all other protected headers.
-    pub(crate) identity: bool,
+    pub identity: bool,
 }
 
 /// True if only trusted peers may send the header.

@@ -9,26 +9,26 @@ pub(super) fn resembles_hyphen(byte: u8) -> bool {
 }
 
 /// True if the name has other characters than letters, digits and hyphens.
-pub(crate) fn has_punctuation(name: &str) -> bool {
+pub fn has_punctuation(name: &str) -> bool {
     name.bytes().any(resembles_hyphen)
 }
 
 /// True if some servers treat these two names alike, such as `x-user` and `x_user`. Both must be in
 /// lower case.
-pub(crate) fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
+pub fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
     let (name, other) = (name.as_ref(), other.as_ref());
     let is_same = |(a, b): (u8, u8)| a == b || !(a.is_ascii_alphanumeric() || b.is_ascii_alphanumeric());
     name.len() == other.len() && name.bytes().zip(other.bytes()).all(is_same)
 }
 
 /// True if some servers treat the name as if it began with `prefix`.
-pub(crate) fn begins_like(name: &str, prefix: &str) -> bool {
+pub fn begins_like(name: &str, prefix: &str) -> bool {
     name.get(..prefix.len()).is_some_and(|beginning| is_same_for_some(beginning, prefix))
 }
 
 /// Returns the headers that are not among `names`, but that some servers confuse with a listed
 /// name.
-pub(crate) fn other_spellings<'h>(
+pub fn other_spellings<'h>(
     headers: &'h HeaderMap,
     names: &'h [HeaderName],
 ) -> impl Iterator<Item = &'h HeaderName> {
@@ -39,7 +39,7 @@ pub(crate) fn other_spellings<'h>(
 }
 
 /// Removes the headers with these names, in every spelling.
-pub(crate) fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
+pub fn remove_spellings(headers: &mut HeaderMap, names: &[HeaderName]) {
     super::remove_where(headers, |header| names.iter().any(|name| is_same_for_some(header, name)));
 }
 

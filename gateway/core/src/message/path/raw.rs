@@ -32,9 +32,9 @@ const STEPS: [fn(&str) -> String; 10] = [
 
 /// The path of a request for a route with `raw_path`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RawPath {
+pub struct RawPath {
     /// The path in the form of [`equivalent`].
-    pub(crate) equivalent: String,
+    pub equivalent: String,
     /// The path as targets may read it.
     readings: Vec<String>,
 }
@@ -45,7 +45,7 @@ impl RawPath {
     /// # Errors
     /// If the path is not valid, if it has `%00` or overlong UTF-8, or if a target could find a dot
     /// segment in it. Hardly any program needs these, and most attacks on paths do.
-    pub(crate) fn read(path: &str) -> Result<Self, BadPath> {
+    pub fn read(path: &str) -> Result<Self, BadPath> {
         let equivalent = equivalent(path)?;
         let mut readings = vec![equivalent.clone()];
         for step in STEPS {
@@ -67,18 +67,18 @@ impl RawPath {
     }
 
     /// Returns the path as targets may read it, in the form that the patterns of routes have.
-    pub(crate) fn readings(&self) -> impl Iterator<Item = &str> {
+    pub fn readings(&self) -> impl Iterator<Item = &str> {
         self.readings.iter().map(String::as_str)
     }
 }
 
 /// True if a target may read the path as another one.
-pub(crate) fn has_readings(path: &str) -> bool {
+pub fn has_readings(path: &str) -> bool {
     path.contains(['%', ';']) || path.contains("//")
 }
 
 /// Returns the reading of a target that takes all steps. All spellings of a path have the same one.
-pub(crate) fn plainest(path: &str) -> Cow<'_, str> {
+pub fn plainest(path: &str) -> Cow<'_, str> {
     match has_readings(path).then(|| equivalent(path)) {
         Some(Ok(equivalent)) => STEPS.iter().fold(equivalent, |path, step| step(&path)).into(),
         _ => path.into(),
@@ -114,7 +114,7 @@ pub(super) fn equivalent(path: &str) -> Result<String, BadPath> {
 }
 
 /// Converts a position in the [`equivalent`] of a path to the position in the path itself.
-pub(crate) fn original_position(path: &str, position: usize) -> usize {
+pub fn original_position(path: &str, position: usize) -> usize {
     (0..position).fold(0, |at, _| match path.as_bytes().get(at..) {
         Some([b'%', rest @ ..]) if leading_hex(rest).is_some_and(is_unreserved) => at + 3,
         _ => at + 1,
@@ -122,7 +122,7 @@ pub(crate) fn original_position(path: &str, position: usize) -> usize {
 }
 
 /// True if the path has a character that targets read alike with and without an escape, such as `%40` or `[`.
-pub(crate) fn has_other_spelling(path: &str) -> bool {
+pub fn has_other_spelling(path: &str) -> bool {
     let mut escaped = path.split('%').skip(1).filter_map(|rest| leading_hex(rest.as_bytes()));
     escaped.any(|byte| DELIMITERS.contains(&byte) || is_sign(byte)) || path.bytes().any(is_sign)
 }
@@ -134,7 +134,7 @@ pub(super) const fn is_sign(byte: u8) -> bool {
 }
 
 /// Returns a path with escapes for its brackets and similar characters, or `None` if it has none.
-pub(crate) fn encode_signs(path: &str) -> Option<String> {
+pub fn encode_signs(path: &str) -> Option<String> {
     path.bytes().any(is_sign).then(|| {
         let mut encoded = String::with_capacity(path.len() + 16);
         for byte in path.bytes() {

@@ -7,17 +7,17 @@ use crate::message::path;
 
 /// The requests that call an operation.
 #[derive(Debug, Clone)]
-pub(crate) struct Address {
+pub struct Address {
     /// `None` stands for all methods.
-    pub(crate) method: Option<Method>,
+    pub method: Option<Method>,
     /// The paths without escapes, such as `/books/*:copy`. `*` is one segment, and `**` is any number of
     /// segments.
-    pub(crate) paths: Box<str>,
+    pub paths: Box<str>,
 }
 
 /// How many requests of an [`Address`] meet a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Coverage {
+pub enum Coverage {
     None,
     /// Some requests meet it, or that is not known.
     Part,
@@ -26,7 +26,7 @@ pub(crate) enum Coverage {
 
 impl PathPattern {
     /// Returns how many of these paths match. They have the form of [`Address::paths`].
-    pub(crate) fn coverage(&self, paths: &str) -> Coverage {
+    pub fn coverage(&self, paths: &str) -> Coverage {
         let literals = |text: &str| -> Vec<Segment> {
             text.split('/').skip(1).map(|text| Segment::Literal(text.into())).collect()
         };

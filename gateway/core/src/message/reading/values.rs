@@ -28,7 +28,7 @@ const SEMICOLON_MASK: &str = "~semicolon~";
 /// The different values of a part, at least one. `None` stands for a missing value. A list with more
 /// than [`READINGS_MAX`] values is incomplete.
 #[derive(Debug)]
-pub(crate) struct Values<'r> {
+pub struct Values<'r> {
     first: Option<Cow<'r, [u8]>>,
     others: Vec<Option<Cow<'r, [u8]>>>,
 }
@@ -39,12 +39,12 @@ impl<'r> Values<'r> {
     }
 
     /// Returns the number of values.
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         1 + self.others.len()
     }
 
     /// Returns the values, beginning with the value of the first reading.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = Option<&[u8]>> {
+    pub fn iter(&self) -> impl Iterator<Item = Option<&[u8]>> {
         [&self.first].into_iter().chain(&self.others).map(|value| value.as_deref())
     }
 
@@ -76,12 +76,12 @@ impl<'r> Values<'r> {
 }
 
 /// True for a header that overrides the method, in any spelling.
-pub(crate) fn is_method_override(name: &HeaderName) -> bool {
+pub fn is_method_override(name: &HeaderName) -> bool {
     name.as_str().starts_with('x') && METHOD_OVERRIDES.iter().any(|known| is_same_for_some(name, known))
 }
 
 /// Returns the method that was `sent`, and its overrides in upper case.
-pub(crate) fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> Values<'r> {
+pub fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> Values<'r> {
     let mut values = Values::new(Some(sent.as_bytes().into()));
     let mut add = |list: &[u8]| {
         for method in String::from_utf8_lossy(list).split(',').map(str::trim).filter(|text| !text.is_empty())
@@ -166,7 +166,7 @@ pub(super) fn variable(encoded: &str) -> Values<'_> {
 /// Lines with another spelling of the name count too. The name must be in lower case.
 ///
 /// `Host` has its normal form, because targets ignore its case, its port and a final dot.
-pub(crate) fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
+pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
     if name == "host"
         && let Some(host) = headers.get(name).and_then(|value| host::canonical(value.to_str().ok()?))
     {
@@ -200,7 +200,7 @@ pub(crate) fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
 
 /// Returns the decoded values of a query parameter: each occurrence, and all as one list. Parameters
 /// with another spelling of the name count too.
-pub(crate) fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
+pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     let query = query.unwrap_or_default();
     let has_semicolon = query.contains(';');
     let mut first = None;

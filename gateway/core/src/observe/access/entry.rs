@@ -27,7 +27,7 @@ const HEADER_BYTES_MAX: usize = 512;
 
 /// The facts about a request that its line will contain.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub struct Entry {
     pub(super) client: IpAddr,
     pub(super) id: HeaderValue,
     /// The revision of the config that has served the request.
@@ -61,7 +61,7 @@ pub(crate) struct Entry {
     pub(super) policy_fields: PolicyFields,
     pub(super) trace: Option<Trace>,
     /// Headers and bodies for taps.
-    pub(crate) capture: Option<Box<Capture>>,
+    pub capture: Option<Box<Capture>>,
 }
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Attempt {
 impl Entry {
     /// Creates an entry for a request with an invalid head.
     #[inline]
-    pub(crate) fn new(client: IpAddr, id: HeaderValue, revision: Revision, is_logged: bool) -> Self {
+    pub fn new(client: IpAddr, id: HeaderValue, revision: Revision, is_logged: bool) -> Self {
         Self {
             client,
             id,
@@ -123,7 +123,7 @@ impl Entry {
     }
 
     /// Records the head of the request, and the values of these headers.
-    pub(crate) fn read_head(&mut self, head: &Parts, is_https: bool, wanted: &[HeaderName]) {
+    pub fn read_head(&mut self, head: &Parts, is_https: bool, wanted: &[HeaderName]) {
         let host = head.headers.get(header::HOST).map(|host| match host.to_str() {
             Ok(text) => truncate(text, HOST_BYTES_MAX).into(),
             Err(_) => truncate(&String::from_utf8_lossy(host.as_bytes()), HOST_BYTES_MAX).into(),
@@ -142,7 +142,7 @@ impl Entry {
     }
 
     /// Records the trace context of the request.
-    pub(crate) fn set_trace(&mut self, trace: Trace) {
+    pub fn set_trace(&mut self, trace: Trace) {
         self.trace = Some(trace);
     }
 
@@ -172,7 +172,7 @@ impl Entry {
 
 /// Collects the [`Entry`] of a request. It is empty if no log, sink or tap wants the request.
 #[derive(Debug, Default)]
-pub(crate) struct ExchangeRecord(pub(super) Option<Box<Entry>>);
+pub struct ExchangeRecord(pub(super) Option<Box<Entry>>);
 
 impl From<Box<Entry>> for ExchangeRecord {
     fn from(entry: Box<Entry>) -> Self {
@@ -182,23 +182,23 @@ impl From<Box<Entry>> for ExchangeRecord {
 
 impl ExchangeRecord {
     /// True if no log, trace or tap records the request.
-    pub(crate) fn is_off(&self) -> bool {
+    pub fn is_off(&self) -> bool {
         self.0.is_none()
     }
 
     /// Records whether the request belongs into the log of the node.
-    pub(crate) fn log(&mut self, is_logged: bool) {
+    pub fn log(&mut self, is_logged: bool) {
         if let Some(entry) = &mut self.0 {
             entry.is_logged = is_logged;
         }
     }
 
-    pub(crate) fn take(&mut self) -> Option<Box<Entry>> {
+    pub fn take(&mut self) -> Option<Box<Entry>> {
         self.0.take()
     }
 
     /// Writes the line only if this condition is true in the end.
-    pub(crate) fn only_if(&mut self, condition: &Arc<Condition>) {
+    pub fn only_if(&mut self, condition: &Arc<Condition>) {
         if let Some(entry) = &mut self.0 {
             entry.condition = Some(condition.clone());
         }
@@ -206,28 +206,28 @@ impl ExchangeRecord {
 
     /// Records the route of the request.
     #[inline]
-    pub(crate) fn route(&mut self, route: &Name) {
+    pub fn route(&mut self, route: &Name) {
         if let Some(entry) = &mut self.0 {
             entry.route = Some(route.as_str().into());
         }
     }
 
     /// Records the policy that has rejected the request.
-    pub(crate) fn rejected_by(&mut self, policy: &Name) {
+    pub fn rejected_by(&mut self, policy: &Name) {
         if let Some(entry) = &mut self.0 {
             entry.policy = Some(policy.as_str().into());
         }
     }
 
     /// Records the policy that has found the caller.
-    pub(crate) fn authenticated_by(&mut self, policy: &Name) {
+    pub fn authenticated_by(&mut self, policy: &Name) {
         if let Some(entry) = &mut self.0 {
             entry.auth = Some(policy.as_str().into());
         }
     }
 
     /// Records the consumer that sent the request.
-    pub(crate) fn consumer(&mut self, consumer: &Name) {
+    pub fn consumer(&mut self, consumer: &Name) {
         if let Some(entry) = &mut self.0 {
             entry.consumer = Some(consumer.as_str().into());
         }
@@ -235,7 +235,7 @@ impl ExchangeRecord {
 
     /// Records the headers of the response, and takes the fields that policies have set.
     #[inline]
-    pub(crate) fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
+    pub fn respond(&mut self, headers: &HeaderMap, fields: &mut PolicyFields) {
         if let Some(entry) = &mut self.0 {
             entry.policy_fields.take_from(fields);
             if let Some(capture) = &mut entry.capture {
@@ -246,14 +246,14 @@ impl ExchangeRecord {
 
     /// Records a part of the response body.
     #[inline]
-    pub(crate) fn send(&self, part: &[u8]) {
+    pub fn send(&self, part: &[u8]) {
         if let Some(capture) = self.0.as_ref().and_then(|entry| entry.capture.as_ref()) {
             capture.copy_response_body(part);
         }
     }
 
     /// Takes the fields that policies have set until now.
-    pub(crate) fn take_policy_fields(&mut self, fields: &mut PolicyFields) {
+    pub fn take_policy_fields(&mut self, fields: &mut PolicyFields) {
         if let Some(entry) = &mut self.0 {
             entry.policy_fields.take_from(fields);
         }
@@ -261,14 +261,14 @@ impl ExchangeRecord {
 
     /// Records a new attempt at this target, and names its span in the headers for the target.
     #[inline]
-    pub(crate) fn attempt(&mut self, upstream: &Name, target: &str, headers: &mut HeaderMap) {
+    pub fn attempt(&mut self, upstream: &Name, target: &str, headers: &mut HeaderMap) {
         if let Some(entry) = &mut self.0 {
             entry.begin_attempt(upstream, target, headers);
         }
     }
 
     /// Records an additional attempt that began while another one was running.
-    pub(crate) fn add_hedge(&mut self) {
+    pub fn add_hedge(&mut self) {
         if let Some(entry) = &mut self.0 {
             entry.attempts += 1;
             entry.hedges += 1;
@@ -277,7 +277,7 @@ impl ExchangeRecord {
 
     /// Records the result of hedged attempts: the target that responded first, or failed last, and
     /// its time.
-    pub(crate) fn end_hedged_attempts(&mut self, target: &str, took: Duration, is_hedge: bool) {
+    pub fn end_hedged_attempts(&mut self, target: &str, took: Duration, is_hedge: bool) {
         if let Some(entry) = &mut self.0
             && let Some(attempt) = &mut entry.last_attempt
         {
@@ -288,7 +288,7 @@ impl ExchangeRecord {
 
     /// Records the end of an attempt: the status of the response, or the reason why there is none.
     #[inline]
-    pub(crate) fn end_attempt(&mut self, outcome: impl FnOnce() -> Result<StatusCode, Reason>) {
+    pub fn end_attempt(&mut self, outcome: impl FnOnce() -> Result<StatusCode, Reason>) {
         if let Some(attempt) = self.0.as_mut().and_then(|entry| entry.last_attempt.as_mut()) {
             attempt.end = Some((Instant::now(), outcome()));
         }

@@ -18,19 +18,19 @@ macro_rules! fields {
     ($($field:ident $name:literal,)*) => {
         /// A field that the proxy itself writes. `docs/recipes/operations.md` explains each of them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Field {
+        pub enum Field {
             $($field,)*
         }
 
         impl Field {
             /// All fields, in their order in a line.
-            pub(crate) const ALL: &[Self] = &[$(Self::$field,)*];
+            pub const ALL: &[Self] = &[$(Self::$field,)*];
 
-            pub(crate) const fn name(self) -> &'static str {
+            pub const fn name(self) -> &'static str {
                 match self { $(Self::$field => $name,)* }
             }
 
-            pub(crate) fn from_name(name: &str) -> Option<Self> {
+            pub fn from_name(name: &str) -> Option<Self> {
                 match name {
                     $($name => Some(Self::$field),)*
                     _ => None,
@@ -90,20 +90,20 @@ fields! {
 
 /// A set of fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Fields<'a> {
+pub struct Fields<'a> {
     bits: u64,
     /// The fields of policies that are not in the set.
     omitted: &'a [&'static str],
 }
 
 impl Fields<'static> {
-    pub(crate) const ALL: Self = Self { bits: u64::MAX, omitted: &[] };
+    pub const ALL: Self = Self { bits: u64::MAX, omitted: &[] };
     /// The fields in the access log of a node.
     pub(super) const ACCESS_LOG: Self = Self::ALL.without(Field::Code).without(Field::Revision);
 }
 
 impl Fields<'_> {
-    pub(crate) const fn without(self, field: Field) -> Self {
+    pub const fn without(self, field: Field) -> Self {
         Self { bits: self.bits & !(1 << field as u32), ..self }
     }
 
@@ -134,7 +134,7 @@ pub(super) enum Item<'e> {
 
 /// The line of a finished request.
 #[derive(Debug)]
-pub(crate) struct Line<'e> {
+pub struct Line<'e> {
     pub(crate) entry: &'e Entry,
     pub(super) outcome: &'e Outcome,
     /// The end of the request. The clock is read only if the request is recorded.
@@ -142,7 +142,7 @@ pub(crate) struct Line<'e> {
 }
 
 impl<'e> Line<'e> {
-    pub(crate) fn new(entry: &'e Entry, outcome: &'e Outcome) -> Self {
+    pub fn new(entry: &'e Entry, outcome: &'e Outcome) -> Self {
         Self { entry, outcome, unix_us: OnceCell::new() }
     }
 

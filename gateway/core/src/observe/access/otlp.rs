@@ -17,7 +17,7 @@ use super::{
 use crate::{message::reason::Reason, observe::trace::Trace, support::timer};
 
 /// Returns the body of a request with the spans or log records of a node in these buffers.
-pub(crate) fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
+pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
     let version = env!("CARGO_PKG_VERSION");
     let service = [("service.name", "phalanx"), ("service.version", version), ("service.instance.id", node)];
     otlp::export(&service, ("phalanx", version), buffers)

@@ -8,7 +8,7 @@ use super::line::Item;
 
 /// A field that a policy type adds to log lines, with its name. Sinks, taps and conditions get it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LogField {
+pub enum LogField {
     /// A field with a text. In traces, it becomes the attribute `phalanx.NAME`.
     Text(&'static str),
     /// A field with a whole number.
@@ -17,7 +17,7 @@ pub(crate) enum LogField {
 
 impl LogField {
     /// Returns the name in log lines.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         let (Self::Text(name) | Self::Number(name)) = self;
         name
     }
@@ -32,29 +32,29 @@ enum LogValue {
 
 /// The values that policies have recorded for one request. The first value needs no allocation.
 #[derive(Debug, Default)]
-pub(crate) struct PolicyFields(SmallVec<[(&'static str, LogValue); 1]>);
+pub struct PolicyFields(SmallVec<[(&'static str, LogValue); 1]>);
 
 impl PolicyFields {
     /// Sets a [`LogField::Text`]. The text must not contain credentials.
-    pub(crate) fn set_text(&mut self, field: LogField, text: impl Into<Cow<'static, str>>) {
+    pub fn set_text(&mut self, field: LogField, text: impl Into<Cow<'static, str>>) {
         debug_assert!(matches!(field, LogField::Text(_)), "{field:?} has no text");
         self.set(field.name(), LogValue::Text(text.into()));
     }
 
     /// Sets a [`LogField::Number`].
-    pub(crate) fn set_number(&mut self, field: LogField, number: u64) {
+    pub fn set_number(&mut self, field: LogField, number: u64) {
         debug_assert!(matches!(field, LogField::Number(_)), "{field:?} has no number");
         self.set(field.name(), LogValue::Number(number));
     }
 
     /// Returns the number that a policy has set for this field.
-    pub(crate) fn number(&self, field: LogField) -> Option<u64> {
+    pub fn number(&self, field: LogField) -> Option<u64> {
         if let Item::Number(number) = self.get(field)? { Some(number) } else { None }
     }
 
     /// Takes all values of `newer`. They replace the values of the same fields.
     #[inline]
-    pub(crate) fn take_from(&mut self, newer: &mut Self) {
+    pub fn take_from(&mut self, newer: &mut Self) {
         if !newer.0.is_empty() {
             newer.0.drain(..).for_each(|(name, value)| self.set(name, value));
         }

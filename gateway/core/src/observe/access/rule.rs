@@ -24,7 +24,7 @@ const UNKNOWN: u8 = 2;
 
 /// Which requests of a route appear in the access log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LogRule {
+pub enum LogRule {
     /// The setting of the node decides.
     OfNode,
     On,
@@ -43,7 +43,7 @@ impl From<Option<&AccessLog>> for LogRule {
 
 /// An expression that chooses log lines.
 #[derive(Debug)]
-pub(crate) struct Condition {
+pub struct Condition {
     program: Program,
     cost_max: u64,
     policy_fields: Box<[LogField]>,
@@ -67,7 +67,7 @@ impl Condition {
     }
 
     /// Compiles the expression at this path of the config.
-    pub(crate) fn compile(
+    pub fn compile(
         text: &str,
         policy_fields: &[LogField],
         path: &str,
@@ -96,7 +96,7 @@ impl Condition {
 }
 
 /// Compiles the condition that a route has for its lines.
-pub(crate) fn condition(
+pub fn condition(
     spec: Option<&AccessLog>,
     policy_fields: &[LogField],
     path: &str,

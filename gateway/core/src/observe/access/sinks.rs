@@ -11,35 +11,35 @@ use super::{
 
 /// Which requests a sink gets.
 #[derive(Debug)]
-pub(crate) struct SinkRules {
-    pub(crate) kind: SinkType,
-    pub(crate) traces: Option<TraceRule>,
-    pub(crate) logs: Option<LineRule>,
+pub struct SinkRules {
+    pub kind: SinkType,
+    pub traces: Option<TraceRule>,
+    pub logs: Option<LineRule>,
 }
 
 /// Which requests a sink gets as traces.
 #[derive(Debug)]
-pub(crate) struct TraceRule {
+pub struct TraceRule {
     /// How many percent of all requests.
-    pub(crate) percent: f64,
+    pub percent: f64,
     /// The condition for other requests.
-    pub(crate) always: Condition,
+    pub always: Condition,
 }
 
 /// Which requests a sink gets as log lines, and with which fields.
 #[derive(Debug)]
-pub(crate) struct LineRule {
+pub struct LineRule {
     /// `None`: all requests.
-    pub(crate) when: Option<Condition>,
-    pub(crate) fields: Fields<'static>,
+    pub when: Option<Condition>,
+    pub fields: Fields<'static>,
     /// The fields of policies that the sink does not get.
-    pub(crate) omitted: Vec<&'static str>,
-    pub(crate) headers: Vec<HeaderName>,
+    pub omitted: Vec<&'static str>,
+    pub headers: Vec<HeaderName>,
 }
 
 impl SinkRules {
     /// Appends the spans of a request if the sink wants them. Returns their number.
-    pub(crate) fn write_spans(&self, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
+    pub fn write_spans(&self, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
         match self.traces.as_ref().zip(line.entry.trace.as_ref()) {
             Some((rule, trace)) if trace.is_sampled(rule.percent) || rule.always.takes(line) => {
                 otlp::write_spans(line, trace, to)
@@ -50,7 +50,7 @@ impl SinkRules {
 
     /// Appends the log line of a request of this node if the sink wants it. Returns 1 in that case, and
     /// 0 otherwise.
-    pub(crate) fn write_line(&self, node: &str, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
+    pub fn write_line(&self, node: &str, line: &Line<'_>, to: &mut Vec<u8>) -> usize {
         let Some(LineRule { when, fields, omitted, headers }) = &self.logs else { return 0 };
         if when.as_ref().is_some_and(|when| !when.takes(line)) {
             return 0;
@@ -63,7 +63,7 @@ impl SinkRules {
     }
 
     /// Appends a record of the audit log, which this node sends.
-    pub(crate) fn write_event(&self, node: &str, event: &Event, to: &mut Vec<u8>) {
+    pub fn write_event(&self, node: &str, event: &Event, to: &mut Vec<u8>) {
         match self.kind {
             SinkType::Otlp => otlp::write_event(event, to),
             SinkType::Syslog => syslog::write_event(node, event, to),

@@ -15,36 +15,36 @@ const SPANS_MAX: usize = 20;
 
 /// The log record of one step of a composition.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct StepLine {
-    pub(crate) step: Box<str>,
-    pub(crate) upstream: Name,
+pub struct StepLine {
+    pub step: Box<str>,
+    pub upstream: Name,
     /// `ok`, `absent`, `skipped`, `failed` or `unfinished`.
-    pub(crate) outcome: &'static str,
+    pub outcome: &'static str,
     /// Why the step has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) reason: Option<&'static str>,
+    pub reason: Option<&'static str>,
     /// The status of the last response.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) status: Option<u16>,
-    pub(crate) ms: f64,
+    pub status: Option<u16>,
+    pub ms: f64,
     /// The size of all response bodies.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// How many requests the step has sent, without retries.
-    pub(crate) requests: u32,
-    pub(crate) retries: u32,
+    pub requests: u32,
+    pub retries: u32,
     /// `None` if the step has not begun.
     #[serde(skip)]
-    pub(crate) trace: Option<StepTrace>,
+    pub trace: Option<StepTrace>,
 }
 
 /// The fields of a step that only its span has.
 #[derive(Debug, Clone)]
-pub(crate) struct StepTrace {
-    pub(crate) began: Instant,
+pub struct StepTrace {
+    pub began: Instant,
     /// `None` if the step was dropped, because a required step has failed.
-    pub(crate) ended: Option<Instant>,
+    pub ended: Option<Instant>,
     /// Why the step has failed, in a sentence.
-    pub(crate) failure: Option<Cow<'static, str>>,
+    pub failure: Option<Cow<'static, str>>,
 }
 
 /// A request of a step that has a span.
@@ -71,7 +71,7 @@ pub(super) struct RequestEnd {
 
 impl ExchangeRecord {
     /// Records the steps of a composition.
-    pub(crate) fn steps(&mut self, steps: Vec<StepLine>) {
+    pub fn steps(&mut self, steps: Vec<StepLine>) {
         if let Some(entry) = &mut self.0 {
             entry.steps = steps;
         }
@@ -79,7 +79,7 @@ impl ExchangeRecord {
 
     /// Creates an empty entry for one step of this request. Returns no entry if the request has no
     /// line in the log.
-    pub(crate) fn for_step(&self) -> Self {
+    pub fn for_step(&self) -> Self {
         Self(
             self.0
                 .as_ref()
@@ -88,18 +88,13 @@ impl ExchangeRecord {
     }
 
     /// Returns how often the request was sent again.
-    pub(crate) fn retries(&self) -> u32 {
+    pub fn retries(&self) -> u32 {
         self.0.as_ref().map_or(0, |entry| entry.retries())
     }
 
     /// Begins the span of a request of a step, and names it in the headers for the target. Returns the
     /// number for [`end_step_request`](Self::end_step_request), or `None` if the request has no span.
-    pub(crate) fn begin_step_request(
-        &self,
-        step: usize,
-        method: &Method,
-        headers: &mut HeaderMap,
-    ) -> Option<usize> {
+    pub fn begin_step_request(&self, step: usize, method: &Method, headers: &mut HeaderMap) -> Option<usize> {
         let entry = self.0.as_ref()?;
         let trace = entry.trace.as_ref()?;
         let mut requests = entry.step_requests.borrow_mut();
@@ -120,12 +115,7 @@ impl ExchangeRecord {
     }
 
     /// Ends the span of a request of a step. `attempts` is the entry from [`for_step`](Self::for_step).
-    pub(crate) fn end_step_request(
-        &self,
-        number: usize,
-        attempts: &Self,
-        outcome: Result<u16, &'static str>,
-    ) {
+    pub fn end_step_request(&self, number: usize, attempts: &Self, outcome: Result<u16, &'static str>) {
         let Some(entry) = &self.0 else { return };
         if let Some(request) = entry.step_requests.borrow_mut().get_mut(number) {
             let target =

@@ -11,26 +11,26 @@ use super::{
 
 /// The fields of a line for a TCP connection. Fields without a value are omitted.
 #[derive(Debug)]
-pub(crate) struct TcpLine<'p> {
-    pub(crate) client: IpAddr,
+pub struct TcpLine<'p> {
+    pub client: IpAddr,
     /// The listener's name.
-    pub(crate) listener: &'p str,
+    pub listener: &'p str,
     /// The host name in the client's ClientHello.
-    pub(crate) sni: Option<&'p str>,
+    pub sni: Option<&'p str>,
     /// How the connection ended, in one word.
-    pub(crate) end: &'p str,
+    pub end: &'p str,
     /// The number of bytes from the client.
-    pub(crate) bytes_in: u64,
+    pub bytes_in: u64,
     /// The number of bytes from the target.
-    pub(crate) bytes_out: u64,
-    pub(crate) took: Duration,
-    pub(crate) route: Option<&'p str>,
-    pub(crate) upstream: Option<&'p str>,
-    pub(crate) target: Option<&'p str>,
+    pub bytes_out: u64,
+    pub took: Duration,
+    pub route: Option<&'p str>,
+    pub upstream: Option<&'p str>,
+    pub target: Option<&'p str>,
     /// How long it took to connect to the target.
-    pub(crate) target_took: Option<Duration>,
+    pub target_took: Option<Duration>,
     /// The number of attempts to connect to a target.
-    pub(crate) attempts: u32,
+    pub attempts: u32,
 }
 
 #[derive(Serialize)]

@@ -20,14 +20,14 @@ const WAITING_MAX: usize = 64;
 
 /// The file of the access log.
 #[derive(Debug)]
-pub(crate) struct LogFile {
+pub struct LogFile {
     path: PathBuf,
     file: ArcSwap<File>,
 }
 
 impl LogFile {
     /// Opens the file at the same path again. Later lines go there, and no line is split or lost.
-    pub(crate) fn reopen(&self) -> Result<(), Error> {
+    pub fn reopen(&self) -> Result<(), Error> {
         self.file.store(open(&self.path)?);
         Ok(())
     }
@@ -40,7 +40,7 @@ fn open(path: &Path) -> Result<Arc<File>, Error> {
 
 /// Starts the thread. It ends after all workers have ended and all lines are written. Then it drops
 /// `alive`. Also returns the file, if the log is one.
-pub(crate) fn start<A: Send + 'static>(
+pub fn start<A: Send + 'static>(
     log: &AccessLog,
     metrics: Arc<Metrics>,
     alive: A,

@@ -10,7 +10,7 @@ use crate::support::timer;
 
 /// The upper bounds of the duration histogram, in microseconds. There are few, because each route
 /// has its own histogram.
-pub(crate) const BOUNDS_US: [u64; 7] = [1_000, 5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000];
+pub const BOUNDS_US: [u64; 7] = [1_000, 5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000];
 
 /// The indexes in [`ResponseCounts`]: responses by class, responses by duration, and the sum of the
 /// durations.
@@ -21,11 +21,11 @@ const COUNTS: usize = DURATION_US + 1;
 /// The responses of a route or upstream, counted by one worker.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub(crate) struct ResponseCounts([Count; COUNTS]);
+pub struct ResponseCounts([Count; COUNTS]);
 
 impl ResponseCounts {
     /// Counts a response with this status. `duration` is the time until its head was available.
-    pub(crate) fn add(&self, status: StatusCode, duration: Duration) {
+    pub fn add(&self, status: StatusCode, duration: Duration) {
         let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.0[class(status)].add(1);
         self.0[BUCKETS + BOUNDS_US.partition_point(|bound| *bound < us)].add(1);
@@ -35,17 +35,17 @@ impl ResponseCounts {
 
 /// Counts a response when this is dropped, even if the client has disconnected before the response.
 #[derive(Debug)]
-pub(crate) struct CountedResponse<'c> {
+pub struct CountedResponse<'c> {
     /// The counters of the route, or `None` before the route is known.
-    pub(crate) counts: Option<&'c ResponseCounts>,
+    pub counts: Option<&'c ResponseCounts>,
     began: Instant,
-    pub(crate) status: StatusCode,
+    pub status: StatusCode,
 }
 
 impl CountedResponse<'_> {
     /// Creates the response to a request that began at this time. It keeps this status unless it
     /// gets another one.
-    pub(crate) fn new(began: Instant, status: StatusCode) -> Self {
+    pub fn new(began: Instant, status: StatusCode) -> Self {
         Self { counts: None, began, status }
     }
 }
@@ -61,17 +61,17 @@ impl Drop for CountedResponse<'_> {
 
 /// The sum of several [`ResponseCounts`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Responses([u64; COUNTS]);
+pub struct Responses([u64; COUNTS]);
 
 impl Responses {
-    pub(crate) fn add(&mut self, counts: &ResponseCounts) {
+    pub fn add(&mut self, counts: &ResponseCounts) {
         for (sum, count) in self.0.iter_mut().zip(&counts.0) {
             *sum = sum.wrapping_add(count.get());
         }
     }
 
     /// The responses since an earlier sum.
-    pub(crate) fn since(mut self, before: &Self) -> Self {
+    pub fn since(mut self, before: &Self) -> Self {
         for (sum, before) in self.0.iter_mut().zip(before.0) {
             *sum = sum.wrapping_sub(before);
         }
@@ -80,16 +80,16 @@ impl Responses {
 }
 
 /// The two metrics for all routes or all upstreams.
-pub(crate) struct Families {
+pub struct Families {
     /// The label with the name of the route or upstream.
-    pub(crate) label: &'static str,
-    pub(crate) responses: (&'static str, &'static str),
-    pub(crate) duration: (&'static str, &'static str),
+    pub label: &'static str,
+    pub responses: (&'static str, &'static str),
+    pub duration: (&'static str, &'static str),
 }
 
 impl Families {
     /// Creates the metrics. `all` contains the names and responses.
-    pub(crate) fn collect(&self, all: &[(&str, Responses)]) -> [MetricFamily; 2] {
+    pub fn collect(&self, all: &[(&str, Responses)]) -> [MetricFamily; 2] {
         let (mut responses, mut durations) = (Vec::new(), Vec::new());
         for (name, Responses(sums)) in all {
             for (class, count) in CLASSES.iter().zip(sums) {

@@ -23,7 +23,7 @@ const BOUNDS_US: [u64; 10] = [
 
 /// How a connection to a TCP route ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub enum End {
     /// Both sides have closed the connection.
     Closed,
     /// The client has reset the connection.
@@ -52,7 +52,7 @@ pub(crate) enum End {
 
 impl End {
     /// All variants in the order of the enum, each with its name in metrics and logs.
-    pub(crate) const ALL: [(Self, &str); 12] = [
+    pub const ALL: [(Self, &str); 12] = [
         (Self::Closed, "closed"),
         (Self::ClientReset, "client_reset"),
         (Self::TargetReset, "target_reset"),
@@ -68,7 +68,7 @@ impl End {
     ];
 
     /// Returns the name in metrics and logs.
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         // The number of a variant is its index in `ALL`, which a test ensures.
         Self::ALL[self as usize].1
     }
@@ -76,9 +76,9 @@ impl End {
 
 /// The counters of one worker.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// Open connections.
-    pub(crate) open: Count,
+    pub open: Count,
     ends: [Count; End::ALL.len()],
     bytes_in: Count,
     bytes_out: Count,
@@ -88,13 +88,13 @@ pub(crate) struct Counts {
 
 impl Counts {
     /// Counts transferred bytes.
-    pub(crate) fn add_bytes(&self, bytes_in: u64, bytes_out: u64) {
+    pub fn add_bytes(&self, bytes_in: u64, bytes_out: u64) {
         self.bytes_in.add(bytes_in);
         self.bytes_out.add(bytes_out);
     }
 
     /// Counts a connection that has ended. `took` is its duration.
-    pub(crate) fn count_end(&self, end: End, took: Duration) {
+    pub fn count_end(&self, end: End, took: Duration) {
         // The number of a variant is its index in `End::ALL`, which a test ensures.
         self.ends[end as usize].add(1);
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);

@@ -14,28 +14,28 @@ use super::{Count, counter, family};
 ///
 /// A part of the gateway that counts something implements this trait, and `gateway.rs` registers
 /// the counters.
-pub(crate) trait Counts: Default + Send + Sync + 'static {
+pub trait Counts: Default + Send + Sync + 'static {
     /// Returns the metrics with the sums of all workers.
     fn families(all: &Workers<Self>) -> Vec<MetricFamily>;
 }
 
 /// The counters of all workers.
 #[derive(Debug)]
-pub(crate) struct Workers<C>(pub(crate) Vec<Arc<C>>);
+pub struct Workers<C>(pub(crate) Vec<Arc<C>>);
 
 impl<C> Workers<C> {
     /// Returns the sum of one counter.
-    pub(crate) fn sum(&self, read: impl Fn(&C) -> &Count) -> u64 {
+    pub fn sum(&self, read: impl Fn(&C) -> &Count) -> u64 {
         self.0.iter().fold(0, |sum, counts| sum.wrapping_add(read(counts).get()))
     }
 
     /// Creates a metric without labels.
-    pub(crate) fn total(&self, name: &str, help: &str, read: impl Fn(&C) -> &Count) -> MetricFamily {
+    pub fn total(&self, name: &str, help: &str, read: impl Fn(&C) -> &Count) -> MetricFamily {
         family((name, help), MetricType::COUNTER, vec![counter(&[], self.sum(read))])
     }
 
     /// Creates a metric with one label. `values` contains each value of the label with its count.
-    pub(crate) fn totals<'v>(
+    pub fn totals<'v>(
         &self,
         (name, label): (&str, &str),
         help: &str,
@@ -47,13 +47,13 @@ impl<C> Workers<C> {
 }
 
 /// Exports [`Counts`].
-pub(crate) struct Exported<C> {
+pub struct Exported<C> {
     workers: Workers<C>,
     descs: Vec<Desc>,
 }
 
 impl<C: Counts> Exported<C> {
-    pub(crate) fn new(workers: Vec<Arc<C>>) -> Result<Self, prometheus::Error> {
+    pub fn new(workers: Vec<Arc<C>>) -> Result<Self, prometheus::Error> {
         let workers = Workers(workers);
         let desc = |family: MetricFamily| {
             let metrics = family.get_metric();

@@ -10,7 +10,7 @@ const SAMPLES_PER_S: u32 = 100;
 /// Samples each request with the same chance, which is 1 in `stride`. A sample stands for `stride`
 /// requests, so the sums are right on average, however the rate changes.
 #[derive(Debug)]
-pub(crate) struct SamplingRate {
+pub struct SamplingRate {
     /// The number of requests until the next sample, that one included.
     left: Cell<u64>,
     stride: Cell<u64>,
@@ -29,7 +29,7 @@ impl Default for SamplingRate {
 impl SamplingRate {
     /// Counts a request. If this returns `true`, the caller must take the request as a sample.
     #[inline]
-    pub(crate) fn is_due(&self) -> bool {
+    pub fn is_due(&self) -> bool {
         let left = self.left.get().wrapping_sub(1);
         self.left.set(left);
         left == 0

@@ -108,12 +108,12 @@ impl RecentRequest {
     }
 
     /// Describes the request without its ids, as `GET api.example/orders/{id}`.
-    pub(crate) fn describe(&self) -> String {
+    pub fn describe(&self) -> String {
         format!("{} {}{}", self.method, self.host, path_shape(&self.path))
     }
 
     /// Calls `read` with the head for the router. Returns `None` if the method is not valid.
-    pub(crate) fn with_head<T>(&self, read: impl FnOnce(&Head<'_>) -> T) -> Option<T> {
+    pub fn with_head<T>(&self, read: impl FnOnce(&Head<'_>) -> T) -> Option<T> {
         let method = Method::from_bytes(self.method.as_bytes()).ok()?;
         let mut headers = HeaderMap::new();
         for (name, value) in &self.headers {

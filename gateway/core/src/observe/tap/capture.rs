@@ -20,7 +20,7 @@ const DECODED_BYTES_MAX: usize = 256 << 10;
 
 /// Copies of a running request and its response. They are dropped if no tap wants the request in the end.
 #[derive(Debug)]
-pub(crate) struct Capture {
+pub struct Capture {
     request_headers: HeaderMap,
     response_headers: HeaderMap,
     /// The bodies of the request and the response, if a tap wants them.
@@ -44,7 +44,7 @@ impl Capture {
     }
 
     /// Returns the buffer for the body of the request.
-    pub(crate) fn request_body(&self) -> Option<&Rc<BodyCopy>> {
+    pub fn request_body(&self) -> Option<&Rc<BodyCopy>> {
         self.bodies.as_ref().map(|[request, _]| request)
     }
 

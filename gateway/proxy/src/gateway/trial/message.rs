@@ -3,14 +3,13 @@
 use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
+use gateway_core::message::forwarded::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Collected, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use model::{api::TrialMessage, credential};
 use tokio::net::TcpStream;
-
-use crate::message::forwarded::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
 
 /// The maximum size of a body in a trial, in bytes.
 const BODY_BYTES_MAX: usize = 16 << 20;

@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use gateway_core::support::DIAGNOSTIC;
 use tracing::{
     Dispatch, Event, Level, Metadata, Subscriber,
     field::{Field, Visit},
@@ -12,16 +13,6 @@ use tracing::{
     span::{Attributes, Id, Record},
 };
 
-/// The modules that log such reasons.
-const MODULES: [&str; 7] = [
-    "gateway::message::changes",
-    "gateway::policy::transcode",
-    "gateway::policy::transform",
-    "gateway::policy::validate",
-    "gateway::proxy::compose",
-    "gateway::proxy::path",
-    "gateway::proxy::underscores",
-];
 /// The maximum number of problems that a trial reports.
 const PROBLEMS_MAX: usize = 100;
 
@@ -44,8 +35,7 @@ struct Collector(Problems);
 
 impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() == Level::DEBUG
-            && MODULES.iter().any(|module| metadata.target().starts_with(module))
+        *metadata.level() == Level::DEBUG && metadata.target() == DIAGNOSTIC
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
@@ -109,9 +99,9 @@ mod tests {
     fn only_reasons_of_failures_are_collected() {
         let problems = Problems::default();
         tracing::dispatcher::with_default(&problems.log(), || {
-            tracing::debug!(target: "gateway::policy::transform", policy = "p", error = "no JSON", "it has failed");
+            tracing::debug!(target: DIAGNOSTIC, policy = "p", error = "no JSON", "it has failed");
             tracing::debug!(target: "gateway::server", "a connection ended");
-            tracing::warn!(target: "gateway::policy::transform", "something else");
+            tracing::warn!(target: DIAGNOSTIC, "something else");
         });
         assert_eq!(problems.take(), ["it has failed (policy p): no JSON"]);
     }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::message::{h1, header_map};
 use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts};
 use http_body_util::Full;
 use hyper::{body::Incoming, service::service_fn};
@@ -20,7 +21,6 @@ use model::{
 use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{RELAY_HEADER, message, relayed};
-use crate::message::{h1, header_map};
 
 /// The requests to targets, in the order in which they were sent.
 #[derive(Debug, Clone, Default)]
@@ -143,7 +143,7 @@ impl Recorder {
             head.headers.remove(header::TRANSFER_ENCODING);
             let body = message::collect(body).await?;
             if let Some(trailers) = body.trailers() {
-                crate::message::grpc::copy_status(trailers, &mut head.headers);
+                gateway_core::message::grpc::copy_status(trailers, &mut head.headers);
             }
             io::Result::Ok(Response::from_parts(head, body.to_bytes()))
         };

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{
-    observe::metrics::{Count, responses::BOUNDS_US},
-    upstream::stats::ByWorker,
-};
+use gateway_core::observe::metrics::{Count, responses::BOUNDS_US};
+use upstream::stats::ByWorker;
 
 /// The counts of a composition.
 #[derive(Debug)]

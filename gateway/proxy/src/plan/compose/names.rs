@@ -8,8 +8,7 @@ use model::{
     route::{Match, PathMatch},
     template,
 };
-
-use crate::policy::facts::{self, Fact};
+use policy::facts::{self, Fact};
 
 /// Where the value of a name comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,8 +1,10 @@
 //! Compiles the expressions of a composition, and records which values they read.
 
 use expression::{Name, Program, Scope, Template};
+use gateway_core::{message::changes::HeaderText, support::violations::Violations};
 use http::HeaderName;
 use model::Compose;
+use policy::facts::Fact;
 
 use super::{
     ClientBodyUse,
@@ -10,12 +12,7 @@ use super::{
     graph::StepSet,
     names::{Names, Source, Variables, are_of_client, source},
 };
-use crate::{
-    message::changes::HeaderText,
-    plan::route::{self, PolicyKinds},
-    policy::facts::Fact,
-    support::violations::Violations,
-};
+use crate::plan::route::{self, PolicyKinds};
 
 /// Compiles expressions. Collects their errors and the names that they read.
 pub(super) struct Reader<'r, 'k> {

@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use expression::{Program, Template, Value};
+use gateway_core::message::{changes::HeaderText, path};
 use http::{HeaderName, Method, Uri};
 use model::{Name, compose::Step, template};
 use siphasher::sip::SipHasher13;
 
 use super::read::Reader;
-use crate::message::{changes::HeaderText, path};
 
 /// A request to an upstream, or one for each element of a list.
 #[derive(Debug)]

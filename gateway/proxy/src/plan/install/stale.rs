@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use model::{Config, Entry, Kind, Name, PolicyCatalog, objects::Diff};
-
-use crate::policy::Catalog;
+use policy::Catalog;
 
 /// Returns the policies whose overrides by groups may have changed.
 pub(super) fn policies_with_changed_overrides<'a>(old: &'a Config, new: &'a Config) -> BTreeSet<&'a Name> {
@@ -77,8 +76,10 @@ pub(super) fn in_build_order<'a>(
 
 #[cfg(test)]
 mod tests {
+    use policies::standard;
+    use testkit::config;
+
     use super::*;
-    use crate::policy::{standard_policies, test::config};
 
     #[test]
     fn a_policy_is_built_after_those_that_it_names_and_circles_end() {
@@ -88,7 +89,7 @@ mod tests {
             (Kind::Policy, "c", r#"{"type":"basic"}"#),
             (Kind::Policy, "d", r#"{"type":"basic"}"#),
         ]);
-        let order = in_build_order(&standard_policies(), &config, config.policies.keys().collect());
+        let order = in_build_order(&standard(), &config, config.policies.keys().collect());
         assert_eq!(order.into_iter().map(Name::as_str).collect::<Vec<_>>(), ["d", "c", "b", "a"]);
     }
 }

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use gateway_core::observe::metrics::{Registry, counter, family, histogram, labels, responses::BOUNDS_US};
 use prometheus::proto::MetricType;
 
-use crate::{
-    observe::metrics::{Registry, counter, family, histogram, labels, responses::BOUNDS_US},
-    plan::{
-        Action, Plan,
-        compose::counts::{RequestOutcome, StepOutcome},
-    },
+use crate::plan::{
+    Action, Plan,
+    compose::counts::{RequestOutcome, StepOutcome},
 };
 
 /// The maximum number of steps with their own metrics.

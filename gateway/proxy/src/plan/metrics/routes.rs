@@ -10,15 +10,13 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwap;
+use gateway_core::observe::metrics::{
+    OTHERS, Registry,
+    responses::{Families, ResponseCounts, Responses},
+};
 use model::{Name, Revision};
 
-use crate::{
-    observe::metrics::{
-        OTHERS, Registry,
-        responses::{Families, ResponseCounts, Responses},
-    },
-    plan::{CompiledRoute, Plan},
-};
+use crate::plan::{CompiledRoute, Plan};
 
 /// The maximum number of routes with their own metrics.
 const ROUTES_MAX: u32 = 1_000;

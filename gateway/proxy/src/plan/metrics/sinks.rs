@@ -3,15 +3,13 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use gateway_core::observe::{
+    metrics::{Registry, counter, family, gauge},
+    queue::SinkState,
+};
 use prometheus::proto::MetricType;
 
-use crate::{
-    observe::{
-        metrics::{Registry, counter, family, gauge},
-        queue::SinkState,
-    },
-    plan::Plan,
-};
+use crate::plan::Plan;
 
 const SENT: (&str, &str) = ("phalanx_sink_sent_total", "Spans and log lines that a sink has accepted.");
 const DROPPED: (&str, &str) = (

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use gateway_core::observe::metrics::{Registry, counter, family, gauge};
 use prometheus::proto::MetricType;
 
-use crate::{
-    observe::metrics::{Registry, counter, family, gauge},
-    plan::{Plan, tcp::TcpRouteCounts},
-};
+use crate::plan::{Plan, tcp::TcpRouteCounts};
 
 /// The most TCP routes with their own metrics. The first ones by name are chosen.
 const ROUTES_MAX: usize = 1_000;

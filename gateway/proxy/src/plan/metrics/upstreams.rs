@@ -3,21 +3,21 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use arc_swap::ArcSwap;
-use prometheus::proto::{Metric, MetricType};
-
-use crate::{
+use gateway_core::{
     observe::metrics::{
         OTHERS, Registry, counter, family, gauge,
         responses::{Families, Responses},
     },
-    plan::Plan,
     support::timer,
-    upstream::{
-        compiled::CompiledUpstream,
-        health,
-        stats::{REASONS, UpstreamStats},
-    },
 };
+use prometheus::proto::{Metric, MetricType};
+use upstream::{
+    compiled::CompiledUpstream,
+    health,
+    stats::{REASONS, UpstreamStats},
+};
+
+use crate::plan::Plan;
 
 /// The maximum number of upstreams with their own metrics. All others are added up.
 const UPSTREAMS_MAX: usize = 1_000;

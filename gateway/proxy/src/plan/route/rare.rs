@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use expression::Name;
-use http::HeaderValue;
-use model::{
-    Route,
-    route::{PathRewrite, RequestChanges, SplitUpstream},
-};
-
-use crate::{
+use gateway_core::{
     message::{
         changes::{self, CompiledHeaders},
         matcher::CompiledMatch,
         redirect::{CompiledRedirect, CompiledRewrite},
     },
     observe::access,
-    plan::new_path::PathText,
-    policy::facts::{self, FactSet},
     support::violations::Violations,
 };
+use http::HeaderValue;
+use model::{
+    Route,
+    route::{PathRewrite, RequestChanges, SplitUpstream},
+};
+use policy::facts::{self, FactSet};
+
+use crate::plan::new_path::PathText;
 
 /// Parts that most routes lack.
 #[derive(Debug, Default)]

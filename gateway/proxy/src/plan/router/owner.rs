@@ -6,14 +6,13 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use super::{Bucket, Candidate, Host, Router};
-use crate::{
-    message::{
-        matcher::Head,
-        pattern::{Address, Coverage},
-    },
-    plan::CompiledRoute,
+use gateway_core::message::{
+    matcher::Head,
+    pattern::{Address, Coverage},
 };
+
+use super::{Bucket, Candidate, Host, Router};
+use crate::plan::CompiledRoute;
 
 /// The candidates that match some of the paths, with how many, in the order of precedence.
 type Overlapping = Arc<[(Candidate, Coverage)]>;

@@ -1,6 +1,7 @@
 //! Tests the router against a simple implementation that tries every route, and tests the
 //! precedence rules of the Gateway API.
 
+use gateway_core::message::matcher::Arrival;
 use http::{HeaderMap, HeaderValue, Method};
 use model::{
     Config, Entry, Kind, Name, Revision, Route,
@@ -10,7 +11,7 @@ use model::{
 use proptest::prelude::*;
 
 use super::*;
-use crate::{message::matcher::Arrival, plan::Plan};
+use crate::plan::Plan;
 
 fn put(config: &mut Config, name: &str, created: u64, doc: &str) {
     let stored =

@@ -2,8 +2,15 @@
 
 use std::{pin::Pin, rc::Rc, sync::Arc};
 
+use gateway_core::{
+    client::{client_address::ClientAddress, connection::Connection, upload::RequestBody},
+    message::error::X_REQUEST_ID,
+    observe::access::ExchangeRecord,
+    support::timer,
+};
 use http::{HeaderMap, HeaderName, Request};
 use model::Name;
+use policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain};
 
 use super::{
     budget::Budget,
@@ -11,16 +18,11 @@ use super::{
     send::{Sending, Upstreams},
 };
 use crate::{
-    client::{client_address::ClientAddress, connection::Connection, upload::RequestBody},
-    message::error::X_REQUEST_ID,
-    observe::access::ExchangeRecord,
     plan::{Action, CompiledRoute},
-    policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain},
     proxy::{
         forward::origin_form,
         services::{PinnedPlan, Services},
     },
-    support::timer,
 };
 
 /// The rest of a step: its later policies, and then its upstream.

@@ -4,12 +4,12 @@ use std::cell::RefCell;
 
 use base::budget::Permit;
 use bytes::Bytes;
+use gateway_core::message::{body::BodyError, reason::Reason};
 use http::HeaderMap;
 use http_body::Body;
 use http_body_util::BodyExt;
 
 use super::failure::{Cause, StepFailure};
-use crate::message::{body::BodyError, reason::Reason};
 
 /// The memory that a composition reserves before its first request, and each time when it needs
 /// more.
@@ -115,8 +115,9 @@ impl Budget {
 
 #[cfg(test)]
 mod tests {
+    use gateway_core::support::memory::Memory;
+
     use super::*;
-    use crate::support::memory::Memory;
 
     #[test]
     fn memory_is_reserved_as_bodies_arrive() {

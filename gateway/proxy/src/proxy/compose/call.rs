@@ -2,13 +2,11 @@
 
 use bytes::Bytes;
 use expression::{Name, Program, Template, Value};
+use gateway_core::message::{changes::HeaderText, path};
 use http::{HeaderName, HeaderValue, Method, Uri};
 
 use super::{effort::Effort, facts::StepFacts, failure::StepFailure, large};
-use crate::{
-    message::{changes::HeaderText, path},
-    plan::compose::{PlannedStep, RequestBody, Target},
-};
+use crate::plan::compose::{PlannedStep, RequestBody, Target};
 
 /// The part of a request that belongs to a step. Headers that all steps have are added when it is
 /// sent.

@@ -7,8 +7,9 @@ use std::{
 };
 
 use expression::{COST_ON_HELPER, COST_ON_WORKER};
+use gateway_core::support::timer;
 
-use crate::{plan::compose::PlannedStep, support::timer};
+use crate::plan::compose::PlannedStep;
 
 /// How long a worker thread works on one request before others get their turn.
 const TURN: Duration = Duration::from_millis(1);

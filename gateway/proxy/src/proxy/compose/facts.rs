@@ -3,18 +3,16 @@
 use std::{cell::OnceCell, sync::Arc};
 
 use expression::{Facts, Failure, Name, Reason, Value};
+use gateway_core::support::memory::Memory;
+use policy::facts::{Fact, RequestView, header};
 
 use super::{
     failure::{Cause, StepFailure},
     value::StepValue,
 };
-use crate::{
-    plan::compose::{
-        Composition,
-        names::{Source, are_of_client, source},
-    },
-    policy::facts::{Fact, RequestView, header},
-    support::memory::Memory,
+use crate::plan::compose::{
+    Composition,
+    names::{Source, are_of_client, source},
 };
 
 /// The client's request.

@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 
+use gateway_core::message::{error::ErrorResponse, reason::Reason};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use model::Code;
-
-use crate::message::{error::ErrorResponse, reason::Reason};
 
 /// Why a step has no value.
 #[derive(Debug, Clone)]

@@ -8,25 +8,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use expression::{COST_ON_WORKER, Facts, Failure, InvalidJson, Name, Program, Value};
+use gateway_core::{
+    message::{
+        decoding::{BodyEncoding, DecodeError},
+        reason::Reason,
+    },
+    support::{
+        budget::{Budget, Shortage},
+        helper,
+    },
+};
 use http::HeaderMap;
+use policy::facts::{FactSet, MessageFacts, RequestCopy, header};
 
 use super::{
     effort::Effort,
     facts::StepFacts,
     failure::{Cause, StepFailure},
 };
-use crate::{
-    message::{
-        decoding::{BodyEncoding, DecodeError},
-        reason::Reason,
-    },
-    plan::compose::names::{Source, source},
-    policy::facts::{FactSet, MessageFacts, RequestCopy, header},
-    support::{
-        budget::{Budget, Shortage},
-        helper,
-    },
-};
+use crate::plan::compose::names::{Source, source};
 
 /// A worker thread copies at most this many bytes itself.
 const COPIED_BYTES_MAX: usize = 1 << 20;

@@ -4,15 +4,7 @@
 use std::{borrow::Cow, pin::pin};
 
 use bytes::Bytes;
-use http::{Request, Response, header};
-use model::Name;
-
-use super::{
-    background::StepChain,
-    failure::{Cause, StepFailure},
-    send::{Sending, Upstreams},
-};
-use crate::{
+use gateway_core::{
     client::upload::{RequestBody, Upload},
     message::{
         body::{BodyStream, ResponseBody, Unframed},
@@ -20,13 +12,21 @@ use crate::{
         pattern::PathPattern,
         reason::Reason,
     },
-    policy::{
-        exchange::{Exchange, RoutedRequest},
-        hooks::{Hooks, ResponseFacts},
-    },
-    proxy::{authorize::changed_query, forward::origin_form},
-    upstream::compiled::CompiledUpstream,
 };
+use http::{Request, Response, header};
+use model::Name;
+use policy::{
+    exchange::{Exchange, RoutedRequest},
+    hooks::{Hooks, ResponseFacts},
+};
+use upstream::compiled::CompiledUpstream;
+
+use super::{
+    background::StepChain,
+    failure::{Cause, StepFailure},
+    send::{Sending, Upstreams},
+};
+use crate::proxy::{authorize::changed_query, forward::origin_form};
 
 /// Where a request begins among the policies of its step.
 #[derive(Default)]

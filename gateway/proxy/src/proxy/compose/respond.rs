@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 use expression::Value;
+use gateway_core::message::{header_map::AppendLine, headers};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 use super::{
@@ -13,10 +14,7 @@ use super::{
     large,
     run::{Outcome, Run, Targets},
 };
-use crate::{
-    message::{header_map::AppendLine, headers},
-    plan::compose::RespondStatus,
-};
+use crate::plan::compose::RespondStatus;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Names the steps that are missing in a response, and why (RFC 9651, section 3.1).

@@ -11,7 +11,12 @@ use std::{
 use bytes::Bytes;
 use expression::COST_ON_WORKER;
 use futures::{StreamExt, stream::FuturesUnordered};
+use gateway_core::{
+    message::{reading::Ambiguous, reason::Reason},
+    support::{DIAGNOSTIC, memory::Memory, timer},
+};
 use http::{Response, StatusCode};
+use policy::facts::Decision;
 
 use super::{
     cache_control::Strictest,
@@ -23,12 +28,7 @@ use super::{
     schedule::Schedule,
     value::StepValue,
 };
-use crate::{
-    message::{reading::Ambiguous, reason::Reason},
-    plan::compose::{Composition, PlannedStep, counts::StepOutcome},
-    policy::facts::Decision,
-    support::{memory::Memory, timer},
-};
+use crate::plan::compose::{Composition, PlannedStep, counts::StepOutcome};
 
 /// Sends the requests of steps. The proxy sends them to upstreams. Others can answer them in another
 /// way, to try out a config or the order of steps.
@@ -268,7 +268,7 @@ impl<'r, T: Targets> Run<'r, T> {
                 }
                 // As in policies, a condition about something that is missing counts as false.
                 Err(failure) => {
-                    tracing::debug!(step = %step.name, %failure, "a condition has failed");
+                    tracing::debug!(target: DIAGNOSTIC, step = %step.name, %failure, "a condition has failed");
                     return Ok(None);
                 }
             }

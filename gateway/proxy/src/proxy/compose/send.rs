@@ -3,9 +3,16 @@
 use std::{rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use gateway_core::{
+    client::{client_address::ClientAddress, connection::Connection, upload},
+    message::{header_map::AppendLine, headers, reason::Reason},
+    observe::access::ExchangeRecord,
+    support::{memory::Memory, timer},
+};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
 use model::route::RouteTimeout;
+use upstream::{Timeouts, caller::Caller, compiled::CompiledUpstream, response_body::TargetBody};
 
 use super::{
     budget::Budget,
@@ -15,17 +22,11 @@ use super::{
     run::{Received, Targets},
 };
 use crate::{
-    client::{client_address::ClientAddress, connection::Connection, upload},
-    message::{header_map::AppendLine, headers, reason::Reason},
-    observe::access::ExchangeRecord,
     plan::{CompiledRoute, compose::Composition},
-    policy,
     proxy::{
         UpstreamRef,
         services::{PinnedPlan, Services},
     },
-    support::{memory::Memory, timer},
-    upstream::{Timeouts, caller::Caller, compiled::CompiledUpstream, response_body::TargetBody},
 };
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");

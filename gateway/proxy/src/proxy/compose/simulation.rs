@@ -10,8 +10,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use gateway_core::{
+    message::{pattern::PathPattern, reason::Reason},
+    support::{memory::Memory, violations::Violations},
+};
 use http::{HeaderMap, Method, Response};
 use model::Route;
+use policy::facts::{Params, RequestView};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -21,13 +26,7 @@ use super::{
     failure::{Cause, StepFailure},
     run::{Received, Targets, run},
 };
-use crate::{
-    message::{pattern::PathPattern, reason::Reason},
-    plan::compose::Composition,
-    policy::facts::{Params, RequestView},
-    support::memory::Memory,
-    support::violations::Violations,
-};
+use crate::plan::compose::Composition;
 
 /// A random step. It needs only steps before it in the list, but their names are in another order.
 #[derive(Debug, Clone)]

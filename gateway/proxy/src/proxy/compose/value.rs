@@ -2,19 +2,17 @@
 
 use bytes::Bytes;
 use expression::Value;
+use gateway_core::message::{
+    changed_body::ContentKind,
+    decoding::{BodyEncoding, DecodeError},
+};
 use http::{HeaderMap, Method, Response, StatusCode};
 
 use super::{
     failure::{Cause, StepFailure, advice},
     large::{Document, Unreadable},
 };
-use crate::{
-    message::{
-        changed_body::ContentKind,
-        decoding::{BodyEncoding, DecodeError},
-    },
-    plan::compose::PlannedStep,
-};
+use crate::plan::compose::PlannedStep;
 
 /// The value of a step, with the facts about its response that expressions can read.
 #[derive(Debug, Clone)]

@@ -7,10 +7,11 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use gateway_core::observe::queue::Chunk;
 use journal::{Error, Spool, SystemFiles};
 use model::Name;
 
-use crate::{observe::queue::Chunk, plan::sinks::CompiledSink};
+use crate::plan::sinks::CompiledSink;
 
 /// The spool of a sink, which is opened when it is first needed.
 pub(super) struct Disk {

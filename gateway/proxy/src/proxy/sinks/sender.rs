@@ -12,6 +12,10 @@ use std::{
 
 use base::{backoff::Backoff, random};
 use futures::future::join_all;
+use gateway_core::{
+    observe::queue::{Chunk, Content},
+    support::{memory::Memory, timer},
+};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -20,12 +24,7 @@ use super::{
     disk::Disk,
     transport::{self, Answer},
 };
-use crate::{
-    observe::queue::{Chunk, Content},
-    plan::sinks::CompiledSink,
-    proxy::services::Services,
-    support::{memory::Memory, timer},
-};
+use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 
 /// How long data waits for more.
 const INTERVAL: Duration = Duration::from_secs(1);

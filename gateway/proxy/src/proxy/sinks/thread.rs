@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, io, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 
+use gateway_core::support::timer;
 use model::{Name, Revision};
 use tokio::{runtime::LocalOptions, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -10,7 +11,6 @@ use super::{QUIET_TICK, disk, sender::Sender};
 use crate::{
     plan::Plan,
     proxy::services::{Services, Shared, WorkerCounts},
-    support::timer,
 };
 
 /// How often the thread looks for a first sink.
@@ -36,7 +36,7 @@ pub(crate) fn run(
         // A trial has the folder of the real gateway, but none of its sinks.
         let data = shared.settings.data.as_ref().filter(|_| !shared.settings.is_trial);
         let spools = data.map(|data| data.join("spools"));
-        let services = Rc::new(Services::new(number, shared, counts));
+        let services = Services::new(number, shared, counts);
         Senders { services, spools, ending, all: BTreeMap::new() }.run().await;
     });
     Ok(())

@@ -7,24 +7,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Limited};
-use model::sink::SinkType;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use traffic::otlp::Rejected;
-
-use crate::{
+use gateway_core::{
     message::reason::Reason,
     observe::{
         access::otlp,
         queue::{Chunk, Content},
     },
-    plan::sinks::CompiledSink,
-    policy::outbound::Outbound,
-    proxy::services::Services,
     support::timer,
-    upstream::stream::open_for_gateway,
 };
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Limited};
+use model::sink::SinkType;
+use policy::outbound::Outbound;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use traffic::otlp::Rejected;
+use upstream::stream::open_for_gateway;
+
+use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 
 /// The time limit for a request to a sink.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -107,7 +107,6 @@ mod tests {
     use model::{Config, Kind, Name, Revision, config::StoredObject};
 
     use super::*;
-    use crate::tls::certificate::tests::self_signed;
 
     fn plan() -> Plan {
         let mut config = Config::default();
@@ -120,8 +119,10 @@ mod tests {
         put(Kind::TcpRoute, "exact", r#"{"hosts":["db.example"],"upstream":"u"}"#);
         put(Kind::TcpRoute, "wild", r#"{"hosts":["*.example"],"upstream":"u"}"#);
         put(Kind::TcpRoute, "rest", r#"{"listeners":["proxy-tls","redis"],"upstream":"u"}"#);
-        let certificate = serde_json::to_string(&self_signed(&["www.example", "*.example"], false)).unwrap();
-        put(Kind::Certificate, "c", &certificate);
+        let made = rcgen::generate_simple_self_signed(["www.example".into(), "*.example".into()]).unwrap();
+        let certificate =
+            serde_json::json!({"chain": made.cert.pem(), "key": made.signing_key.serialize_pem()});
+        put(Kind::Certificate, "c", &certificate.to_string());
         config.revision = Revision(3);
         Plan::empty().install(&config).unwrap()
     }

@@ -137,12 +137,12 @@ pub(crate) fn read_pieces<'p>(
 mod tests {
     use std::sync::Arc;
 
+    use gateway_core::tls::certificate::PROVIDER;
     use proptest::prelude::*;
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
     use rustls_pki_types::ServerName;
 
     use super::*;
-    use crate::tls::certificate::PROVIDER;
 
     /// Returns the ClientHello of rustls for this host, in one record.
     fn hello(host: &str) -> Vec<u8> {

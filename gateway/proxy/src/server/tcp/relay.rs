@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
+use gateway_core::support::timer;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
 
-use crate::{proxy::services::Services, support::timer};
+use crate::proxy::services::Services;
 
 /// The size of the read buffer. The worker has one for all connections, so a connection needs
 /// memory only for data that the receiver has not accepted yet.

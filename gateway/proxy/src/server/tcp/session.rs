@@ -2,15 +2,14 @@
 
 use std::{rc::Rc, sync::Arc, time::Instant};
 
+use gateway_core::{client::connection::Connection, observe::metrics::End};
 use model::Name;
+use upstream::stream::ConnectionRecord;
 
 use super::relay::RelayEnd;
 use crate::{
-    client::connection::Connection,
-    observe::metrics::End,
     plan::tcp::{CompiledTcpRoute, TcpRouteCounts},
     proxy::services::Services,
-    upstream::stream::ConnectionRecord,
 };
 
 impl From<RelayEnd> for End {
@@ -99,7 +98,7 @@ impl Drop for TcpSession {
         if !self.services.logs_requests() {
             return;
         }
-        let line = crate::observe::access::TcpLine {
+        let line = gateway_core::observe::access::TcpLine {
             client: self.connection.peer.ip().to_canonical(),
             listener: self.listener.as_str(),
             sni: self.sni.as_deref(),

@@ -193,7 +193,7 @@ async fn a_response_under_way_during_a_purge_is_not_used_again() {
     let mut client = gateway.client().await;
     client.write("GET / HTTP/1.1\r\nHost: a.example\r\n\r\n").await;
     let mut first = target.request().await;
-    gateway.cache().purges.add(page("a.example/").page().next().unwrap(), gateway::PurgeKind::Hard);
+    gateway.cache().purges.add(page("a.example/").page().next().unwrap(), policies_cache::PurgeKind::Hard);
     let response = |body: &str| {
         format!(
             "HTTP/1.1 200 OK\r\nCache-Control: max-age=60\r\nConnection: close\r\nContent-Length: 3\r\n\r\n{body}"
@@ -238,7 +238,7 @@ const PUBLIC: &str = "Cache-Control: public, max-age=3600";
 async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
     let (target, gateway) = Target::start(json!({})).await;
     store(&gateway, &target, PUBLIC).await;
-    gateway.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
+    gateway.cache().purges.add(policies_cache::Mark::route("r"), policies_cache::PurgeKind::Hard);
     let clients = ten(&gateway, "Cookie: a=b\r\n").await;
     waiting(&gateway, 9).await;
     target.request().await.write_all(&closing(200, PUBLIC, "new")).await.unwrap();
@@ -251,7 +251,7 @@ async fn clients_with_cookies_share_the_fetch_of_a_purged_public_page() {
 async fn clients_that_come_after_a_purge_share_a_new_fetch() {
     let (target, gateway) = Target::start(json!({})).await;
     let (early, mut first) = many(&gateway, &target, 2).await;
-    gateway.cache().purges.add(gateway::Mark::route("r"), gateway::PurgeKind::Hard);
+    gateway.cache().purges.add(policies_cache::Mark::route("r"), policies_cache::PurgeKind::Hard);
     let late = ten(&gateway, "").await;
     waiting(&gateway, 11).await;
     // The old body is still on its way while the new one is fetched.

@@ -92,7 +92,7 @@ async fn each_step_has_its_own_copies_until_they_are_purged() {
         .await;
     assert_eq!(values(&gateway, "/", "").await, json!({"a": 1, "b": -6, "c": 3, "d": 7}));
     for mark in page(&format!("http://{}/x", target.address)).page() {
-        gateway.cache().purges.add(mark, gateway::PurgeKind::Hard);
+        gateway.cache().purges.add(mark, policies_cache::PurgeKind::Hard);
     }
     assert_eq!(values(&gateway, "/", "").await, json!({"a": 8, "b": -9, "c": 10, "d": 11}));
 }

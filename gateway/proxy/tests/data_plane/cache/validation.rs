@@ -1,6 +1,6 @@
 //! The effect of a 304, an error or a soft purge on a stored response.
 
-use gateway::{Mark, PurgeKind};
+use policies_cache::{Mark, PurgeKind};
 use serde_json::json;
 
 use super::{cache_status, cached, counting, get, page};

@@ -63,7 +63,7 @@ pub fn start(settings: Settings, objects: &[(Kind, &str, Value)]) -> TestGateway
 pub fn start_config(settings: Settings, config: Config) -> TestGateway {
     let (sender, receiver) = watch::channel(Arc::new(config));
     let registry = gateway::Registry::new();
-    let inner = Gateway::start(settings, gateway::standard_policies(), receiver, &registry).unwrap();
+    let inner = Gateway::start(settings, policies::standard(), receiver, &registry).unwrap();
     TestGateway { inner, registry, config: sender }
 }
 
@@ -78,11 +78,11 @@ pub fn start_with_upstream(settings: Settings, upstream: Value) -> TestGateway {
 }
 
 impl TestGateway {
-    pub fn cache(&self) -> Arc<gateway::NodeCache> {
+    pub fn cache(&self) -> Arc<policies_cache::NodeCache> {
         self.inner.policy_state().unwrap()
     }
 
-    pub fn attacks(&self) -> Arc<gateway::AttackLog> {
+    pub fn attacks(&self) -> Arc<policies_waf::AttackLog> {
         self.inner.policy_state().unwrap()
     }
 

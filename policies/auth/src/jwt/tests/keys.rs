@@ -12,7 +12,7 @@ use base64::{
 use serde_json::{Value, json};
 
 use super::{Signer, encode};
-use crate::policy::jwt::{
+use crate::jwt::{
     key_set::{Algorithm, KeySet, Signature},
     token::Token,
 };

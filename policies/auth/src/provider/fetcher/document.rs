@@ -6,7 +6,7 @@ use futures::future::{OptionFuture, join};
 use serde::Deserialize;
 
 use super::http::{Client, FetchError};
-use crate::policy::{
+use crate::{
     jwt::key_set::{KeySet, SkippedKey},
     provider::{Endpoints, KeySource},
 };
@@ -93,9 +93,9 @@ mod tests {
         io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
         net::TcpListener,
     };
+    use upstream::names::resolver::Resolver;
 
     use super::*;
-    use crate::upstream::names::resolver::Resolver;
 
     #[tokio::test]
     async fn the_keys_are_fetched_while_the_discovery_document_is_on_its_way() {

@@ -11,6 +11,10 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
+use gateway_core::{
+    message::oauth::{is_loopback, parse_url},
+    tls::{roots, verify::ServerVerifier},
+};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
@@ -21,18 +25,14 @@ use tokio::{
     net::TcpStream,
 };
 use tokio_rustls::TlsConnector;
+use upstream::{
+    names::{DnsQuery, Resolution, resolver::Resolver},
+    transport::server_name,
+};
 
 use crate::{
-    message::oauth::{is_loopback, parse_url},
-    policy::{
-        jwt::key_set::KeySetError,
-        provider::{ProviderRequest, WAIT_MAX},
-    },
-    tls::{roots, verify::ServerVerifier},
-    upstream::{
-        names::{DnsQuery, Resolution, resolver::Resolver},
-        transport::server_name,
-    },
+    jwt::key_set::KeySetError,
+    provider::{ProviderRequest, WAIT_MAX},
 };
 
 /// The maximum size of a document, in bytes.

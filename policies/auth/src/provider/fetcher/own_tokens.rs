@@ -12,7 +12,7 @@ use http::{HeaderValue, Response};
 use serde::Deserialize;
 
 use super::Fetcher;
-use crate::policy::provider::own_token::OwnToken;
+use crate::provider::own_token::OwnToken;
 
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(5) };

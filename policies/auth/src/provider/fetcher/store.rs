@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::document::Documents;
-use crate::policy::provider::{Endpoints, KeySource};
+use crate::provider::{Endpoints, KeySource};
 
 /// How long a stored key set may be used after a restart, in seconds.
 const AGE_MAX_S: u64 = 24 * 60 * 60;

@@ -1,0 +1,12 @@
+//! The building blocks of the data plane. They know no routes, upstreams or policies.
+//!
+//! Each module uses only those after it: [`observe`], [`client`], [`tls`], [`message`], [`support`].
+
+#![allow(missing_docs)]
+#![warn(clippy::too_many_lines)]
+
+pub mod client;
+pub mod message;
+pub mod observe;
+pub mod support;
+pub mod tls;

@@ -1,0 +1,43 @@
+//! The policies for authentication and authorization.
+
+#![warn(clippy::too_many_lines)]
+
+mod any_of;
+mod api_key;
+mod authorize;
+mod basic;
+mod client_certificate;
+mod forward_auth;
+#[doc(hidden)]
+pub mod fuzzing;
+mod identity;
+mod introspect;
+mod jwt;
+mod oidc;
+mod provider;
+mod token_issuer;
+
+use policy::Catalog;
+
+pub use self::provider::{
+    Logout, Providers, SessionChannels,
+    refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},
+};
+
+/// Adds the policy types of this crate to a catalog.
+pub fn register(catalog: Catalog) -> Catalog {
+    catalog
+        .with::<client_certificate::ClientCertificatePolicy>()
+        .with::<api_key::ApiKey>()
+        .with::<token_issuer::TokenIssuer>()
+        .with::<basic::Basic>()
+        .with::<jwt::JwtPolicy>()
+        .with::<introspect::IntrospectPolicy>()
+        .with::<oidc::LoginPolicy>()
+        .with::<any_of::AnyOf>()
+        .with::<forward_auth::ForwardAuthPolicy>()
+        .with::<authorize::Authorize>()
+}
+
+#[cfg(test)]
+static KIT: testkit::Kit = testkit::Kit::new(register);

@@ -1,0 +1,30 @@
+//! The policies for HTTP itself, such as CORS, compression and error pages.
+
+#![warn(clippy::too_many_lines)]
+
+mod body_digest;
+mod compress;
+mod cors;
+mod error_pages;
+mod fault;
+mod grpc_web;
+mod ip;
+mod request_id;
+
+use policy::Catalog;
+
+/// Adds the policy types of this crate to a catalog.
+pub fn register(catalog: Catalog) -> Catalog {
+    catalog
+        .with::<cors::Cors>()
+        .with::<request_id::RequestId>()
+        .with::<grpc_web::GrpcWeb>()
+        .with::<compress::Compress>()
+        .with::<error_pages::ErrorPages>()
+        .with::<ip::Ip>()
+        .with::<body_digest::BodyDigest>()
+        .with::<fault::FaultInjection>()
+}
+
+#[cfg(test)]
+static KIT: testkit::Kit = testkit::Kit::new(register);
