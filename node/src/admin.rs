@@ -22,7 +22,7 @@ use model::{
 };
 
 use self::{
-    api::ENDPOINTS,
+    api::all_endpoints,
     server::{Body, Context, Origin, Refusal, STOP_GRACE, access::check_access, listen::Api, memory, reply},
 };
 pub(crate) use self::{
@@ -104,7 +104,7 @@ async fn route(
 ) -> Result<Response<Body>, Refusal> {
     let path = request.uri().path().to_owned();
     let mut allowed = Vec::new();
-    let found = ENDPOINTS.iter().find_map(|endpoint| {
+    let found = all_endpoints(&node.catalog).iter().find_map(|endpoint| {
         let operation = &endpoint.signature.declaration;
         let path_values = operation.match_path(&path)?;
         if operation.method == request.method()

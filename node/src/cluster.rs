@@ -9,4 +9,5 @@ pub(crate) mod health_gossip;
 pub(crate) mod join;
 pub(crate) mod member;
 pub(crate) mod peer_service;
-pub(crate) mod questions;
+
+pub(crate) use policy::cluster::questions;

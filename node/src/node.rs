@@ -1,5 +1,6 @@
 //! The state of a running node, as the admin API and the doctor see it.
 
+mod policy_cluster;
 pub(crate) mod questions;
 pub(crate) mod refusals;
 
@@ -14,7 +15,7 @@ use std::{
 
 use gateway::{Catalog, Gateway, Lease};
 use model::{
-    Code, Revision,
+    Code, Config, Revision,
     api::{JoinResult, NewCluster},
 };
 use tokio::sync::watch;
@@ -92,8 +93,10 @@ pub(crate) struct Node {
     pub(crate) failed_orders: Arc<FailedOrders>,
     /// `None` once the node drains.
     pub(crate) gateway: Mutex<Option<Gateway>>,
+    /// The newest committed config.
+    pub(crate) config: watch::Receiver<Arc<Config>>,
     pub(crate) installed: watch::Receiver<Revision>,
-    /// The number of the newest purge that the cache of this node has applied.
+    /// The number of the newest purge that this node has applied.
     pub(crate) purged: watch::Receiver<u64>,
     /// When a majority last confirmed that the served config is the newest.
     pub(crate) lease: Arc<Lease>,
@@ -138,11 +141,6 @@ impl Node {
     pub(crate) fn with_gateway<T>(&self, inspect: impl FnOnce(&Gateway) -> T) -> Result<T, String> {
         let gateway = self.gateway.lock().unwrap_or_else(PoisonError::into_inner);
         gateway.as_ref().map(inspect).ok_or_else(|| STOPPING.to_owned())
-    }
-
-    /// Returns the state of a policy type, which is empty if the catalog lacks that type.
-    pub(crate) fn policy_state<T: Default + Send + Sync + 'static>(&self) -> Result<Arc<T>, String> {
-        self.with_gateway(|gateway| gateway.policy_state().unwrap_or_default())
     }
 
     /// Forms a cluster of this node. This continues if the caller gives up, for example because the

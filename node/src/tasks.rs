@@ -7,8 +7,6 @@ pub(crate) mod clocks;
 pub(crate) mod expiry;
 pub(crate) mod lease;
 pub(crate) mod listing;
-pub(crate) mod logouts;
 pub(crate) mod purges;
 pub(crate) mod quotas;
-pub(crate) mod refreshes;
 pub(crate) mod rotation;

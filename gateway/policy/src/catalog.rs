@@ -18,6 +18,11 @@ use serde_json::{Map, Value};
 use super::{
     BuildContext, BuildResult, Explain, PolicyRoute, PolicySpec, PolicyType, RequestUse, Stage, StartContext,
 };
+use crate::{
+    StateMap,
+    admin::Endpoint,
+    cluster::{Cluster, ControlPlane},
+};
 
 /// The policy types of a data plane, in the order in which they run. A catalog has no state, and is
 /// cheap to clone.
@@ -45,6 +50,8 @@ pub struct Registration {
     pub request_use: fn(&Map<String, Value>) -> RequestUse,
     pub check_object: fn(Kind, &Name, &Config, &mut Violations),
     pub start: fn(&mut StartContext<'_>) -> Result<(), Error>,
+    connect: fn(&StateMap, &Arc<dyn Cluster>, &mut ControlPlane),
+    endpoints: fn() -> Vec<Endpoint>,
     schema: fn(&mut SchemaGenerator) -> Schema,
     references: fn(&model::Policy) -> Option<Vec<Reference>>,
     credentials: fn(&Name, &model::Policy) -> Option<CredentialUse>,
@@ -92,6 +99,8 @@ impl Catalog {
             request_use: T::request_use,
             check_object: T::check_object,
             start: T::start,
+            connect: T::connect,
+            endpoints: T::endpoints,
             schema: T::schema,
             references: |policy| Some(T::references(&<T::Spec as PolicySpec>::parse("", &policy.body).ok()?)),
             credentials: |name, policy| Some(T::credentials(name, &parse_spec::<T>(name, policy).ok()?)),
@@ -104,6 +113,18 @@ impl Catalog {
     /// Returns the name and the schema of each type, for the schema of a config.
     pub fn schemas(&self) -> Vec<schema::PolicyType> {
         self.iter().map(|one| schema::PolicyType { name: one.name, schema: one.schema }).collect()
+    }
+
+    /// Returns what all types add to the control plane. `state` is from the running data plane.
+    pub fn connect(&self, state: &StateMap, cluster: &Arc<dyn Cluster>) -> ControlPlane {
+        let mut control = ControlPlane::default();
+        self.iter().for_each(|one| (one.connect)(state, cluster, &mut control));
+        control
+    }
+
+    /// Returns the operations that the types add to the admin API.
+    pub fn endpoints(&self) -> impl Iterator<Item = Endpoint> {
+        self.iter().flat_map(|one| (one.endpoints)())
     }
 
     /// Returns the fields that the types add to log lines.

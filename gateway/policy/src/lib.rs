@@ -3,10 +3,12 @@
 #![allow(missing_docs)]
 #![warn(clippy::too_many_lines)]
 
+pub mod admin;
 pub mod authenticator;
 mod build_context;
 pub mod caller;
 mod catalog;
+pub mod cluster;
 pub mod credential_source;
 pub mod csrf;
 pub mod directory;

@@ -12,6 +12,11 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{BuildContext, Policy, PolicyRoute, StartContext};
+use crate::{
+    StateMap,
+    admin::Endpoint,
+    cluster::{Cluster, ControlPlane},
+};
 
 /// A compiled policy, or the errors in its config.
 pub type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
@@ -96,6 +101,15 @@ pub trait PolicyType: 'static {
     /// The data plane does not start after an error.
     fn start(_node: &mut StartContext<'_>) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Adds the type's tasks and responders to the control plane. A node calls this once, after
+    /// [`start`](Self::start) has filled `state`, and possibly before the node is in a cluster.
+    fn connect(_state: &StateMap, _cluster: &Arc<dyn Cluster>, _control: &mut ControlPlane) {}
+
+    /// Returns the operations that the type adds to the admin API.
+    fn endpoints() -> Vec<Endpoint> {
+        Vec::new()
     }
 }
 

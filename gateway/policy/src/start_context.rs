@@ -24,8 +24,6 @@ pub struct StartContext<'a> {
     pub shutdown: watch::Receiver<()>,
     /// Gets the access tokens of upstreams. A type that talks to identity providers sets it.
     pub token_source: Option<Arc<dyn TokenSource>>,
-    /// Values that the owner of the data plane has set for policy types, such as channels to other nodes.
-    pub inputs: &'a Extensions,
     /// The registry for the metrics of the type.
     pub registry: &'a Registry,
     /// The policies that are installed, for metrics with a value for each policy.

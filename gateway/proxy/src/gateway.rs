@@ -142,10 +142,9 @@ impl Gateway {
         self.installed.clone()
     }
 
-    /// Returns the state of this Rust type that a policy type has created. Returns `None` if the catalog
-    /// has no such policy type.
-    pub fn policy_state<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        self.plan.load().policy_state.get()
+    /// Returns the state that the policy types have created at the start.
+    pub fn policy_state(&self) -> Arc<StateMap> {
+        self.plan.load().policy_state.clone()
     }
 
     /// Returns the Plan that new requests use.
@@ -231,7 +230,6 @@ fn start_policy_types(
         data: settings.data.as_deref(),
         shutdown,
         token_source: None,
-        inputs: &settings.policy_inputs,
         registry,
         policies,
         state: &mut state,

@@ -54,8 +54,6 @@ pub struct Settings {
     /// The folder in which the gateway stores keys of identity providers, and the spools of
     /// sinks. `None`: it stores nothing.
     pub data: Option<PathBuf>,
-    /// Values for policy types, which look them up by their Rust type when the data plane starts.
-    pub policy_inputs: http::Extensions,
     /// Gets a record of each request, with its route, consumer and targets. Each worker sends a batch at
     /// least every second. `None`: nothing is counted.
     pub traffic: Option<SyncSender<traffic::Batch>>,
@@ -87,7 +85,6 @@ impl Settings {
             rate_limits: RateLimits::standalone(),
             checks: Arc::default(),
             data: None,
-            policy_inputs: http::Extensions::new(),
             traffic: None,
             samples: Arc::default(),
             challenges: Arc::default(),

@@ -11,7 +11,6 @@ macro_rules! endpoints {
 
 mod audit;
 mod backup;
-mod cache;
 mod certificates;
 mod cluster;
 pub(crate) mod console;
@@ -23,6 +22,7 @@ mod keys;
 mod limits;
 pub(super) mod metrics;
 mod objects;
+mod policy_types;
 mod problems;
 mod reroutes;
 mod revocations;
@@ -37,11 +37,10 @@ mod traffic;
 mod trial;
 mod usage;
 mod violations;
-mod waf;
 mod warnings;
 mod write;
 
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use gateway::Catalog;
 use http::StatusCode;
@@ -55,14 +54,15 @@ use crate::{
 
 endpoints!(liveness, readiness, openapi);
 
-/// All operations with their handlers. The first matching operation handles a request, so `files`
-/// comes before `objects`.
-pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(|| {
+/// Returns all operations with their handlers. The first matching operation handles a request, so
+/// `files` comes before `objects`, and a policy type can't replace an operation of the node.
+pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
+    // A process has only one catalog.
+    static ALL: OnceLock<Vec<Endpoint>> = OnceLock::new();
     let modules = [
         endpoints,
         audit::endpoints,
         backup::endpoints,
-        cache::endpoints,
         cluster::endpoints,
         console::endpoints,
         files::endpoints,
@@ -82,18 +82,18 @@ pub(super) static ENDPOINTS: LazyLock<Vec<Endpoint>> = LazyLock::new(|| {
         traffic::endpoints,
         trial::endpoints,
         usage::endpoints,
-        waf::endpoints,
     ];
-    modules.into_iter().flat_map(|endpoints| endpoints()).collect()
-});
+    let own = modules.into_iter().flat_map(|endpoints| endpoints());
+    ALL.get_or_init(|| own.chain(catalog.endpoints().map(policy_types::adapt)).collect())
+}
 
 /// Returns the OpenAPI document of this build.
 pub(crate) fn openapi_document(catalog: &Catalog) -> Value {
-    model::api::openapi(ENDPOINTS.iter().map(|endpoint| &endpoint.signature), &catalog.schemas())
+    model::api::openapi(all_endpoints(catalog).iter().map(|endpoint| &endpoint.signature), &catalog.schemas())
 }
 
 async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
-    // It needs no token, so all responses share the same bytes. A process has only one catalog.
+    // It needs no token, so all responses share the same bytes.
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     let document = DOCUMENT.get_or_init(|| openapi_document(&node.catalog).to_string());
     Ok(Reply::raw(reply::whole(document.as_str())))
@@ -129,11 +129,12 @@ mod tests {
         for (method, path, operation) in operations(&openapi_document(&policies::standard())) {
             assert!(!operation["summary"].as_str().unwrap().is_empty(), "{method} {path}");
             assert!(ids.insert(operation["operationId"].to_string()), "{method} {path}");
-            let mut declarations = ENDPOINTS.iter().map(|endpoint| &endpoint.signature.declaration);
+            let mut declarations =
+                all_endpoints(&policies::standard()).iter().map(|endpoint| &endpoint.signature.declaration);
             let found = declarations.position(|one| one.method == *method && one.match_path(path).is_some());
             handled.insert(found.unwrap());
         }
-        assert_eq!(handled.len(), ENDPOINTS.len());
+        assert_eq!(handled.len(), all_endpoints(&policies::standard()).len());
     }
 
     #[test]

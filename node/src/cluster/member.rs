@@ -12,6 +12,7 @@ use model::{
     NodeId, Revision,
     cluster::{Cluster, ClusterChange},
 };
+use policy::cluster::ANSWER_TIMEOUT;
 use raft::{Consensus, OnRefusal, Storage};
 use tokio::{
     net::{TcpListener, UdpSocket},
@@ -34,9 +35,6 @@ use crate::{
     os::descriptors::Descriptors,
     settings::Settings,
 };
-
-/// How long a node waits for the answers of the others by default.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The member, while this node is in a cluster. The member can't stop while a reader holds the
 /// lock.
@@ -71,7 +69,7 @@ pub(crate) struct Member {
     pub(crate) boot: LocalBoot,
     /// The reason, once a task of the member has failed permanently.
     pub(crate) failed: watch::Sender<Option<String>>,
-    responders: Responders,
+    pub(crate) responders: Responders,
     stop: CancellationToken,
     tasks: JoinSet<()>,
 }
@@ -195,20 +193,12 @@ impl Member {
         let silent: Vec<NodeId> = asked.extract_if(.., |id| silent.contains(id)).collect();
         let asking = asked.into_iter().map(|id| async move {
             let answer = peer_service::ask(&self.consensus, &self.identity, id, question, limit).await;
-            (id, answer.map_err(anyhow::Error::from))
+            (id, answer.map_err(Into::into))
         });
         let (mut results, own) = futures::join!(join_all(asking), self.responders.ask(question));
         results.push((me, own));
-        let mut answers = Answers { answers: BTreeMap::new(), silent };
-        for (id, result) in results {
-            match result {
-                Ok(answer) => drop(answers.answers.insert(id, answer)),
-                Err(reason) => {
-                    tracing::debug!(node = %id, %reason, "a member has not answered a question");
-                    answers.silent.push(id);
-                }
-            }
-        }
+        let mut answers: Answers<_> = results.into_iter().collect();
+        answers.silent.extend(silent);
         answers.silent.sort_unstable();
         answers
     }

@@ -169,14 +169,24 @@ pub(crate) async fn ask<G: Group, Q: Question>(
     question: &Q,
     limit: Duration,
 ) -> Result<Q::Answer, Error> {
-    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
     let invalid = |error: serde_json::Error| Error::refused(Code::Invalid, error.to_string());
     let question = questions::encode(question).map_err(invalid)?;
+    serde_json::from_slice(&send(group, identity, node, question, limit).await?).map_err(invalid)
+}
+
+/// Like [`ask`], with an encoded question and answer.
+pub(crate) async fn send<G: Group>(
+    group: &G,
+    identity: &NodeIdentity,
+    node: NodeId,
+    question: Vec<u8>,
+    limit: Duration,
+) -> Result<Vec<u8>, Error> {
+    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
     let request = AskRequest { header: Some(header(identity, node)), question: question.into() };
     let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
     let reply = timeout(limit, client.ask(request)).await.map_err(|_| timed_out(node, limit))?;
-    serde_json::from_slice(&reply.map_err(|status| from_status(&status))?.into_inner().answer)
-        .map_err(invalid)
+    Ok(reply.map_err(|status| from_status(&status))?.into_inner().answer.into())
 }
 
 /// Asks another member for its present start, and for the secret that opens its datagrams.

@@ -2,34 +2,23 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use gateway::{Gateway, MatchedNames, RecentRequest, TapBatch, TapError};
+use gateway::{MatchedNames, RecentRequest, TapBatch, TapError};
 use model::{
     Name,
-    api::{AttackReport, CacheUsage, RefusedAttempt, StoredPage, SuggestedException, TapFilter},
+    api::{RefusedAttempt, TapFilter},
 };
-use policies_auth::{Providers, TokenAnswer};
-use policies_cache::NodeCache;
-use policies_waf::AttackLog;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
-use crate::{
-    cluster::questions::{Question, Responders},
-    tasks::refreshes::RefreshTokens,
-};
+use crate::cluster::questions::{Question, Responders};
 
 /// Adds the responders for the questions in this file.
 pub(crate) fn add_responders(responders: &mut Responders, node: &Arc<Node>) {
     responders.add(node, get_key_uses);
-    responders.add(node, get_attacks);
-    responders.add(node, suggest_exceptions);
-    responders.add(node, get_cache_usage);
-    responders.add(node, get_cached_pages);
     responders.add(node, get_refusals);
     responders.add(node, get_recent_requests);
     responders.add(node, poll_tap);
     responders.add(node, close_tap);
-    responders.add(node, refresh_tokens);
 }
 
 /// Asks when the API keys with these names, or names between them, were last used.
@@ -58,69 +47,6 @@ async fn get_key_uses(node: Arc<Node>, GetKeyUses { first, last }: GetKeyUses) -
         since_s: gateway.started_s(),
         last_used_s: gateway.key_uses(first..=last),
     })
-}
-
-/// Asks what firewalls have found in the request with this id.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct GetAttacks {
-    pub(crate) request_id: String,
-}
-
-impl Question for GetAttacks {
-    const NAME: &'static str = "attacks";
-    type Answer = Vec<AttackReport>;
-}
-
-async fn get_attacks(node: Arc<Node>, question: GetAttacks) -> Result<Vec<AttackReport>, String> {
-    Ok(node.policy_state::<AttackLog>()?.explain(&question.request_id))
-}
-
-/// Asks which exceptions would let recent requests pass the firewall.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct SuggestExceptions {
-    pub(crate) policy: Option<Name>,
-}
-
-impl Question for SuggestExceptions {
-    const NAME: &'static str = "waf_exceptions";
-    type Answer = Vec<SuggestedException>;
-}
-
-async fn suggest_exceptions(
-    node: Arc<Node>,
-    question: SuggestExceptions,
-) -> Result<Vec<SuggestedException>, String> {
-    Ok(node.policy_state::<AttackLog>()?.suggest(question.policy.as_ref()))
-}
-
-/// Asks how a node uses its cache.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct GetCacheUsage;
-
-impl Question for GetCacheUsage {
-    const NAME: &'static str = "cache_usage";
-    type Answer = CacheUsage;
-}
-
-async fn get_cache_usage(node: Arc<Node>, _: GetCacheUsage) -> Result<CacheUsage, String> {
-    Ok(node.policy_state::<NodeCache>()?.usage())
-}
-
-/// Asks what the cache has stored for this URL.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct GetCachedPages {
-    pub(crate) url: String,
-}
-
-impl Question for GetCachedPages {
-    const NAME: &'static str = "cached_pages";
-    type Answer = Vec<StoredPage>;
-}
-
-async fn get_cached_pages(node: Arc<Node>, question: GetCachedPages) -> Result<Vec<StoredPage>, String> {
-    let (cache, plan) = (node.policy_state::<NodeCache>()?, node.with_gateway(Gateway::plan)?);
-    let lookup = move || cache.explain_url(question.url, plan.config(), |request| plan.explain(request));
-    panics::spawn_blocking(lookup).await.map_err(|error| error.to_string())?
 }
 
 /// Asks which requests to the admin API a node has refused.
@@ -200,9 +126,4 @@ impl Question for CloseTap {
 
 async fn close_tap(node: Arc<Node>, question: CloseTap) -> Result<(), String> {
     node.with_gateway(|gateway| gateway.close_tap(&question.id))
-}
-
-async fn refresh_tokens(node: Arc<Node>, question: RefreshTokens) -> Result<Option<TokenAnswer>, String> {
-    let Some(providers) = node.with_gateway(Gateway::policy_state::<Providers>)? else { return Ok(None) };
-    Ok(providers.refresh_for_member(question.0).await)
 }

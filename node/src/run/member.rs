@@ -3,7 +3,7 @@
 use anyhow::Context;
 use model::cluster::ClusterChange;
 use raft::Storage;
-use tokio::{net::TcpListener, sync::mpsc};
+use tokio::net::TcpListener;
 
 use super::Runner;
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     },
     identity::{NodeIdentity, renew},
     node::Node,
-    tasks::{clocks, expiry, lease, listing::Listing, logouts, quotas, rotation},
+    tasks::{clocks, expiry, lease, listing::Listing, quotas, rotation},
 };
 
 /// The parts that a [`Member`] takes over when the node is in a cluster.
@@ -28,8 +28,6 @@ pub(super) struct MemberParts {
     pub(super) port: PeerPort,
     pub(super) counters: Counters,
     pub(super) health: HealthGossip,
-    /// The revocations that logouts cause.
-    pub(super) logouts: mpsc::Receiver<policies_auth::Logout>,
     pub(super) responders: Responders,
 }
 
@@ -85,7 +83,7 @@ async fn start_member(
     identity: NodeIdentity,
     form: Option<ClusterChange>,
 ) -> anyhow::Result<Member> {
-    let MemberParts { storage, port, counters, health, logouts, responders } = parts;
+    let MemberParts { storage, port, counters, health, responders } = parts;
     let clock_gauge = clocks::register_metric(&node.registry).context("metrics of clocks")?;
     let context = MemberContext {
         counters,
@@ -105,7 +103,6 @@ async fn start_member(
     member.spawn(renew::keep_renewed(identity.clone(), consensus.cluster()));
     member.spawn(lease::keep(consensus.clone(), node.installed.clone(), node.lease.clone()));
     member.spawn(clocks::watch(clock_gauge, consensus.clock_offsets()));
-    member.spawn(logouts::keep(consensus.clone(), identity.clone(), node.installed.clone(), logouts));
     member.spawn(quotas::keep(consensus.clone(), member.limits.clone()));
     // The leader's tasks restart after a panic. Otherwise one config would crash each new leader.
     let leader = consensus.clone();

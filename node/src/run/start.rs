@@ -11,7 +11,7 @@ use std::{
 use anyhow::Context;
 use gateway::{Catalog, Gateway, Registry};
 use raft::Storage;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{Runner, bootstrap, member::MemberParts, outage};
@@ -22,14 +22,13 @@ use crate::{
         counters::{self, Counters},
         health_gossip::HealthGossip,
         member::{Membership, PeerPort},
-        questions::Responders,
     },
     doctor::{self, Doctor},
     identity::NodeIdentity,
     node::{self, Node, Phase, refusals::Refusals},
     os::{data_dir, descriptors::Descriptors},
     settings::Settings,
-    tasks::{acme, audit_log, certificates, logouts, purges, refreshes},
+    tasks::{acme, audit_log, certificates, purges},
     tokens,
     traffic::{self, Traffic},
 };
@@ -90,13 +89,6 @@ pub(super) async fn start(
     let lease = proxy.lease.clone();
     let counters = share_rate_limits(&mut proxy, settings.rate_limit_keys, &storage, &registry)?;
     let challenges = proxy.challenges.clone();
-    let (logout_sender, logouts) = mpsc::channel(logouts::WAITING_MAX);
-    let (refresh_sender, refresh_jobs) = mpsc::channel(refreshes::WAITING_MAX);
-    proxy
-        .policy_inputs
-        .insert(policies_auth::SessionChannels { logouts: logout_sender, refreshes: refresh_sender });
-    let (sender, changed_pages) = mpsc::channel(purges::WAITING_MAX);
-    proxy.policy_inputs.insert(policies_cache::ChangedPages(sender));
     let audit_log = watch::Sender::new(gateway::AuditLog::default());
     proxy.audit_log = audit_log.subscribe();
     let traffic = Traffic::open(&settings.data.join("traffic"), settings.traffic_disk, &registry)
@@ -114,8 +106,8 @@ pub(super) async fn start(
     let port = PeerPort::bind(&settings).await?;
     let mut newest = gateway.installed();
     let (install, installed) = watch::channel(newest.borrow().revision);
-    let (cache, known_purges) =
-        (gateway.policy_state::<policies_cache::NodeCache>().unwrap_or_default(), storage.purges());
+    let (policy_state, known_purges) = (gateway.policy_state(), storage.purges());
+    let (mut policy_tasks, mut purge_listeners) = (Vec::new(), Vec::new());
     let (purge, purged) = watch::channel(known_purges.borrow().newest());
     let runner = Arc::new_cyclic(|runner: &Weak<Runner>| {
         let node = Arc::new(Node {
@@ -128,6 +120,7 @@ pub(super) async fn start(
             traffic,
             failed_orders: Arc::default(),
             gateway: Mutex::new(Some(gateway)),
+            config: storage.config(),
             installed,
             purged,
             lease,
@@ -137,13 +130,15 @@ pub(super) async fn start(
             formation: Weak::<Runner>::clone(runner),
             stop: CancellationToken::new(),
         });
-        let mut responders = Responders::default();
+        let control = node.catalog.connect(&policy_state, &(node.clone() as _));
+        let mut responders = control.responders;
+        (policy_tasks, purge_listeners) = (control.tasks, control.purge_listeners);
         node::questions::add_responders(&mut responders, &node);
         doctor::add_responders(&mut responders, &doctor, &node);
         traffic::add_responders(&mut responders, &node.traffic, &node.member);
-        purges::add_responders(&mut responders, &cache, &node.purged);
+        purges::add_responders(&mut responders, &node.purged);
         acme::add_responders(&mut responders, &challenges);
-        let parts = MemberParts { storage, port, counters, health, logouts, responders };
+        let parts = MemberParts { storage, port, counters, health, responders };
         Runner {
             node,
             member_parts: tokio::sync::Mutex::new(Some(parts)),
@@ -174,9 +169,8 @@ pub(super) async fn start(
     runner.spawn_restarted(|node| {
         acme::keep(node.member.clone(), node.installed.clone(), node.failed_orders.clone())
     });
-    runner.spawn_until_stop(refreshes::keep(node.member.clone(), refresh_jobs));
-    runner.spawn_until_stop(purges::follow(cache, known_purges, purge));
-    runner.spawn_until_stop(purges::announce(node.member.clone(), changed_pages));
+    runner.spawn_until_stop(purges::follow(purge_listeners, known_purges, purge));
+    policy_tasks.into_iter().for_each(|task| runner.spawn_until_stop(task));
     Ok((runner, collector))
 }
 

@@ -19,10 +19,7 @@ mod token_issuer;
 
 use policy::Catalog;
 
-pub use self::provider::{
-    Logout, Providers, SessionChannels,
-    refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},
-};
+pub use self::provider::{Providers, logouts::Logout};
 
 /// Adds the policy types of this crate to a catalog.
 pub fn register(catalog: Catalog) -> Catalog {

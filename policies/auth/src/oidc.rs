@@ -43,9 +43,10 @@ use model::{
     rotating_key::KeyAlgorithm,
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
+    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext, StateMap,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
+    cluster::{Cluster, ControlPlane},
     credential_source::CredentialSource,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
@@ -68,7 +69,7 @@ use crate::{
         check::Problem,
         token::{Claims, Expected, Token},
     },
-    provider::{Endpoints, Provider, Providers, Refresh, client::Credentials},
+    provider::{Endpoints, Provider, Providers, Refresh, client::Credentials, logouts, refresh_owner},
 };
 
 /// How often a token is checked again because the keys have changed.
@@ -157,6 +158,12 @@ impl PolicyType for LoginPolicy {
             policies.with::<LoginCounts>().iter().flat_map(|(name, counts)| counts.metrics(name)).collect()
         })?;
         Providers::start(node)
+    }
+
+    fn connect(state: &StateMap, cluster: &Arc<dyn Cluster>, control: &mut ControlPlane) {
+        let Some(providers) = state.get::<Providers>() else { return };
+        control.tasks.push(Box::pin(logouts::keep(cluster.clone(), providers.receive_logouts())));
+        refresh_owner::connect(&providers, cluster.clone(), control);
     }
 
     fn routes(name: &Name, _: &Self::Spec, _: &Config) -> Vec<PolicyRoute> {

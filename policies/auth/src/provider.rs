@@ -6,8 +6,10 @@
 
 pub(crate) mod client;
 mod fetcher;
+pub(crate) mod logouts;
 mod own_token;
 pub(crate) mod refresh;
+pub(crate) mod refresh_owner;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -17,7 +19,7 @@ use std::{
     fmt,
     net::IpAddr,
     sync::{
-        Arc, LazyLock, Mutex, PoisonError, Weak,
+        Arc, LazyLock, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -27,7 +29,6 @@ use arc_swap::ArcSwapOption;
 use base::budget::Budget;
 use bytes::Bytes;
 use http::{HeaderValue, Response};
-use model::Revocation;
 use policy::BuildContext;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -35,6 +36,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 pub(super) use self::tls::TlsSpec;
 use self::{
     client::Credentials,
+    logouts::Logout,
     own_token::OwnToken,
     refresh::{Answers, RefreshJob},
 };
@@ -289,34 +291,15 @@ impl Drop for Provider {
     }
 }
 
-/// A logout that the cluster must store.
-#[derive(Debug)]
-pub struct Logout {
-    /// Refuses the session.
-    pub revocation: Revocation,
-    /// Confirms that the revocation is stored. If it is dropped, the client gets an error.
-    pub stored: oneshot::Sender<()>,
-}
-
-/// The channels through which sessions reach the cluster. The owner of the data plane adds them to
-/// the inputs of the policy types. Without them, a logout fails after it has deleted the cookies of
-/// the browser, and this node refreshes all sessions itself.
-#[derive(Debug, Clone)]
-pub struct SessionChannels {
-    /// Gets the revocations that logouts cause, so that all nodes refuse the session.
-    pub logouts: mpsc::Sender<Logout>,
-    /// Gets the sessions whose tokens must be refreshed, and finds out which node does it.
-    pub refreshes: mpsc::Sender<RefreshJob>,
-}
-
 /// All identity providers that policies use, and the tokens that were checked with their keys.
 pub struct Providers {
     known: Mutex<HashMap<KeySource, Weak<Provider>>>,
     added: mpsc::UnboundedSender<Weak<Provider>>,
     requests: mpsc::Sender<(ProviderRequest, oneshot::Sender<ProviderResponse>)>,
     own_tokens: mpsc::UnboundedSender<Arc<OwnToken>>,
-    /// `None` if the gateway is not part of a cluster.
-    sessions: Option<SessionChannels>,
+    /// The queues to the control plane. Empty if the gateway is not part of a cluster.
+    logouts: OnceLock<mpsc::Sender<Logout>>,
+    refreshes: OnceLock<mpsc::Sender<RefreshJob>>,
     /// The answers to refreshes that this node has sent.
     refreshed: Answers,
     pub(crate) tokens: TokenCache,
@@ -334,7 +317,7 @@ impl fmt::Debug for Providers {
 
 impl Providers {
     /// Returns an empty registry, and the tasks for the thread that talks to the providers.
-    fn new(sessions: Option<SessionChannels>) -> (Arc<Self>, ProviderTasks) {
+    fn new() -> (Arc<Self>, ProviderTasks) {
         let (added, added_receiver) = mpsc::unbounded_channel();
         let (requests, requests_receiver) = mpsc::channel(ANSWER_WAITERS_MAX.0);
         let (own_tokens, own_tokens_receiver) = mpsc::unbounded_channel();
@@ -343,7 +326,8 @@ impl Providers {
             added,
             requests,
             own_tokens,
-            sessions,
+            logouts: OnceLock::new(),
+            refreshes: OnceLock::new(),
             refreshed: refresh::answers(),
             tokens: TokenCache::new(),
             waiting: Budget::new(KEY_WAITERS_MAX.0, KEY_WAITERS_MAX.1),
@@ -361,16 +345,8 @@ impl Providers {
 
     /// Returns the registry of the running data plane. A check gets one whose keys nobody fetches.
     pub(crate) fn from_context(context: BuildContext<'_>) -> Arc<Self> {
-        static DETACHED: LazyLock<Arc<Providers>> = LazyLock::new(|| Providers::new(None).0);
+        static DETACHED: LazyLock<Arc<Providers>> = LazyLock::new(|| Providers::new().0);
         context.node_state().unwrap_or_else(|| DETACHED.clone())
-    }
-
-    /// Asks the cluster to refuse the tokens of a session that has ended. Returns `false` if the cluster
-    /// has not confirmed that within [`WAIT_MAX`].
-    pub(crate) async fn revoke(&self, revocation: Revocation) -> bool {
-        let (stored, confirmation) = oneshot::channel();
-        self.sessions.as_ref().is_some_and(|to| to.logouts.try_send(Logout { revocation, stored }).is_ok())
-            && matches!(tokio::time::timeout(WAIT_MAX, confirmation).await, Ok(Ok(())))
     }
 
     /// Sends a request to a provider for this client, or for an unknown client.

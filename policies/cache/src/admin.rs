@@ -1,64 +1,79 @@
-//! Purges cached responses, and says what the nodes have stored.
+//! The admin operations of the cache: purges cached responses, and says what the nodes have stored.
 
 use std::sync::Arc;
 
-use http::StatusCode;
 use model::{
-    Purge,
-    api::{CacheReport, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, PurgeResult, StoredPages},
-    cluster::{ClusterChange, ClusterOutcome},
+    Code, Purge,
+    api::{
+        CacheReport, CacheUsage, GetCacheReport, GetStoredPages, PurgeCache, PurgeRequest, PurgeResult,
+        StoredPage, StoredPages,
+    },
+    credential::HIDDEN,
 };
-use policies_cache::{Mark, PageAddress};
-
-use super::{
-    content,
-    write::{self, Goal, WriteOptions},
-};
-use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
-    cluster::questions::Answers,
-    node::{
-        Node,
-        questions::{GetCacheUsage, GetCachedPages},
+use policy::{
+    admin::{Call, Endpoint, Failure},
+    cluster::{
+        Cluster,
+        questions::{Answers, Question, Responders},
     },
 };
+use serde::{Deserialize, Serialize};
 
-endpoints!(usage, pages, purge);
+use crate::{address::PageAddress, node::NodeCache, purges::Mark};
 
 /// The maximum number of names in one purge.
 const NAMES_MAX: usize = 1_000;
 /// The longest tag, in bytes.
 const TAG_BYTES_MAX: usize = 1_024;
 
-async fn purge(node: Arc<Node>, call: Call<PurgeCache>) -> Answer<PurgeResult> {
-    let request = &call.body;
-    let options = WriteOptions::read(&call)?;
-    let member = &*node.member().await?;
-    write::check_still_allowed(member, &call)?;
-    options.check(member)?;
-    let config = member.consensus.config().borrow().clone();
-    if let Some(route) = request.routes.iter().find(|route| !config.routes.contains_key(*route)) {
-        return Err(Refusal::not_found(format!("there is no route {route}; nothing was purged")));
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![Endpoint::new(usage), Endpoint::new(pages), Endpoint::new(purge)]
+}
+
+/// Asks how a node uses its cache.
+#[derive(Serialize, Deserialize)]
+struct GetCacheUsage;
+
+impl Question for GetCacheUsage {
+    const NAME: &'static str = "cache_usage";
+    type Answer = CacheUsage;
+}
+
+/// Asks what the cache has stored for this URL.
+#[derive(Serialize, Deserialize)]
+struct GetCachedPages {
+    url: String,
+}
+
+impl Question for GetCachedPages {
+    const NAME: &'static str = "cached_pages";
+    type Answer = Vec<StoredPage>;
+}
+
+pub(crate) fn add_responders(
+    responders: &mut Responders,
+    cache: &Arc<NodeCache>,
+    cluster: &Arc<dyn Cluster>,
+) {
+    responders.add(cache, |cache, GetCacheUsage| async move { Ok(cache.usage()) });
+    responders.add(
+        &(cache.clone(), cluster.clone()),
+        |(cache, cluster), GetCachedPages { url }| async move {
+            let lookup =
+                move || cache.explain_url(url, &cluster.config(), |request| cluster.explain(request));
+            panics::spawn_blocking(lookup).await.map_err(|error| error.to_string())?
+        },
+    );
+}
+
+async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
+    let config = call.cluster.config();
+    if let Some(route) = call.body.routes.iter().find(|route| !config.routes.contains_key(*route)) {
+        return Err(Failure::new(Code::NotFound, format!("there is no route {route}; nothing was purged")));
     }
-    let purges = read(request).map_err(|reason| Refusal::invalid(format!("{reason}; nothing was purged")))?;
-    let author = &call.caller.label;
-    let count = purges.len();
-    let change = ClusterChange::Purge { purges };
-    let purged = member.consensus.act(change, author, options.action(), None, options.timeout()).await;
-    tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, outcome = ?purged, "purged cached responses");
-    let number = match purged? {
-        ClusterOutcome::Purged(number) => number,
-        ClusterOutcome::Refused { code, reason } => return Err(Refusal::of_code(code, reason)),
-        ClusterOutcome::Done | ClusterOutcome::Admitted(_) => {
-            return Err(Refusal::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "internal",
-                "the purge has no number",
-            ));
-        }
-    };
-    let lagging = write::wait_for(&node, member, &options, Goal::Purged(number)).await;
-    reply::json(&PurgeResult { number, lagging })
+    let purges =
+        read(&call.body).map_err(|reason| Failure::invalid(format!("{reason}; nothing was purged")))?;
+    call.caller.purge(purges).await
 }
 
 /// Returns the purges of a request.
@@ -92,22 +107,33 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     Ok(marks.into_iter().map(|mark| Purge { mark: mark.to_bytes(), is_soft: *soft }).collect())
 }
 
-async fn usage(node: Arc<Node>, _: Call<GetCacheReport>) -> Answer<CacheReport> {
-    let member = &*node.member().await?;
-    let Answers { answers, silent } = member.ask(&GetCacheUsage).await;
-    reply::json(&CacheReport { nodes: answers, silent })
+async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {
+    let Answers { answers, silent } = call.cluster.ask_all(&GetCacheUsage).await;
+    Ok(CacheReport { nodes: answers, silent })
 }
 
-async fn pages(node: Arc<Node>, call: Call<GetStoredPages>) -> Answer<StoredPages> {
-    let url = &call.parameters.url;
-    PageAddress::parse(url).map_err(Refusal::invalid)?;
-    let member = &*node.member().await?;
-    let question = GetCachedPages { url: url.to_owned() };
-    let Answers { mut answers, silent } = member.ask(&question).await;
-    if !call.caller.role.may_see_values() {
-        answers.values_mut().for_each(|pages| content::hide_in_pages(pages));
+async fn pages(call: Call<GetStoredPages>) -> Result<StoredPages, Failure> {
+    let url = call.parameters.url;
+    PageAddress::parse(&url).map_err(Failure::invalid)?;
+    let Answers { mut answers, silent } = call.cluster.ask_all(&GetCachedPages { url }).await;
+    if !call.caller.role().may_see_values() {
+        answers.values_mut().for_each(|pages| hide_in_pages(pages));
     }
-    reply::json(&StoredPages { nodes: answers, silent })
+    Ok(StoredPages { nodes: answers, silent })
+}
+
+/// Hides the queries of stored pages, and their tags, which targets often make from queries.
+fn hide_in_pages(pages: &mut [StoredPage]) {
+    for page in &mut *pages {
+        if let Some(mark) = page.url.find('?') {
+            page.url.replace_range(mark + 1.., HIDDEN);
+        }
+        for variant in page.variants.iter_mut().filter(|variant| !variant.tags.is_empty()) {
+            variant.tags = vec![HIDDEN.to_owned()];
+        }
+    }
+    // In the order of URLs, a viewer could find a query by adding pages before and after it.
+    pages.sort_by_cached_key(|page| serde_json::to_string(page).unwrap_or_default());
 }
 
 #[cfg(test)]
@@ -130,5 +156,20 @@ mod tests {
         assert!(read(&request).unwrap_err().contains("must end with a slash"));
         let request = PurgeRequest { prefixes: vec!["a.example/b/".into()], ..request };
         assert!(read(&request).unwrap().iter().all(|purge| purge.is_soft));
+    }
+
+    #[test]
+    fn the_order_of_pages_says_nothing_about_their_queries() {
+        let shown = |queries: [(&str, &str); 2]| {
+            let mut pages = queries.map(|(query, route)| StoredPage {
+                route: route.to_owned(),
+                url: format!("http://a/?{query}"),
+                variants: Vec::new(),
+                not_stored: None,
+            });
+            hide_in_pages(&mut pages);
+            serde_json::to_string(&pages).unwrap()
+        };
+        assert_eq!(shown([("a", "client"), ("m", "viewer")]), shown([("m", "viewer"), ("z", "client")]));
     }
 }

@@ -75,8 +75,8 @@ impl ResponseHook for Invalidate {
         for mark in marks {
             self.cache.purges.add(mark, PurgeKind::Hard);
             // If too many wait, the other nodes keep the page until it expires.
-            if let Some(others) = &self.cache.changed_pages {
-                let _ = others.0.try_send(mark);
+            if let Some(others) = self.cache.changed_pages.get() {
+                let _ = others.try_send(mark);
             }
         }
     }

@@ -61,14 +61,14 @@ impl NodeCache {
         &self,
         url: String,
         config: &Config,
-        explain_route: impl FnOnce(&ExplainRequest) -> Explanation,
+        explain_route: impl FnOnce(&ExplainRequest) -> Result<Explanation, String>,
     ) -> Result<Vec<StoredPage>, String> {
         let mut pages = self.explain(&PageAddress::parse(&url)?);
         if pages.is_empty() {
             let has_scheme = url.split('?').next().is_some_and(|start| start.contains("://"));
             let absolute = if has_scheme { url.clone() } else { format!("https://{url}") };
             let request = ExplainRequest { method: "GET".into(), url: absolute, ..ExplainRequest::default() };
-            let (route, obstacle) = find_obstacle(config, explain_route(&request));
+            let (route, obstacle) = find_obstacle(config, explain_route(&request)?);
             if let Some(obstacle) = obstacle.or_else(|| (!self.is_on()).then(|| not_stored(Unstorable::Off)))
             {
                 pages.push(StoredPage { route, url, variants: Vec::new(), not_stored: Some(obstacle) });

@@ -6,6 +6,7 @@
 #![warn(clippy::too_many_lines)]
 
 mod address;
+mod admin;
 mod bypass;
 mod content;
 mod encoded;
@@ -13,6 +14,7 @@ mod entry;
 mod explain;
 mod fetch;
 mod hook;
+mod invalidation;
 mod key;
 mod lookup;
 mod metrics;
@@ -38,14 +40,16 @@ use gateway_core::{
 use http::HeaderName;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Catalog, Policy, PolicyType, Stage, StartContext,
+    BuildContext, BuildResult, Catalog, Policy, PolicyType, Stage, StartContext, StateMap,
+    admin::Endpoint,
+    cluster::{Cluster, ControlPlane},
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
 
 pub use self::{
     address::PageAddress,
-    node::{ChangedPages, NodeCache},
+    node::NodeCache,
     purges::{Mark, PurgeKind, Purges},
 };
 use self::{key::Owner, metrics::CacheCounts, outcome::CacheOutcome, query::QueryRules, spec::Spec};
@@ -123,9 +127,19 @@ impl PolicyType for CachePolicy {
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
-        let cache = Arc::new(NodeCache::new(node.limits, node.inputs.get().cloned(), node.policies.clone()));
+        let cache = Arc::new(NodeCache::new(node.limits, node.policies.clone()));
         node.state.insert(cache.clone());
         Ok(cache.register_metrics(node.registry)?)
+    }
+
+    fn connect(state: &StateMap, cluster: &Arc<dyn Cluster>, control: &mut ControlPlane) {
+        let cache = state.get().unwrap_or_default();
+        admin::add_responders(&mut control.responders, &cache, cluster);
+        invalidation::connect(cache, cluster.clone(), control);
+    }
+
+    fn endpoints() -> Vec<Endpoint> {
+        admin::endpoints()
     }
 }
 

@@ -27,11 +27,6 @@ const PURGES_UNCHECKED_MAX: u64 = 32_768;
 /// How long the reason is kept why a response can't be stored, in milliseconds.
 const UNSTORABLE_MS: u64 = 120_000;
 
-/// Gets the cached pages that clients have changed, for the caches of the other nodes. The owner of the
-/// data plane adds it to the inputs for policy types.
-#[derive(Debug, Clone)]
-pub struct ChangedPages(pub mpsc::Sender<Mark>);
-
 /// The cache of a node.
 #[derive(Debug)]
 pub struct NodeCache {
@@ -42,7 +37,8 @@ pub struct NodeCache {
     pub(super) fetches: Arc<Fetches>,
     /// The purges that this node knows.
     pub purges: Purges,
-    pub(super) changed_pages: Option<ChangedPages>,
+    /// Gets the pages that clients have changed, for the other nodes. Empty outside a cluster.
+    pub(super) changed_pages: OnceLock<mpsc::Sender<Mark>>,
     /// The memory for all bodies: stored, arriving, and removed but still read by clients.
     pub(super) memory: Arc<Memory>,
     is_on: bool,
@@ -56,17 +52,13 @@ pub struct NodeCache {
 impl Default for NodeCache {
     fn default() -> Self {
         let limits = Limits { cache_memory: 0, ..Limits::default() };
-        Self::new(&limits, None, InstalledPolicies::new(|_| ()))
+        Self::new(&limits, InstalledPolicies::new(|_| ()))
     }
 }
 
 impl NodeCache {
-    /// Creates a cache. `changed_pages` gets the pages that clients have changed.
-    pub(super) fn new(
-        limits: &Limits,
-        changed_pages: Option<ChangedPages>,
-        policies: InstalledPolicies,
-    ) -> Self {
+    /// Creates a cache.
+    pub(super) fn new(limits: &Limits, policies: InstalledPolicies) -> Self {
         // An eighth is for bodies that arrive, or that clients still read.
         let bytes = limits.cache_memory;
         let bytes_max = bytes - bytes / 8;
@@ -74,7 +66,7 @@ impl NodeCache {
             policies,
             store: Store::new(bytes_max),
             bytes_max: bytes_max as u64,
-            changed_pages,
+            changed_pages: OnceLock::new(),
             fetches: Fetches::new(),
             purges: Purges::default(),
             memory: Memory::new(bytes),

@@ -1,29 +1,58 @@
-//! Reports the findings of the firewalls of all nodes.
+//! The admin operations that report the findings of the firewalls of all nodes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
-    Name,
-    api::{AttackReports, ExplainAttack, ListWafExceptions, SuggestedException, SuggestedExceptions},
-};
-
-use super::content;
-use crate::{
-    admin::server::{Answer, Call, Refusal, reply},
-    cluster::questions::Answers,
-    node::{
-        Node,
-        questions::{GetAttacks, SuggestExceptions},
+    Code, Name,
+    api::{
+        AttackReport, AttackReports, ExplainAttack, ListWafExceptions, ReportedFinding, SuggestedException,
+        SuggestedExceptions,
     },
+    credential::HIDDEN,
 };
+use policy::{
+    admin::{Call, Endpoint, Failure},
+    cluster::questions::{Answers, Question, Responders},
+};
+use serde::{Deserialize, Serialize};
 
-endpoints!(explain, exceptions);
+use crate::log::AttackLog;
 
-async fn explain(node: Arc<Node>, call: Call<ExplainAttack>) -> Answer<AttackReports> {
+pub(crate) fn endpoints() -> Vec<Endpoint> {
+    vec![Endpoint::new(explain), Endpoint::new(exceptions)]
+}
+
+/// Asks what firewalls have found in the request with this id.
+#[derive(Serialize, Deserialize)]
+struct GetAttacks {
+    request_id: String,
+}
+
+impl Question for GetAttacks {
+    const NAME: &'static str = "attacks";
+    type Answer = Vec<AttackReport>;
+}
+
+/// Asks which exceptions would let recent requests pass the firewall.
+#[derive(Serialize, Deserialize)]
+struct SuggestExceptions {
+    policy: Option<Name>,
+}
+
+impl Question for SuggestExceptions {
+    const NAME: &'static str = "waf_exceptions";
+    type Answer = Vec<SuggestedException>;
+}
+
+pub(crate) fn add_responders(responders: &mut Responders, log: &Arc<AttackLog>) {
+    responders.add(log, |log, GetAttacks { request_id }| async move { Ok(log.explain(&request_id)) });
+    responders.add(log, |log, SuggestExceptions { policy }| async move { Ok(log.suggest(policy.as_ref())) });
+}
+
+async fn explain(call: Call<ExplainAttack>) -> Result<AttackReports, Failure> {
     let request_id = call.parameters.id.clone();
     let question = GetAttacks { request_id: request_id.clone() };
-    let member = &*node.member().await?;
-    let Answers { mut answers, silent } = member.ask(&question).await;
+    let Answers { mut answers, silent } = call.cluster.ask_all(&question).await;
     answers.retain(|_, reports| !reports.is_empty());
     if answers.is_empty() {
         let mut detail = format!(
@@ -33,20 +62,19 @@ async fn explain(node: Arc<Node>, call: Call<ExplainAttack>) -> Answer<AttackRep
         for node in silent {
             detail.push_str(&format!("; node {node} did not answer"));
         }
-        return Err(Refusal::not_found(detail));
+        return Err(Failure::new(Code::NotFound, detail));
     }
-    if !call.caller.role.may_see_values() {
+    if !call.caller.role().may_see_values() {
         let findings = answers.values_mut().flatten().flat_map(|report| &mut report.findings);
-        findings.for_each(content::hide_in_finding);
+        findings.for_each(hide_in_finding);
     }
-    reply::json(&AttackReports { nodes: answers, silent })
+    Ok(AttackReports { nodes: answers, silent })
 }
 
-async fn exceptions(node: Arc<Node>, call: Call<ListWafExceptions>) -> Answer<SuggestedExceptions> {
+async fn exceptions(call: Call<ListWafExceptions>) -> Result<SuggestedExceptions, Failure> {
     let policy = call.parameters.policy.clone();
-    let member = &*node.member().await?;
     if let Some(name) = &policy {
-        let config = member.consensus.config().borrow().clone();
+        let config = call.cluster.config();
         let firewalls = config.policies.iter().filter(|(_, policy)| policy.spec.kind == "waf");
         let names: Vec<&str> = firewalls.map(|(name, _)| name.as_str()).collect();
         if !names.contains(&name.as_str()) {
@@ -55,15 +83,39 @@ async fn exceptions(node: Arc<Node>, call: Call<ListWafExceptions>) -> Answer<Su
             } else {
                 format!("choose one of {}", names.join(", "))
             };
-            return Err(Refusal::not_found(format!("there is no policy {name} of the type waf; {advice}")));
+            return Err(Failure::new(
+                Code::NotFound,
+                format!("there is no policy {name} of the type waf; {advice}"),
+            ));
         }
     }
     let question = SuggestExceptions { policy };
-    let Answers { mut answers, silent } = member.ask(&question).await;
-    if !call.caller.role.may_see_values() {
-        answers.values_mut().flatten().for_each(|one| content::hide_in_target(&mut one.target));
+    let Answers { mut answers, silent } = call.cluster.ask_all(&question).await;
+    if !call.caller.role().may_see_values() {
+        answers.values_mut().flatten().for_each(|one| hide_in_target(&mut one.target));
     }
-    reply::json(&SuggestedExceptions { items: merged(answers.into_values().flatten()), silent })
+    Ok(SuggestedExceptions { items: merged(answers.into_values().flatten()), silent })
+}
+
+/// Hides the value in which the firewall has found something.
+fn hide_in_finding(finding: &mut ReportedFinding) {
+    hide_in_target(&mut finding.target);
+    let message = finding.has_macros.then_some(&mut finding.message);
+    for text in [&mut finding.value, &mut finding.matched].into_iter().chain(message) {
+        if !text.is_empty() {
+            HIDDEN.clone_into(text);
+        }
+    }
+}
+
+/// Hides the name in a target such as `ARGS:comment`, if the name is itself the inspected value or
+/// is no usual name of a field.
+fn hide_in_target(target: &mut String) {
+    let Some((variable, name)) = target.split_once(':') else { return };
+    let is_usual = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.[]".contains(&byte));
+    if variable.ends_with("_NAMES") || !(is_usual || variable == "XML") {
+        *target = format!("{variable}:{HIDDEN}");
+    }
 }
 
 /// Adds up the suggestions of several nodes, sorted by their number of requests.
@@ -100,5 +152,19 @@ mod tests {
             merged,
             [SuggestedException { rules: [1, 2].into(), ..suggestion("a", 1, 5) }, suggestion("b", 1, 4)]
         );
+    }
+
+    #[test]
+    fn targets_show_only_usual_names() {
+        for (target, expected) in [
+            ("ARGS:json.items[0]", "ARGS:json.items[0]"),
+            ("XML:/*", "XML:/*"),
+            ("ARGS_NAMES:hush", "ARGS_NAMES:#"),
+            ("ARGS:json.ana@example.com", "ARGS:#"),
+        ] {
+            let mut shown = target.to_owned();
+            hide_in_target(&mut shown);
+            assert_eq!(shown.replace(HIDDEN, "#"), expected);
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 #![warn(clippy::too_many_lines)]
 
+mod admin;
 mod counts;
 mod grpc;
 mod inspection;
@@ -33,6 +34,9 @@ use http::{HeaderMap, StatusCode, header};
 use model::{Code, Config, Kind, Name, api::WafOutcome, policy::Reference};
 use policy::{
     BuildContext, BuildResult, Catalog, Explain, Policy, PolicyType, RequestUse, Stage, StartContext,
+    StateMap,
+    admin::Endpoint,
+    cluster::{Cluster, ControlPlane},
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };
@@ -135,6 +139,14 @@ impl PolicyType for Waf {
         let attacks = Arc::<AttackLog>::default();
         node.state.insert(attacks.clone());
         Ok(attacks.register_metrics(node.registry)?)
+    }
+
+    fn connect(state: &StateMap, _: &Arc<dyn Cluster>, control: &mut ControlPlane) {
+        admin::add_responders(&mut control.responders, &state.get().unwrap_or_default());
+    }
+
+    fn endpoints() -> Vec<Endpoint> {
+        admin::endpoints()
     }
 
     fn references(spec: &Spec) -> Vec<Reference> {

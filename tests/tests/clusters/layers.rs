@@ -96,9 +96,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "model",
             "panics",
             "policies",
-            "policies-auth",
-            "policies-cache",
-            "policies-waf",
+            "policy",
             "raft",
             "traffic",
             "yaml",
@@ -233,22 +231,30 @@ fn a_dependency_on_a_higher_layer_is_found() {
     }
 }
 
-/// Returns the lines that name tokio in the sources of a folder.
-fn lines_with_tokio(path: &Path) -> Vec<String> {
+/// Returns the lines with this text in the sources of a folder, with or without those of tests.
+fn lines_with(text: &str, path: &Path, has_tests: bool) -> Vec<String> {
+    if !has_tests && path.file_stem().is_some_and(|name| name.to_string_lossy().ends_with("tests")) {
+        return Vec::new();
+    }
     if path.is_dir() {
-        return fs::read_dir(path)
-            .unwrap()
-            .flat_map(|entry| lines_with_tokio(&entry.unwrap().path()))
-            .collect();
+        let entries = fs::read_dir(path).unwrap();
+        return entries.flat_map(|entry| lines_with(text, &entry.unwrap().path(), has_tests)).collect();
     }
     let source = fs::read_to_string(path).unwrap_or_default();
-    source.lines().filter(|line| line.contains("tokio")).map(str::to_owned).collect()
+    let lines = source.lines().take_while(|line| has_tests || *line != "mod tests {");
+    lines.filter(|line| line.contains(text)).map(str::to_owned).collect()
 }
 
 #[test]
 fn the_firewall_uses_no_runtime_and_no_sockets() {
     let sources = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../engines/waf/src"));
-    assert_eq!(lines_with_tokio(sources), ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]);
+    assert_eq!(lines_with("tokio", sources, true), ["use tokio::io::{AsyncBufRead, AsyncRead, ReadBuf};"]);
+}
+
+#[test]
+fn the_node_uses_the_standard_policies_only_in_its_main_function() {
+    let node = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../node/src"));
+    assert_eq!(lines_with("policies::", node, false), ["    node::main(policies::standard())"]);
 }
 
 fn imports_of_crate(root: &Path) -> BTreeSet<Import> {

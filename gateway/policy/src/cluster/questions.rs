@@ -4,16 +4,15 @@
 //! A module that needs a question declares its type, implements [`Question`], and adds a function
 //! to the [`Responders`]. On the wire, a question is the JSON object `{NAME: question}`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use anyhow::Context;
 use futures::future::BoxFuture;
 use model::NodeId;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 
 /// A question to a node.
-pub(crate) trait Question: Serialize + DeserializeOwned + Send + Sync + 'static {
+pub trait Question: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Identifies the type on the wire. Each type needs its own name.
     const NAME: &'static str;
     /// The answer of one node.
@@ -22,26 +21,52 @@ pub(crate) trait Question: Serialize + DeserializeOwned + Send + Sync + 'static 
 
 /// The answers of all members.
 #[derive(Debug)]
-pub(crate) struct Answers<T> {
-    pub(crate) answers: BTreeMap<NodeId, T>,
+pub struct Answers<T> {
+    /// The answer of each member.
+    pub answers: BTreeMap<NodeId, T>,
     /// The members that have not answered in time, or can't answer the question.
-    pub(crate) silent: Vec<NodeId>,
+    pub silent: Vec<NodeId>,
 }
 
+impl<T, E: fmt::Display> FromIterator<(NodeId, Result<T, E>)> for Answers<T> {
+    fn from_iter<I: IntoIterator<Item = (NodeId, Result<T, E>)>>(results: I) -> Self {
+        let (mut answers, mut silent) = (BTreeMap::new(), Vec::new());
+        for (node, result) in results {
+            match result {
+                Ok(answer) => drop(answers.insert(node, answer)),
+                Err(reason) => {
+                    tracing::debug!(%node, %reason, "a member has not answered a question");
+                    silent.push(node);
+                }
+            }
+        }
+        silent.sort_unstable();
+        Self { answers, silent }
+    }
+}
+
+/// Why a question has no answer.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Resolves to the answer in JSON, or to the reason why there is none.
-type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, String>>;
+pub type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, String>>;
 type Responder = dyn Fn(&RawValue) -> serde_json::Result<PendingAnswer> + Send + Sync;
 
 /// The functions with which this node answers questions, by [`Question::NAME`].
 #[derive(Clone, Default)]
-pub(crate) struct Responders(BTreeMap<&'static str, Arc<Responder>>);
+pub struct Responders(BTreeMap<&'static str, Arc<Responder>>);
+
+impl fmt::Debug for Responders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
 
 impl Responders {
     /// Answers questions of the type `Q` with `respond`, which gets a clone of `state` each time.
     ///
     /// # Panics
     /// If a question with the same name was added before.
-    pub(crate) fn add<S, Q, F>(&mut self, state: &S, respond: impl Fn(S, Q) -> F + Send + Sync + 'static)
+    pub fn add<S, Q, F>(&mut self, state: &S, respond: impl Fn(S, Q) -> F + Send + Sync + 'static)
     where
         S: Clone + Send + Sync + 'static,
         Q: Question,
@@ -60,22 +85,22 @@ impl Responders {
     ///
     /// # Errors
     /// Fails if this node does not know the question, for example because its version is older.
-    pub(super) fn respond(&self, encoded: &[u8]) -> anyhow::Result<PendingAnswer> {
+    pub fn respond(&self, encoded: &[u8]) -> Result<PendingAnswer, BoxError> {
         let mut named: BTreeMap<String, &RawValue> = serde_json::from_slice(encoded)?;
-        let (name, question) = named.pop_first().context("it has no name")?;
-        let responder = self.0.get(name.as_str()).with_context(|| format!("its name is {name}"))?;
+        let (name, question) = named.pop_first().ok_or("it has no name")?;
+        let responder = self.0.get(name.as_str()).ok_or_else(|| format!("its name is {name}"))?;
         Ok(responder(question)?)
     }
 
     /// Answers a question of this node in the same way as a question of another member.
-    pub(super) async fn ask<Q: Question>(&self, question: &Q) -> anyhow::Result<Q::Answer> {
+    pub async fn ask<Q: Question>(&self, question: &Q) -> Result<Q::Answer, BoxError> {
         let pending = self.respond(&encode(question)?)?;
-        Ok(serde_json::from_slice(&pending.await.map_err(anyhow::Error::msg)?)?)
+        Ok(serde_json::from_slice(&pending.await?)?)
     }
 }
 
 /// Encodes a question for the wire.
-pub(super) fn encode<Q: Question>(question: &Q) -> serde_json::Result<Vec<u8>> {
+pub fn encode<Q: Question>(question: &Q) -> serde_json::Result<Vec<u8>> {
     serde_json::to_vec(&BTreeMap::from([(Q::NAME, question)]))
 }
 

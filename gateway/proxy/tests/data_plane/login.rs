@@ -21,7 +21,7 @@ use model::{
     api::{PolicyResult, TrialRequest},
     revocation::RevokedTokens,
 };
-use policies_auth::{Logout, SessionChannels};
+use policies_auth::{Logout, Providers};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -300,27 +300,20 @@ pub(crate) fn objects(
     ]
 }
 
-/// Returns settings with which logouts are sent to this channel.
-fn with_logouts(logouts: mpsc::Sender<Logout>) -> Settings {
-    let mut settings = settings();
-    settings.policy_inputs.insert(SessionChannels { logouts, refreshes: mpsc::channel(1).0 });
-    settings
-}
-
 async fn shop(fields: Value) -> Shop {
     shop_with(Provider::start().await, fields).await
 }
 
 async fn shop_with(provider: Provider, fields: Value) -> Shop {
     let target = Origin::with_body("hello").await;
-    let (sender, mut unconfirmed) = mpsc::channel::<Logout>(10);
+    let gateway = start(settings(), &objects(&provider, &target, &fields));
+    let mut unconfirmed = gateway.inner.policy_state().get::<Providers>().unwrap().receive_logouts();
     let (confirmed, logouts) = mpsc::channel(10);
     tokio::spawn(async move {
         while let Some(Logout { revocation, stored }) = unconfirmed.recv().await {
             let _ = (confirmed.try_send(revocation), stored.send(()));
         }
     });
-    let gateway = start(with_logouts(sender), &objects(&provider, &target, &fields));
     Shop { gateway, provider, target, logouts }
 }
 
@@ -566,9 +559,9 @@ async fn a_logout_ends_the_session_everywhere_and_at_the_provider() {
 #[tokio::test]
 async fn a_logout_that_is_not_stored_does_not_look_like_a_success() {
     let (provider, target) = (Provider::start().await, Origin::with_body("hello").await);
-    let (sender, mut logouts) = mpsc::channel::<Logout>(10);
+    let gateway = start(settings(), &objects(&provider, &target, &json!({})));
+    let mut logouts = gateway.inner.policy_state().get::<Providers>().unwrap().receive_logouts();
     tokio::spawn(async move { while logouts.recv().await.is_some() {} });
-    let gateway = start(with_logouts(sender), &objects(&provider, &target, &json!({})));
     let mut browser = Browser::default();
     browser.log_in(&gateway, &provider, "/a").await;
     let response = browser.send(&gateway, "GET /.auth/shop/logout", PAGE).await;

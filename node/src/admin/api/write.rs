@@ -12,6 +12,7 @@ use model::{
     api::{CommonParameters, Counts, WaitFor, WriteResult},
     event::{self, Action},
 };
+use policy::cluster::REVOCATION_WAIT;
 use raft::{Edit, Error, Expect};
 
 use super::{history, warnings};
@@ -22,7 +23,7 @@ use crate::{
         peer_service,
     },
     node::Node,
-    tasks::{logouts::REVOCATION_WAIT, purges::AwaitPurge},
+    tasks::purges::AwaitPurge,
 };
 
 /// Default time limit for a write.
@@ -41,7 +42,7 @@ const KEY_BYTES_MAX: usize = 128;
 pub(crate) enum Goal {
     /// Its data plane has installed this revision.
     Installed(Revision),
-    /// Its cache has applied the purges up to this number.
+    /// Its policy types have applied the purges up to this number.
     Purged(u64),
 }
 

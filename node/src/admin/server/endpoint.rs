@@ -63,7 +63,12 @@ impl Endpoint {
             let (parameters, body) = (api::read_parameters(parameters)?, O::Body::read(body)?);
             Ok(handler(node, Call { context, parameters, body }).map_ok(Reply::untyped).boxed())
         });
-        Self { signature: Signature::new::<O>(), start }
+        Self::untyped(Signature::new::<O>(), start)
+    }
+
+    /// Returns an endpoint whose handler parses the request itself.
+    pub(crate) fn untyped(signature: Signature, start: Box<Start>) -> Self {
+        Self { signature, start }
     }
 
     /// Handles a request whose caller has the role for this operation.

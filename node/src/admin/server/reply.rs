@@ -3,12 +3,16 @@
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, header::IntoHeaderName};
+use http::{
+    HeaderMap, HeaderValue, Response, StatusCode,
+    header::{self, IntoHeaderName},
+};
 use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use model::{
     Code, Revision, Violation,
     api::{Declaration, Problem},
 };
+use policy::admin::Failure;
 use serde::Serialize;
 
 use crate::identity;
@@ -81,8 +85,7 @@ impl Refusal {
     }
 
     pub(crate) fn of_code(code: Code, detail: impl Into<String>) -> Self {
-        let status = StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        Self::new(status, code.as_str(), detail)
+        Failure::new(code, detail).into()
     }
 
     pub(crate) fn response(self, request_id: &str) -> Response<Body> {
@@ -129,6 +132,18 @@ impl From<raft::Error> for Refusal {
 impl From<identity::Error> for Refusal {
     fn from(error: identity::Error) -> Self {
         Self::of_code(error.code(), error.to_string())
+    }
+}
+
+impl From<Failure> for Refusal {
+    fn from(Failure { status, code, detail }: Failure) -> Self {
+        Self::new(status, &code, detail)
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(Refusal { status, code, detail, .. }: Refusal) -> Self {
+        Self { status, code, detail }
     }
 }
 

@@ -92,7 +92,7 @@ impl Providers {
         if node.state.get::<Self>().is_some() {
             return Ok(());
         }
-        let (providers, tasks) = Self::new(node.inputs.get().cloned());
+        let (providers, tasks) = Self::new();
         node.token_source = Some(providers.clone());
         node.state.insert(providers);
         let metrics = ProviderMetrics::new(node.registry)?;

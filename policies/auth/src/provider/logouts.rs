@@ -1,25 +1,18 @@
 //! Stores the revocations that logouts cause, so that all nodes refuse the sessions.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::digest;
 use base::hex;
-use futures::future::join_all;
 use model::{Code, Kind, Name, Op, Outcome, Revision, Revocation, document, revocation::LOGOUTS_MAX};
-use policies_auth::Logout;
-use raft::{Consensus, Edit};
-use tokio::sync::{mpsc, watch};
+use policy::cluster::{Cluster, REVOCATION_WAIT};
+use tokio::sync::{mpsc, oneshot};
 
-use crate::{
-    cluster::{member::others, peer_service},
-    identity::NodeIdentity,
-};
+use super::{Providers, WAIT_MAX};
 
 /// The maximum number of revocations that wait. While the cluster has no quorum, further logouts
 /// are never stored.
-pub(crate) const WAITING_MAX: usize = 10_000;
-/// How long a change that takes access away waits for all nodes by default (docs/adr/0069).
-pub(crate) const REVOCATION_WAIT: Duration = Duration::from_millis(500);
+const WAITING_MAX: usize = 10_000;
 /// The shortest time between two changes.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The backoff after a change has failed.
@@ -31,18 +24,40 @@ const AUTHOR: &str = "logout";
 /// Time limit for committing a change.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Stores revocations until the gateway ends. `installed` is the revision that this node serves.
-pub(crate) async fn keep(
-    consensus: Consensus,
-    identity: NodeIdentity,
-    mut installed: watch::Receiver<Revision>,
-    mut logouts: mpsc::Receiver<Logout>,
-) {
+/// A logout that the cluster must store.
+#[derive(Debug)]
+pub struct Logout {
+    /// Refuses the session.
+    pub revocation: Revocation,
+    /// Confirms that the revocation is stored. If it is dropped, the client gets an error.
+    pub stored: oneshot::Sender<()>,
+}
+
+impl Providers {
+    /// Returns the queue of logouts, for the task that stores them. Until the first call, a logout
+    /// fails after it has deleted the cookies of the browser. Later calls return a closed queue.
+    pub fn receive_logouts(&self) -> mpsc::Receiver<Logout> {
+        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        self.logouts.get_or_init(|| sender);
+        receiver
+    }
+
+    /// Asks the cluster to refuse the tokens of a session that has ended. Returns `false` if the cluster
+    /// has not confirmed that within [`WAIT_MAX`].
+    pub(crate) async fn revoke(&self, revocation: Revocation) -> bool {
+        let (stored, confirmation) = oneshot::channel();
+        self.logouts.get().is_some_and(|queue| queue.try_send(Logout { revocation, stored }).is_ok())
+            && matches!(tokio::time::timeout(WAIT_MAX, confirmation).await, Ok(Ok(())))
+    }
+}
+
+/// Stores the revocations of logouts until the data plane stops.
+pub(crate) async fn keep(cluster: Arc<dyn Cluster>, mut logouts: mpsc::Receiver<Logout>) {
     let mut batch = Vec::new();
     while logouts.recv_many(&mut batch, BATCH_MAX).await > 0 {
         // After a panic, the clients of this batch get 503.
-        if let Ok(Some(revision)) = panics::catch_future(store(&consensus, &batch)).await {
-            await_nodes(&consensus, &identity, &mut installed, revision).await;
+        if let Ok(Some(revision)) = panics::catch_future(store(&*cluster, &batch)).await {
+            cluster.await_installed(revision, REVOCATION_WAIT).await;
             for logout in batch.drain(..) {
                 // The client may have left.
                 let _ = logout.stored.send(());
@@ -53,48 +68,33 @@ pub(crate) async fn keep(
     }
 }
 
-/// Waits briefly until all nodes serve this revision.
-async fn await_nodes(
-    consensus: &Consensus,
-    identity: &NodeIdentity,
-    installed: &mut watch::Receiver<Revision>,
-    revision: Revision,
-) {
-    let nodes = others(&consensus.cluster().borrow(), identity.node_id);
-    let ask = |node| peer_service::await_installed(consensus, identity, node, revision, REVOCATION_WAIT);
-    let here = async { installed.wait_for(|installed| *installed >= revision).await.is_ok() };
-    let _ = tokio::join!(tokio::time::timeout(REVOCATION_WAIT, here), join_all(nodes.into_iter().map(ask)));
-}
-
 /// Stores these logouts. Tries again while the cluster has no quorum. Returns the revision that has
 /// them, or `None` if they can't be stored.
-async fn store(consensus: &Consensus, logouts: &[Logout]) -> Option<Revision> {
+async fn store(cluster: &dyn Cluster, logouts: &[Logout]) -> Option<Revision> {
     let ops: Vec<Op> = logouts.iter().map(|logout| operation(&logout.revocation)).collect::<Option<_>>()?;
     let count = ops.len();
     let mut is_reported = false;
     loop {
-        if consensus.config().borrow().revocations.len().saturating_add(count) > LOGOUTS_MAX {
+        if cluster.config().revocations.len().saturating_add(count) > LOGOUTS_MAX {
             tracing::error!(
                 count,
                 "logouts have only deleted the cookies of browsers: the cluster has too many revocations"
             );
             return None;
         }
-        let (author, ops) = (AUTHOR.to_owned(), ops.clone());
-        let edit = Edit { author, ops, ..Edit::default() };
-        match consensus.change(edit, TIMEOUT).await {
+        match cluster.change(AUTHOR, ops.clone(), TIMEOUT).await {
             Ok(Outcome::Applied(revision) | Outcome::Unchanged(revision)) => {
                 tracing::debug!(count, "stored the revocations of logouts");
                 return Some(revision);
             }
             Ok(Outcome::Conflict(_)) => {}
-            Err(error) if matches!(error.code(), Code::Unavailable | Code::Timeout | Code::Conflict) => {
+            Err((Code::Unavailable | Code::Timeout | Code::Conflict, error)) => {
                 if !is_reported {
                     tracing::warn!(count, %error, "logouts have only deleted the cookies of browsers until now; the node tries again");
                 }
                 is_reported = true;
             }
-            Err(error) => {
+            Err((_, error)) => {
                 tracing::error!(count, %error, "logouts have only deleted the cookies of browsers");
                 return None;
             }

@@ -57,7 +57,7 @@ where
 
 /// A request for new tokens of a session (RFC 6749, section 6).
 #[derive(Clone, Serialize, Deserialize)]
-pub struct TokenRefresh {
+pub(crate) struct TokenRefresh {
     provider: KeySource,
     #[serde(flatten)]
     client: Credentials,
@@ -84,7 +84,7 @@ impl TokenRefresh {
     }
 
     /// Identifies the refresh, so that it is done once. Some providers don't change the refresh token.
-    pub fn id(&self) -> [u8; 32] {
+    pub(crate) fn id(&self) -> [u8; 32] {
         let Self { provider, refresh_token, expires_s, .. } = self;
         let text = format!("{} {expires_s} {refresh_token}", provider.issuer);
         let mut id = [0; 32];
@@ -95,7 +95,7 @@ impl TokenRefresh {
 
 /// What a provider has answered.
 #[derive(Serialize, Deserialize)]
-pub struct TokenAnswer {
+pub(crate) struct TokenAnswer {
     status: u16,
     body: String,
 }
@@ -115,7 +115,7 @@ impl TokenAnswer {
 
 /// Who refreshes the tokens of a session.
 #[derive(Debug)]
-pub enum Refreshed {
+pub(crate) enum Refreshed {
     /// This node is responsible for the session, and must do it.
     Here,
     /// The responsible node has done it.
@@ -125,7 +125,7 @@ pub enum Refreshed {
 }
 
 /// A refresh, and where its result goes.
-pub type RefreshJob = (TokenRefresh, oneshot::Sender<Refreshed>);
+pub(crate) type RefreshJob = (TokenRefresh, oneshot::Sender<Refreshed>);
 
 impl Providers {
     /// Refreshes tokens through the node that is responsible for the session. If that fails, this node does
@@ -133,7 +133,7 @@ impl Providers {
     pub(crate) fn refresh(self: &Arc<Self>, refresh: TokenRefresh) -> Answer {
         let (sender, receiver) = oneshot::channel();
         let is_asked =
-            self.sessions.as_ref().is_some_and(|to| to.refreshes.try_send((refresh.clone(), sender)).is_ok());
+            self.refreshes.get().is_some_and(|queue| queue.try_send((refresh.clone(), sender)).is_ok());
         let providers = self.clone();
         let answer = async move {
             let refreshed = match is_asked {
@@ -182,7 +182,7 @@ impl Providers {
     }
 
     /// Refreshes tokens for another node. Returns `None` if the provider does not answer.
-    pub async fn refresh_for_member(self: Arc<Self>, refresh: TokenRefresh) -> Option<TokenAnswer> {
+    pub(crate) async fn refresh_for_member(self: Arc<Self>, refresh: TokenRefresh) -> Option<TokenAnswer> {
         let response = self.refresh_here(refresh).await?;
         let body = String::from_utf8(response.body().to_vec()).ok()?;
         Some(TokenAnswer { status: response.status().as_u16(), body })

@@ -1,27 +1,27 @@
 //! Lets one node refresh the tokens of each login session, so that the provider sees a refresh
-//! token only once ([ADR 0042](../../../docs/adr/0042-one-node-refreshes-a-session.md)).
+//! token only once ([ADR 0042](../../../../docs/adr/0042-one-node-refreshes-a-session.md)).
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use model::NodeId;
-use policies_auth::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh};
+use policy::cluster::{Cluster, ControlPlane, Members, questions::Question};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::cluster::{
-    member::{Member, Membership},
-    peer_service,
-    questions::Question,
+use super::{
+    Providers,
+    refresh::{RefreshJob, Refreshed, TokenAnswer, TokenRefresh},
 };
 
 /// The maximum number of refreshes that wait. This node does further ones itself.
-pub(crate) const WAITING_MAX: usize = 1_024;
+const WAITING_MAX: usize = 1_024;
 /// How long the responsible node may take. It waits up to 5 s for the provider.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(5_500);
 
 /// Asks a node to refresh the tokens of a login session.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct RefreshTokens(pub(crate) TokenRefresh);
+struct RefreshTokens(TokenRefresh);
 
 impl Question for RefreshTokens {
     const NAME: &'static str = "refresh_tokens";
@@ -29,27 +29,34 @@ impl Question for RefreshTokens {
     type Answer = Option<TokenAnswer>;
 }
 
+/// Makes this node take its share of the refreshes, and pass the others to their nodes.
+pub(crate) fn connect(providers: &Arc<Providers>, cluster: Arc<dyn Cluster>, control: &mut ControlPlane) {
+    let (sender, jobs) = mpsc::channel(WAITING_MAX);
+    providers.refreshes.get_or_init(|| sender);
+    control.tasks.push(Box::pin(keep(cluster, jobs)));
+    control.responders.add(providers, |providers, RefreshTokens(refresh)| async move {
+        Ok(providers.refresh_for_member(refresh).await)
+    });
+}
+
 /// Finds the responsible node for each session, and asks that node.
-pub(crate) async fn keep(membership: Membership, mut jobs: mpsc::Receiver<RefreshJob>) {
+async fn keep(cluster: Arc<dyn Cluster>, mut jobs: mpsc::Receiver<RefreshJob>) {
     while let Some((refresh, sender)) = jobs.recv().await {
-        let membership = membership.clone();
+        let cluster = cluster.clone();
         tokio::spawn(panics::contain(panics::Operation::Background, async move {
             // The request may have ended.
-            let _ = sender.send(ask(&membership, refresh).await);
+            let _ = sender.send(ask(&cluster, refresh).await);
         }));
     }
 }
 
-async fn ask(membership: &Membership, refresh: TokenRefresh) -> Refreshed {
-    let member = membership.read().await;
-    let Some(member) = &*member else { return Refreshed::Here };
-    let id = responsible(member, &refresh.id());
-    if id == member.identity.node_id {
+async fn ask(cluster: &Arc<dyn Cluster>, refresh: TokenRefresh) -> Refreshed {
+    let Some(members) = cluster.members().await else { return Refreshed::Here };
+    let id = responsible(&members, &refresh.id());
+    if id == members.me {
         return Refreshed::Here;
     }
-    let question = RefreshTokens(refresh);
-    let asked = peer_service::ask(&member.consensus, &member.identity, id, &question, ANSWER_TIMEOUT).await;
-    match asked {
+    match cluster.ask(id, &RefreshTokens(refresh), ANSWER_TIMEOUT).await {
         Ok(Some(answer)) => Refreshed::Elsewhere(answer),
         Ok(None) => Refreshed::Unreachable,
         Err(error) => {
@@ -61,15 +68,13 @@ async fn ask(membership: &Membership, refresh: TokenRefresh) -> Refreshed {
 
 /// Returns the node that refreshes a session: the reachable node with the highest rank (rendezvous
 /// hashing).
-fn responsible(member: &Member, session: &[u8; 32]) -> NodeId {
-    let peers = member.gossip.peers();
-    let others = peers.iter().filter(|peer| peer.health.is_reachable()).map(|peer| peer.node_id);
-    let me = member.identity.node_id;
-    others.chain([me]).max_by_key(|node| rank(*node, session)).unwrap_or(me)
+fn responsible(members: &Members, session: &[u8; 32]) -> NodeId {
+    let nodes = members.reachable.iter().copied().chain([members.me]);
+    nodes.max_by_key(|node| rank(*node, session)).unwrap_or(members.me)
 }
 
-fn rank(node: NodeId, session: &[u8; 32]) -> [u8; 32] {
-    crate::identity::sha256(&[&session[..], &node.0.to_be_bytes()].concat())
+fn rank(node: NodeId, session: &[u8]) -> Vec<u8> {
+    digest(&SHA256, &[session, &node.0.to_be_bytes()].concat()).as_ref().to_vec()
 }
 
 #[cfg(test)]
@@ -82,7 +87,7 @@ mod tests {
     fn sessions_are_divided_among_the_nodes() {
         let mut counts = BTreeMap::<u64, u32>::new();
         for session in 0..300_u32 {
-            let session = crate::identity::sha256(&session.to_be_bytes());
+            let session = session.to_be_bytes();
             let node = (1..=3).map(NodeId).max_by_key(|node| rank(*node, &session)).unwrap();
             *counts.entry(node.0).or_default() += 1;
         }

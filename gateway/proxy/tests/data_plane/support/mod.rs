@@ -79,11 +79,11 @@ pub fn start_with_upstream(settings: Settings, upstream: Value) -> TestGateway {
 
 impl TestGateway {
     pub fn cache(&self) -> Arc<policies_cache::NodeCache> {
-        self.inner.policy_state().unwrap()
+        self.inner.policy_state().get().unwrap()
     }
 
     pub fn attacks(&self) -> Arc<policies_waf::AttackLog> {
-        self.inner.policy_state().unwrap()
+        self.inner.policy_state().get().unwrap()
     }
 
     /// Changes these objects, and waits until the gateway uses them.

@@ -1,0 +1,102 @@
+//! Operations that a policy type adds to the admin API.
+//!
+//! Declare an operation with [`model::operations`], write a handler that takes its [`Call`], and
+//! return its [`Endpoint`] from [`PolicyType::endpoints`](crate::PolicyType::endpoints). The node
+//! checks the role and the limits, and lists the operation in its OpenAPI document.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures::{FutureExt, future::BoxFuture};
+use http::StatusCode;
+use model::{
+    Code, Purge,
+    api::{self, Operation, PurgeResult, RequestBody, Signature},
+    cluster::Role,
+};
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+
+/// A parsed request for the operation `O`, from a caller with the declared role.
+pub struct Call<O: Operation> {
+    /// The parameters from the path and the query.
+    pub parameters: O,
+    /// The body of the request.
+    pub body: O::Body,
+    /// The cluster of the node that has received the request.
+    pub cluster: Arc<dyn Cluster>,
+    /// Who has sent the request.
+    pub caller: Box<dyn AdminCaller>,
+}
+
+/// The caller of an operation. The node implements it.
+#[async_trait]
+pub trait AdminCaller: Send + Sync {
+    /// Returns the caller's role. Hide the content of clients' requests unless [`Role::may_see_values`].
+    fn role(&self) -> Role;
+
+    /// Appends to the purge log in the caller's name, and waits as the parameter `wait` says.
+    ///
+    /// # Errors
+    /// Fails without a quorum, or if the caller's token is no longer valid.
+    async fn purge(&self, purges: Vec<Purge>) -> Result<PurgeResult, Failure>;
+}
+
+/// Why an operation has failed. The caller gets it as a problem document (RFC 9457).
+#[derive(Debug)]
+pub struct Failure {
+    /// The status of the response.
+    pub status: StatusCode,
+    /// The word by which programs recognize the problem, such as `not_found`.
+    pub code: String,
+    /// What happened, and what to do.
+    pub detail: String,
+}
+
+impl Failure {
+    /// Returns a failure with the status of `code`.
+    pub fn new(code: Code, detail: impl Into<String>) -> Self {
+        let status = StatusCode::from_u16(code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self { status, code: code.as_str().to_owned(), detail: detail.into() }
+    }
+
+    /// Returns the failure for an invalid request (status 400).
+    pub fn invalid(detail: impl Into<String>) -> Self {
+        Self { status: StatusCode::BAD_REQUEST, ..Self::new(Code::Invalid, detail) }
+    }
+}
+
+/// Resolves to the body of a response, in JSON.
+pub type PendingResponse = BoxFuture<'static, Result<Vec<u8>, Failure>>;
+/// Parses the parameters and the body of a request, and starts the handler.
+pub type Start = dyn Fn(Arc<dyn Cluster>, Box<dyn AdminCaller>, &Value, &[u8]) -> Result<PendingResponse, String>
+    + Send
+    + Sync;
+
+/// An operation with its handler.
+pub struct Endpoint {
+    /// The method, the path, the role and the schemas.
+    pub signature: Signature,
+    /// The handler, without its types.
+    pub start: Box<Start>,
+}
+
+impl Endpoint {
+    /// Returns the endpoint of the operation that the type of `handler` names.
+    pub fn new<O, F>(handler: fn(Call<O>) -> F) -> Self
+    where
+        O: Operation<Response: Serialize>,
+        F: Future<Output = Result<O::Response, Failure>> + Send + 'static,
+    {
+        let start: Box<Start> = Box::new(move |cluster, caller, parameters, body| {
+            let (parameters, body) = (api::read_parameters(parameters)?, O::Body::read(body)?);
+            let encode = |result: F::Output| {
+                serde_json::to_vec(&result?).map_err(|error| Failure::new(Code::Internal, error.to_string()))
+            };
+            Ok(handler(Call { parameters, body, cluster, caller }).map(encode).boxed())
+        });
+        Self { signature: Signature::new::<O>(), start }
+    }
+}

@@ -1,0 +1,99 @@
+//! The cluster, as a policy type sees it: the other nodes, the config and the purge log.
+//!
+//! All of this runs on the threads of the control plane. A request must not wait for it without a
+//! timeout, and reaches it through a bounded channel.
+
+pub mod questions;
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures::future::{BoxFuture, join_all};
+use model::{
+    Code, Config, NodeId, Op, Outcome, Purge, Revision,
+    api::{ExplainRequest, Explanation},
+};
+
+use self::questions::{Answers, BoxError, Question, Responders};
+
+/// How long a node may take to answer a question by default.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a change that takes access away waits for all nodes by default (docs/adr/0069).
+pub const REVOCATION_WAIT: Duration = Duration::from_millis(500);
+
+/// The cluster of this node. The node implements it.
+#[async_trait]
+pub trait Cluster: Send + Sync {
+    /// Returns the newest committed config that this node knows.
+    fn config(&self) -> Arc<Config>;
+
+    /// Explains which route takes a request. This blocks, and fails once the node drains.
+    fn explain(&self, request: &ExplainRequest) -> Result<Explanation, String>;
+
+    /// Returns the members, or `None` while this node is in no cluster.
+    async fn members(&self) -> Option<Members>;
+
+    /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all` instead.
+    async fn send(&self, node: NodeId, question: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, BoxError>;
+
+    /// Proposes a change of the config. `author` is its name in the audit log.
+    ///
+    /// # Errors
+    /// After [`Code::Unavailable`], [`Code::Timeout`] and [`Code::Conflict`], a retry can succeed.
+    async fn change(&self, author: &str, ops: Vec<Op>, timeout: Duration) -> Result<Outcome, (Code, String)>;
+
+    /// Waits until all members serve this revision, or until the timeout.
+    async fn await_installed(&self, revision: Revision, timeout: Duration);
+}
+
+impl dyn Cluster {
+    /// Asks one member.
+    ///
+    /// # Errors
+    /// Fails if the member does not answer in time, or if its responder fails.
+    pub async fn ask<Q: Question>(
+        &self,
+        node: NodeId,
+        question: &Q,
+        timeout: Duration,
+    ) -> Result<Q::Answer, BoxError> {
+        Ok(serde_json::from_slice(&self.send(node, questions::encode(question)?, timeout).await?)?)
+    }
+
+    /// Asks all members, including this node, and waits up to [`ANSWER_TIMEOUT`].
+    pub async fn ask_all<Q: Question>(&self, question: &Q) -> Answers<Q::Answer> {
+        let nodes = self
+            .members()
+            .await
+            .into_iter()
+            .flat_map(|members| members.others.into_iter().chain([members.me]));
+        let ask = |node| async move { (node, self.ask(node, question, ANSWER_TIMEOUT).await) };
+        join_all(nodes.map(ask)).await.into_iter().collect()
+    }
+}
+
+/// The members of a cluster.
+#[derive(Debug, Clone)]
+pub struct Members {
+    /// This node.
+    pub me: NodeId,
+    /// All other members.
+    pub others: Vec<NodeId>,
+    /// The other members that gossip reports as alive.
+    pub reachable: Vec<NodeId>,
+}
+
+/// Applies new entries of the purge log. `None` means that entries were missed, so that all stored
+/// data must be dropped.
+pub type PurgeListener = Box<dyn Fn(Option<&[Purge]>) + Send + Sync>;
+
+/// What [`PolicyType::connect`](crate::PolicyType::connect) adds to the control plane of a node.
+#[derive(Default)]
+pub struct ControlPlane {
+    /// The functions that answer questions of members.
+    pub responders: Responders,
+    /// Tasks that run until the node stops. A panic in one aborts the node, unless the task catches it.
+    pub tasks: Vec<BoxFuture<'static, ()>>,
+    /// A purge counts as applied on this node after all these functions have returned.
+    pub purge_listeners: Vec<PurgeListener>,
+}

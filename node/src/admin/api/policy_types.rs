@@ -1,0 +1,67 @@
+//! Serves the operations that policy types declare.
+
+use std::sync::Arc;
+
+use model::{
+    Code, Purge,
+    api::PurgeResult,
+    cluster::{ClusterChange, ClusterOutcome, Role},
+};
+use policy::admin::{self, AdminCaller, Failure};
+
+use super::write::{self, Goal, WriteOptions};
+use crate::{
+    admin::server::{Context, Endpoint, Refusal, Reply, reply},
+    node::Node,
+};
+
+/// Returns the endpoint that runs the handler of a policy type.
+pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> Endpoint {
+    Endpoint::untyped(
+        signature,
+        Box::new(move |node, context, parameters, body| {
+            let response =
+                start(node.clone(), Box::new(Caller { node: node.clone(), context }), parameters, body)?;
+            Ok(Box::pin(async move {
+                drop(node.member().await?);
+                Ok(Reply::raw(reply::whole(response.await?)))
+            }))
+        }),
+    )
+}
+
+struct Caller {
+    node: Arc<Node>,
+    context: Context,
+}
+
+#[async_trait::async_trait]
+impl AdminCaller for Caller {
+    fn role(&self) -> Role {
+        self.context.caller.role
+    }
+
+    async fn purge(&self, purges: Vec<Purge>) -> Result<PurgeResult, Failure> {
+        Ok(purge(&self.node, &self.context, purges).await?)
+    }
+}
+
+async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeResult, Refusal> {
+    let options = WriteOptions::read(call)?;
+    let member = &*node.member().await?;
+    write::check_still_allowed(member, call)?;
+    options.check(member)?;
+    let (author, count) = (&call.caller.label, purges.len());
+    let change = ClusterChange::Purge { purges };
+    let purged = member.consensus.act(change, author, options.action(), None, options.timeout()).await;
+    tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, outcome = ?purged, "purged cached responses");
+    let number = match purged? {
+        ClusterOutcome::Purged(number) => number,
+        ClusterOutcome::Refused { code, reason } => return Err(Refusal::of_code(code, reason)),
+        ClusterOutcome::Done | ClusterOutcome::Admitted(_) => {
+            return Err(Refusal::of_code(Code::Internal, "the purge has no number"));
+        }
+    };
+    let lagging = write::wait_for(node, member, &options, Goal::Purged(number)).await;
+    Ok(PurgeResult { number, lagging })
+}

@@ -1,0 +1,85 @@
+//! Applies purges to the cache of this node. Purges by operators come through the purge log, so that
+//! no node misses one. Pages that clients have changed are only announced to the other nodes, since
+//! a log entry for each write would be too many.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use model::{NodeId, Purge};
+use policy::cluster::{ANSWER_TIMEOUT, Cluster, ControlPlane, questions::Question};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::{
+    node::NodeCache,
+    purges::{Mark, PurgeKind},
+};
+
+/// The maximum number of changed pages that wait. Further ones stay in the caches of other nodes
+/// until they expire.
+const WAITING_MAX: usize = 10_000;
+/// The maximum number of changed pages in one announcement. Questions have up to 16 KiB.
+const BATCH_MAX: usize = 256;
+/// The shortest time between two announcements.
+const INTERVAL: Duration = Duration::from_millis(10);
+/// The maximum number of announcements that wait for an answer. Nodes that don't answer must not
+/// use up memory.
+const ANNOUNCEMENTS_MAX: usize = 256;
+
+/// Makes a node drop the pages that clients have changed.
+#[derive(Clone, Serialize, Deserialize)]
+struct DropPages(Vec<Purge>);
+
+impl Question for DropPages {
+    const NAME: &'static str = "drop_pages";
+    type Answer = ();
+}
+
+/// Connects the cache with the purge log, and with the caches of the other nodes.
+pub(crate) fn connect(cache: Arc<NodeCache>, cluster: Arc<dyn Cluster>, control: &mut ControlPlane) {
+    let (sender, changed) = mpsc::channel(WAITING_MAX);
+    cache.changed_pages.get_or_init(|| sender);
+    control.tasks.push(Box::pin(announce(cluster, changed)));
+    control.responders.add(&cache, |cache, DropPages(purges)| async move {
+        apply(&cache, &purges);
+        Ok(())
+    });
+    control.purge_listeners.push(Box::new(move |purges| match purges {
+        Some(purges) => apply(&cache, purges),
+        None => cache.purges.add_unknown(),
+    }));
+}
+
+fn apply(cache: &NodeCache, purges: &[Purge]) {
+    for purge in purges {
+        let kind = if purge.is_soft { PurgeKind::Soft } else { PurgeKind::Hard };
+        cache.purges.add(Mark::from_bytes(purge.mark), kind);
+    }
+}
+
+/// Announces the pages that clients of this node have changed.
+async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) {
+    let (permits, mut batch) = (Arc::new(Semaphore::new(ANNOUNCEMENTS_MAX)), Vec::new());
+    while changed.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        let marks: HashSet<Mark> = batch.drain(..).collect();
+        let purges = marks.into_iter().map(|mark| Purge { mark: mark.to_bytes(), is_soft: false });
+        let question = DropPages(purges.collect());
+        for node in cluster.members().await.into_iter().flat_map(|members| members.others) {
+            notify(cluster.clone(), node, question.clone(), permits.clone());
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Asks another member to apply purges, and does not wait for its answer.
+fn notify(cluster: Arc<dyn Cluster>, node: NodeId, question: DropPages, permits: Arc<Semaphore>) {
+    let Ok(permit) = permits.try_acquire_owned() else {
+        tracing::debug!(%node, "a member does not hear which pages were changed: too many answers are missing");
+        return;
+    };
+    tokio::spawn(panics::contain(panics::Operation::Background, async move {
+        if let Err(error) = cluster.ask(node, &question, ANSWER_TIMEOUT).await {
+            tracing::debug!(%node, %error, "a member may not have heard which pages were changed");
+        }
+        drop(permit);
+    }));
+}
