@@ -1,7 +1,6 @@
 //! A member of a cluster: Raft, the peer port, gossip, and the tasks that stop with them.
 
 use std::{
-    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };

@@ -15,7 +15,7 @@ use aws_lc_rs::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway::{Settings, trial};
+use gateway::trial;
 use model::{
     Kind, Revocation,
     api::{PolicyResult, TrialRequest},
