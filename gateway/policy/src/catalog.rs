@@ -1,5 +1,11 @@
 //! The list of the policy types that a data plane knows.
 
+pub(crate) mod build_context;
+pub(crate) mod grouped;
+pub(crate) mod policy_type;
+pub(crate) mod route;
+pub(crate) mod start_context;
+
 use std::sync::Arc;
 
 use gateway_core::{
@@ -15,10 +21,8 @@ use model::{
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
-use super::{
-    BuildContext, BuildResult, Explain, PolicyRoute, PolicySpec, PolicyType, RequestUse, Stage, StartContext,
-};
 use crate::{
+    BuildContext, BuildResult, Explain, PolicyRoute, PolicySpec, PolicyType, RequestUse, Stage, StartContext,
     StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
@@ -37,7 +41,7 @@ pub struct Catalog {
 pub struct Registration {
     pub name: &'static str,
     pub stage: Stage,
-    pub(crate) overridable: &'static [&'static str],
+    overridable: &'static [&'static str],
     pub is_for_steps: bool,
     pub is_one_per_route: bool,
     pub offers_operations: bool,
@@ -46,7 +50,7 @@ pub struct Registration {
     pub private_cookies: Option<&'static str>,
     pub explain: Explain,
     pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
-    pub(super) build: fn(&Name, &model::Policy, BuildContext<'_>) -> BuildResult,
+    build: fn(&Name, &model::Policy, BuildContext<'_>) -> BuildResult,
     pub request_use: fn(&Map<String, Value>) -> RequestUse,
     pub check_object: fn(Kind, &Name, &Config, &mut Violations),
     pub start: fn(&mut StartContext<'_>) -> Result<(), Error>,

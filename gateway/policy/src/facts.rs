@@ -9,7 +9,7 @@ use expression::{Facts, Failure, Name, Scope, Value};
 use gateway_core::support::budget::Budget;
 use http::{HeaderMap, StatusCode};
 
-use super::caller::CallerFact;
+use crate::caller::CallerFact;
 pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
 

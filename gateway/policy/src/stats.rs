@@ -11,7 +11,7 @@ use gateway_core::{
     support::stripes::{self, STRIPES},
 };
 
-use super::StateMap;
+use crate::StateMap;
 
 /// The statistics of a policy.
 #[derive(Debug, Default)]

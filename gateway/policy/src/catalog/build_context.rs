@@ -6,7 +6,7 @@ use gateway_core::support::Map as PersistentMap;
 use model::{Config, Name, Violation, document};
 use serde_json::{Map, Value};
 
-use super::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, stats::PolicyStats};
+use crate::{BuildResult, Catalog, GroupedPolicy, Policy, StateMap, stats::PolicyStats};
 
 /// Why a policy is compiled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl<'a> BuildContext<'a> {
         self.previous_stats.cloned().unwrap_or_default()
     }
 
-    /// Returns the state that [`PolicyType::start`](super::PolicyType::start) has created. Checks and
+    /// Returns the state that [`PolicyType::start`](crate::PolicyType::start) has created. Checks and
     /// explanations get a new default value, so they leave no trace in the running data plane.
     pub fn state<T: Default + Send + Sync + 'static>(self) -> Arc<T> {
         self.node_state().filter(|_| self.purpose != Purpose::Explain).unwrap_or_default()

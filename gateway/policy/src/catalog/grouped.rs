@@ -6,7 +6,7 @@ use http::HeaderName;
 use model::{Name, Violation};
 use serde_json::{Map, Value};
 
-use super::{BuildContext, BuildResult, Policy, Stage, remaining_chain::Effect, stats::PolicyStats};
+use crate::{BuildContext, BuildResult, Policy, Stage, remaining_chain::Effect, stats::PolicyStats};
 
 /// Fields that exclude each other: if a group overrides one, the other one is removed.
 const EXCLUSIVE_FIELDS: [(&str, &str); 2] = [("limit", "limits"), ("limits", "limit")];

@@ -11,9 +11,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::{BuildContext, Policy, PolicyRoute, StartContext};
 use crate::{
-    StateMap,
+    BuildContext, Policy, PolicyRoute, RequestUse, StartContext, StateMap,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };
@@ -21,7 +20,7 @@ use crate::{
 /// A compiled policy, or the errors in its config.
 pub type BuildResult = Result<Arc<dyn Policy>, Vec<Violation>>;
 
-/// A type of policy, such as `rate-limit`. Add it to a [`Catalog`](super::Catalog) to make it
+/// A type of policy, such as `rate-limit`. Add it to a [`Catalog`](crate::Catalog) to make it
 /// available in configs.
 ///
 /// The trait has no `self`, so it is usually implemented on the struct of the compiled policy.
@@ -175,38 +174,6 @@ pub enum Explain {
     Skip,
     /// The policy may find the caller, but can't run for this reason.
     Unable(&'static str),
-}
-
-/// What a policy reads of a request in order to judge or change it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RequestUse {
-    /// True if the policy reads the method, the path, the query or the body.
-    pub reads_content: bool,
-    /// How the policy finds query parameters and members of the body.
-    pub field_names: FieldNames,
-}
-
-/// How a policy finds query parameters and members of a body by their names.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum FieldNames {
-    /// The policy does not look for names.
-    #[default]
-    Unused,
-    /// A name also matches in another case, and with or without underscores.
-    AnySpelling,
-    /// A name matches only as the config has it.
-    Exact,
-}
-
-impl RequestUse {
-    /// The policy reads the content of a request, and does not look for names.
-    pub const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
-
-    /// True if the fields of a policy contain any of these texts, such as the name of a variable.
-    pub fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
-        let json = serde_json::to_string(fields).unwrap_or_default();
-        texts.iter().any(|text| json.contains(text))
-    }
 }
 
 /// Parses a part of a config that can have several forms, after its form is known.

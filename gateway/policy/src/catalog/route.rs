@@ -9,7 +9,7 @@ use serde_json::Value;
 /// A route of a policy. It is found before the routes of the config.
 #[derive(Debug)]
 pub struct PolicyRoute {
-    /// The route. Its paths must begin with one of the [`PATHS`](super::PolicyType::PATHS) of the type.
+    /// The route. Its paths must begin with one of the [`PATHS`](crate::PolicyType::PATHS) of the type.
     pub route: Route,
     /// True if a request also counts for the early limits of the route of the config that would
     /// take it otherwise. Users can't add policies to this route, so nothing else protects it.

@@ -3,14 +3,13 @@
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use gateway_core::{observe::metrics::Registry, support::limits::Limits};
-use http::Extensions;
 use model::Name;
 use tokio::sync::watch;
 use upstream::token::TokenSource;
 
-use super::stats::PolicyStats;
+use crate::{StateMap, stats::PolicyStats};
 
-/// The data plane, as [`PolicyType::start`](super::PolicyType::start) sees it.
+/// The data plane, as [`PolicyType::start`](crate::PolicyType::start) sees it.
 pub struct StartContext<'a> {
     /// The limits for clients and memory.
     pub limits: &'a Limits,
@@ -31,22 +30,6 @@ pub struct StartContext<'a> {
     /// The state that policy types share with their policies, with each other and with the owner of
     /// the data plane.
     pub state: &'a mut StateMap,
-}
-
-/// A map of shared values, whose keys are their Rust types.
-#[derive(Debug, Clone, Default)]
-pub struct StateMap(Extensions);
-
-impl StateMap {
-    /// Adds a value, or replaces the value of the same type.
-    pub fn insert<T: Send + Sync + 'static>(&mut self, value: Arc<T>) {
-        self.0.insert(value);
-    }
-
-    /// Returns the value of this type.
-    pub fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        self.0.get().cloned()
-    }
 }
 
 /// A function that visits the name and the statistics of a policy.

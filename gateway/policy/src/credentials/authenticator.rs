@@ -2,7 +2,7 @@
 
 use http::{HeaderName, HeaderValue};
 
-use super::{credential_source::CredentialSource, exchange::Exchange};
+use crate::{credential_source::CredentialSource, exchange::Exchange};
 
 /// A policy that checks a credential, and that `any-of` policies can name.
 pub trait Authenticator {

@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{exchange::Exchange, sentence::list};
+use crate::{exchange::Exchange, sentence::list};
 
 /// The maximum number of sources in a list.
 const SOURCES_MAX: usize = 64;

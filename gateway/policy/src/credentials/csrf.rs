@@ -6,21 +6,10 @@ use gateway_core::message::{forwarded, reading, reason::Reason, refusal::Refusal
 use http::{HeaderName, HeaderValue, Method, header};
 use model::{Code, route::Scheme};
 
-use super::{credential_source::CredentialSource, exchange::Exchange};
+pub use crate::hooks::OriginAccess;
+use crate::{credential_source::CredentialSource, exchange::Exchange};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
-
-/// What the route permits the origin of a request, by CORS.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OriginAccess {
-    /// Nothing.
-    #[default]
-    None,
-    /// Its pages may send requests, with credentials that they add themselves.
-    WithoutCredentials,
-    /// Its pages may also use the credentials of the browser.
-    WithCredentials,
-}
 
 /// Checks that no cross-origin page changes state with a credential that the browser has added by
 /// itself.

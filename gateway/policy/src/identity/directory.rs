@@ -28,7 +28,7 @@ pub trait Directory {
     /// The name of the group with this name or alias.
     fn group(&self, name_or_alias: &str) -> Option<&Name>;
 
-    /// Removes the [cookies that only the gateway may see](super::PolicyType::PRIVATE_COOKIES).
+    /// Removes the [cookies that only the gateway may see](crate::PolicyType::PRIVATE_COOKIES).
     fn remove_private_cookies(&self, headers: &mut HeaderMap);
 
     /// The secret under which the keys of rate limits are digests. It is the same on all nodes.

@@ -16,8 +16,7 @@ use gateway_core::{
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use model::Name;
 
-use super::{
-    CONSUMER_HEADER,
+use crate::{
     caller::Caller,
     directory::Directory,
     hooks::Hooks,
@@ -25,6 +24,10 @@ use super::{
     outbound::Outbound,
     remaining_chain::{EmptyChain, RemainingChain},
 };
+
+/// The header with the consumer's name for the target. If a client sends it, the header is removed,
+/// also under its aliases.
+const CONSUMER_HEADER: &str = "x-consumer";
 
 /// A request after it was routed and before it is forwarded.
 ///

@@ -15,8 +15,6 @@ use gateway_core::{
 use http::{HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
 
-use super::csrf::OriginAccess;
-
 /// What policies leave to be done with the response, and when the exchange ends.
 #[derive(Debug, Default)]
 pub struct Hooks {
@@ -34,6 +32,18 @@ pub struct Hooks {
     guards: Vec<Box<dyn Guard>>,
     is_compressed: bool,
     origin_access: OriginAccess,
+}
+
+/// What the route permits the origin of a request, by CORS.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OriginAccess {
+    /// Nothing.
+    #[default]
+    None,
+    /// Its pages may send requests, with credentials that they add themselves.
+    WithoutCredentials,
+    /// Its pages may also use the credentials of the browser.
+    WithCredentials,
 }
 
 /// Changes a response on its way to the client.

@@ -6,7 +6,7 @@ use gateway_core::message::{matcher::Head, pattern::Address};
 use http::{HeaderMap, HeaderName};
 use model::Name;
 
-use super::{caller::Caller, hooks::ResponseHook};
+use crate::{caller::Caller, hooks::ResponseHook};
 
 /// How a policy or a chain changes messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,0 +1,5 @@
+//! Finds credentials in requests, for policies that authenticate.
+
+pub mod authenticator;
+pub mod credential_source;
+pub mod csrf;

@@ -1,0 +1,6 @@
+//! Callers, and the API keys, consumers and revocations against which they are checked.
+
+pub mod caller;
+pub mod directory;
+pub mod known_keys;
+pub mod revocations;

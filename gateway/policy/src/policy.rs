@@ -1,0 +1,106 @@
+//! The interface of a compiled policy.
+
+use std::sync::Arc;
+
+use gateway_core::message::{pattern::Address, reason::Reason, refusal::Refusal};
+use http::HeaderName;
+use model::Name;
+use serde_json::{Map, Value};
+
+use crate::{
+    authenticator::Authenticator,
+    exchange::{Exchange, Verdict},
+    remaining_chain::Effect,
+    stats::PolicyStats,
+};
+
+/// A policy of the config, compiled. It handles one kind of traffic behavior, such as a rate limit.
+pub trait Policy: Send + Sync + std::fmt::Debug {
+    /// Returns the name of the policy in the config.
+    fn name(&self) -> &Name;
+
+    /// Decides about a request before it is forwarded: passes it on, possibly changed, answers it,
+    /// or refuses it. To change the response, the policy registers a hook in [`Exchange::hooks`].
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal>;
+
+    /// Returns the request headers that the policy reads. A `cors` policy of the same route permits
+    /// web pages to send them, and they are not dropped for an underscore in their name.
+    fn reads(&self) -> &[HeaderName] {
+        &[]
+    }
+
+    /// Returns the request headers that can have credentials, which taps hide. By default, these are all
+    /// headers that the policy reads.
+    fn credential_headers(&self) -> &[HeaderName] {
+        self.reads()
+    }
+
+    /// Returns the statistics from [`BuildContext::stats`](crate::BuildContext::stats), if the policy has any.
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        None
+    }
+
+    /// True for a limit that runs before authentication, and not at the position of its type. It must
+    /// not need the caller, and no client may use up the limit of others (docs/adr/0083).
+    fn is_early_limit(&self) -> bool {
+        false
+    }
+
+    /// Returns the interface for `any-of` policies, if the policy checks a credential.
+    fn authenticator(&self) -> Option<&dyn Authenticator> {
+        None
+    }
+
+    /// Returns how the policy changes messages, for policies that run before it.
+    fn effect(&self) -> Effect {
+        Effect::default()
+    }
+
+    /// Returns the operations that the policy offers, each with its name and all its addresses.
+    fn operations(&self) -> Box<dyn Iterator<Item = (&str, &[Address])> + '_> {
+        Box::new(std::iter::empty())
+    }
+
+    /// Says how clients can use this policy to bypass the policy `name` of the same route, if they can.
+    fn bypasses(&self, _name: &Name, _other: RequestUse) -> Option<String> {
+        None
+    }
+
+    /// Says why the policy has passed or refused a request, for people who run the gateway. The exchange
+    /// has the state from before the decision. `refused` is the reason for a refusal.
+    fn explain(&self, _exchange: &Exchange<'_>, _refused: Option<Reason>) -> Option<String> {
+        None
+    }
+}
+
+/// What a policy reads of a request in order to judge or change it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RequestUse {
+    /// True if the policy reads the method, the path, the query or the body.
+    pub reads_content: bool,
+    /// How the policy finds query parameters and members of the body.
+    pub field_names: FieldNames,
+}
+
+/// How a policy finds query parameters and members of a body by their names.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FieldNames {
+    /// The policy does not look for names.
+    #[default]
+    Unused,
+    /// A name also matches in another case, and with or without underscores.
+    AnySpelling,
+    /// A name matches only as the config has it.
+    Exact,
+}
+
+impl RequestUse {
+    /// The policy reads the content of a request, and does not look for names.
+    pub const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
+
+    /// True if the fields of a policy contain any of these texts, such as the name of a variable.
+    pub fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
+        let json = serde_json::to_string(fields).unwrap_or_default();
+        texts.iter().any(|text| json.contains(text))
+    }
+}

@@ -1,0 +1,6 @@
+//! One request on its way through the policies of a route.
+
+pub mod exchange;
+pub mod hooks;
+pub mod outbound;
+pub mod remaining_chain;
