@@ -69,9 +69,9 @@ impl Failure {
 }
 
 /// Resolves to the body of a response, in JSON.
-pub type PendingResponse = BoxFuture<'static, Result<Vec<u8>, Failure>>;
+type PendingResponse = BoxFuture<'static, Result<Vec<u8>, Failure>>;
 /// Parses the parameters and the body of a request, and starts the handler.
-pub type Start = dyn Fn(Arc<dyn Cluster>, Box<dyn AdminCaller>, &Value, &[u8]) -> Result<PendingResponse, String>
+type Start = dyn Fn(Arc<dyn Cluster>, Box<dyn AdminCaller>, &Value, &[u8]) -> Result<PendingResponse, String>
     + Send
     + Sync;
 

@@ -36,23 +36,36 @@ pub struct Catalog {
     log_fields: Arc<Vec<LogField>>,
 }
 
-/// The constants and functions of a [`PolicyType`], as a value.
+/// The constants and functions of a [`PolicyType`], as a value. Only the proxy reads it.
 #[derive(Debug, Clone)]
 pub struct Registration {
+    /// See [`PolicyType::NAME`].
     pub name: &'static str,
+    /// See [`PolicyType::STAGE`].
     pub stage: Stage,
     overridable: &'static [&'static str],
+    /// See [`PolicyType::IS_FOR_STEPS`].
     pub is_for_steps: bool,
+    /// See [`PolicyType::IS_ONE_PER_ROUTE`].
     pub is_one_per_route: bool,
+    /// See [`PolicyType::OFFERS_OPERATIONS`].
     pub offers_operations: bool,
+    /// See [`PolicyType::NEEDS_NO_ROUTE`].
     pub needs_no_route: Option<&'static str>,
+    /// See [`PolicyType::PATHS`].
     pub paths: &'static [&'static str],
+    /// See [`PolicyType::PRIVATE_COOKIES`].
     pub private_cookies: Option<&'static str>,
+    /// See [`PolicyType::EXPLAIN`].
     pub explain: Explain,
+    /// Parses the config, and calls [`PolicyType::routes`]. An invalid config has no routes.
     pub routes: fn(&Name, &model::Policy, &Config) -> Vec<PolicyRoute>,
     build: fn(&Name, &model::Policy, BuildContext<'_>) -> BuildResult,
+    /// See [`PolicyType::request_use`].
     pub request_use: fn(&Map<String, Value>) -> RequestUse,
+    /// See [`PolicyType::check_object`].
     pub check_object: fn(Kind, &Name, &Config, &mut Violations),
+    /// See [`PolicyType::start`].
     pub start: fn(&mut StartContext<'_>) -> Result<(), Error>,
     connect: fn(&StateMap, &Arc<dyn Cluster>, &mut ControlPlane),
     endpoints: fn() -> Vec<Endpoint>,

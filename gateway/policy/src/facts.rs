@@ -16,18 +16,29 @@ pub use request::{FactSet, Params, RequestCopy, RequestView};
 /// A name of [`request_scope`] or [`response_scope`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fact {
+    /// `request.method`
     Method,
+    /// `request.scheme`
     Scheme,
+    /// `request.host`
     Host,
+    /// `request.path`
     Path,
+    /// `request.query`
     Query,
+    /// `request.headers`
     Headers,
-    /// The variables of the path template.
+    /// `request.params`: the variables of the path template.
     Params,
+    /// A member of `caller`.
     Caller(CallerFact),
+    /// `now`
     Now,
+    /// `body`
     Body,
+    /// `response.status`
     Status,
+    /// `response.headers`
     ResponseHeaders,
 }
 
@@ -120,7 +131,9 @@ pub fn header(headers: &HeaderMap, name: &str) -> Option<Value> {
 /// A request, and possibly its response, as expressions see them.
 #[derive(Debug, Clone, Copy)]
 pub struct MessageFacts<'r> {
+    /// The request.
     pub request: RequestView<'r>,
+    /// The status and the headers of the response, once there is one.
     pub response: Option<(StatusCode, &'r HeaderMap)>,
     /// The body that is being changed.
     pub body: Option<&'r Value>,

@@ -1,5 +1,63 @@
 //! The public interface on which policies are written.
 //!
+//! A [`PolicyType`], such as `rate-limit`, compiles each policy of its type in the config into a
+//! [`Policy`], which decides about requests. A node knows the types in its [`Catalog`].
+//!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use model::{Code, Name};
+//! use policy::{
+//!     BuildContext, BuildResult, Catalog, Policy, PolicyType, Reason, Refusal, Stage,
+//!     exchange::{Exchange, Verdict},
+//! };
+//!
+//! /// Refuses all requests with one method.
+//! #[derive(serde::Deserialize, schemars::JsonSchema)]
+//! #[serde(deny_unknown_fields)]
+//! struct Spec {
+//!     /// The method to refuse, such as `TRACE`.
+//!     method: String,
+//! }
+//!
+//! #[derive(Debug)]
+//! struct DenyMethod {
+//!     name: Name,
+//!     method: String,
+//! }
+//!
+//! impl PolicyType for DenyMethod {
+//!     const NAME: &'static str = "deny-method";
+//!     const STAGE: Stage = Stage::Authorize;
+//!     type Spec = Spec;
+//!
+//!     fn build(name: &Name, spec: Spec, _: BuildContext<'_>) -> BuildResult {
+//!         Ok(Arc::new(Self { name: name.clone(), method: spec.method }))
+//!     }
+//! }
+//!
+//! impl Policy for DenyMethod {
+//!     fn name(&self) -> &Name {
+//!         &self.name
+//!     }
+//!
+//!     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+//!         if exchange.method.as_str() == self.method {
+//!             return Err(Refusal::new(Code::Denied, Reason::RuleDenied, "This method is not allowed."));
+//!         }
+//!         Ok(Verdict::Pass)
+//!     }
+//! }
+//!
+//! let catalog = Catalog::default().with::<DenyMethod>();
+//! assert!(catalog.get("deny-method").is_some());
+//! ```
+//!
+//! `docs/recipes/write-a-policy.md` leads through a complete policy with a secret, a metric, a log
+//! field, an admin operation and tests.
+//!
+//! # Modules
+//!
 //! A module uses only the modules below it in this table.
 //!
 //! | module | contents |
@@ -14,7 +72,6 @@
 //! | `identity` | [`caller`], [`directory`], [`known_keys`] and [`revocations`] |
 //! | [`stats`], `state`, [`sentence`] | counters of a policy; [`StateMap`]; texts for `route explain` |
 
-#![allow(missing_docs)]
 #![warn(clippy::too_many_lines)]
 
 pub mod admin;
@@ -29,6 +86,21 @@ mod request;
 pub mod sentence;
 mod state;
 pub mod stats;
+
+pub use gateway_core::{
+    client::upload::{Content, Upload},
+    message::{
+        body::ResponseBody,
+        error::{Error, ErrorResponse},
+        reason::{AddedReason, Reason},
+        refusal::{Form, Refusal},
+    },
+    observe::{
+        access::{LogField, PolicyFields},
+        metrics::Registry,
+    },
+    support::{DIAGNOSTIC, guard::Guard, violations::Violations},
+};
 
 pub use self::{
     catalog::{

@@ -48,7 +48,7 @@ impl<T, E: fmt::Display> FromIterator<(NodeId, Result<T, E>)> for Answers<T> {
 /// Why a question has no answer.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// Resolves to the answer in JSON, or to the reason why there is none.
-pub type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, String>>;
+type PendingAnswer = BoxFuture<'static, Result<Vec<u8>, String>>;
 type Responder = dyn Fn(&RawValue) -> serde_json::Result<PendingAnswer> + Send + Sync;
 
 /// The functions with which this node answers questions, by [`Question::NAME`].

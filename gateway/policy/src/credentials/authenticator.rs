@@ -35,5 +35,6 @@ pub enum Fit {
     Foreign,
     /// The issuer of the credential is the right one, but it has issued it for another service.
     Related,
+    /// The credential seems to be issued for this policy.
     Good,
 }

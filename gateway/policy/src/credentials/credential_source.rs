@@ -24,8 +24,11 @@ pub enum CredentialSource {
     Bearer,
     /// `Authorization: Basic` (RFC 7617).
     Basic,
+    /// The header with this name.
     Header(HeaderName),
+    /// The cookie with this name.
     Cookie(Box<str>),
+    /// The query parameter with this name.
     Query(Box<str>),
     /// The client's certificate in the TLS handshake.
     Certificate,
@@ -34,6 +37,7 @@ pub enum CredentialSource {
 /// Why a request has no credential that can be checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotFound {
+    /// The request has no credential in any source.
     Missing,
     /// The request has several credentials. A target might use a different one than the gateway
     /// (RFC 6750, section 2).
@@ -81,6 +85,7 @@ pub enum SourceSpec {
 #[derive(Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "a source such as bearer or {cookie: NAME}, or a list of sources")]
 #[schemars(inline)]
+#[expect(missing_docs, reason = "comments on the variants would appear in the schema of the config")]
 pub enum SourcesSpec {
     One(SourceSpec),
     Several(Vec<SourceSpec>),

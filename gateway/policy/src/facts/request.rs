@@ -12,13 +12,19 @@ use crate::{caller::Caller, exchange::Exchange};
 /// What expressions can know about a request.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestView<'r> {
+    /// The method.
     pub method: &'r Method,
+    /// `http` or `https`.
     pub scheme: &'static str,
+    /// The normalized host.
     pub host: &'r str,
     /// The normalized path.
     pub path: &'r str,
+    /// The query, without the `?`.
     pub query: Option<&'r str>,
+    /// The request headers.
     pub headers: &'r HeaderMap,
+    /// The variables of the path template.
     pub params: Params<'r>,
     /// Who sends the request.
     pub caller: Option<&'r Caller<'r>>,

@@ -31,7 +31,7 @@ pub struct Caller<'a> {
     pub has_checked_authorization: bool,
 }
 
-/// By what a caller has been accepted.
+/// The credentials with which a caller was accepted, so that an open stream can check them again.
 #[derive(Debug, Clone)]
 pub struct CallerId {
     consumer: Option<Name>,
@@ -79,13 +79,21 @@ pub struct AccessToken {
 /// A member of `caller` in expressions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CallerFact {
+    /// `caller.consumer`: the name of the consumer.
     Consumer,
+    /// `caller.groups`: the names of the groups.
     Groups,
+    /// `caller.key`: the id of the API key.
     Key,
+    /// `caller.issuer`: the claim `iss` of the token.
     Issuer,
+    /// `caller.subject`: the claim `sub` of the token.
     Subject,
+    /// `caller.client`: the client for which the token was issued.
     Client,
+    /// `caller.scopes`: the scopes of the token.
     Scopes,
+    /// `caller.claims`: all claims of the token.
     Claims,
 }
 

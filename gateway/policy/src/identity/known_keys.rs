@@ -15,6 +15,7 @@ pub type Digest = [u8; 32];
 /// An API key of the config.
 #[derive(Debug)]
 pub struct KnownKey {
+    /// The key as the config stores it.
     pub stored: Arc<StoredKey>,
     /// A part of the digest. It saves reading other keys of the same bucket from memory.
     tag: u32,
@@ -50,6 +51,7 @@ fn tag(digest: &Digest) -> u32 {
 }
 
 impl KnownKeys {
+    /// Creates an empty set of keys.
     pub fn new(hasher: RandomState) -> Self {
         Self(Map::with_hasher(hasher))
     }

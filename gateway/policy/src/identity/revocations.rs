@@ -26,6 +26,7 @@ struct Entry {
 }
 
 impl Revocations {
+    /// Creates an empty set of revocations.
     pub fn new(hasher: RandomState) -> Self {
         Self(Map::with_hasher(hasher))
     }

@@ -85,26 +85,43 @@ pub struct Exchange<'a> {
 
 /// The parts of an [`Exchange`] that belong to the node and its config.
 pub struct Environment<'a> {
+    /// See [`Exchange::directory`].
     pub directory: &'a dyn Directory,
+    /// See [`Exchange::outbound`].
     pub outbound: &'a dyn Outbound,
+    /// See [`Exchange::lease`].
     pub lease: &'a Lease,
+    /// See [`Exchange::rates`].
     pub rates: &'a RateLimits,
+    /// See [`Exchange::memory`].
     pub memory: &'a Arc<Memory>,
 }
 
 /// The parts of an [`Exchange`] that belong to the request.
 pub struct RoutedRequest<'a> {
+    /// See [`Exchange::route`].
     pub route: &'a Name,
+    /// The path pattern of the route that the request has matched.
     pub pattern: &'a PathPattern,
+    /// See [`Exchange::id`].
     pub id: &'a HeaderValue,
+    /// See [`Exchange::method`].
     pub method: &'a Method,
+    /// See [`Exchange::host`].
     pub host: &'a str,
+    /// See [`Exchange::path`].
     pub path: &'a str,
+    /// See [`Exchange::query`].
     pub query: Option<&'a str>,
+    /// See [`Exchange::headers`].
     pub headers: &'a mut HeaderMap,
+    /// See [`Exchange::body`].
     pub body: &'a mut Option<Upload>,
+    /// See [`Exchange::arrival`].
     pub arrival: Arrival,
+    /// See [`Exchange::client`].
     pub client: ClientAddress,
+    /// See [`Exchange::certificate`].
     pub certificate: Option<&'a ClientCertificate>,
 }
 

@@ -32,8 +32,11 @@ impl Effect {
 pub struct BackgroundRequest {
     /// The policy after which the request begins.
     pub after: Name,
+    /// The headers of the request.
     pub headers: HeaderMap,
+    /// The query, without the `?`.
     pub query: Option<String>,
+    /// The caller in whose name the request is sent.
     pub caller: Option<Caller<'static>>,
     /// Sees the response after the hooks of all later policies.
     pub hook: Box<dyn ResponseHook>,
