@@ -20,9 +20,9 @@ use gateway_core::{
     support::{lease::Lease, memory::Memory, rate_limits::RateLimits},
 };
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
-use model::{Config, Kind, Name, Violation};
+use model::{Config, Kind, Name};
 use policy::{
-    BuildContext, Catalog, Policy,
+    BuildContext, BuildResult, Catalog, Policy,
     caller::Caller,
     exchange::{Environment, Exchange, RoutedRequest, Verdict},
     hooks::{Hooks, ResponseFacts},
@@ -83,8 +83,17 @@ impl Kit {
     ///
     /// # Panics
     /// If the text is not JSON with a `type`, or if the policy compiles but violates its JSON schema.
-    pub fn policy(&self, doc: &str) -> Result<Arc<dyn Policy>, Vec<Violation>> {
-        let policy = self.context().build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
+    pub fn policy(&self, doc: &str) -> BuildResult {
+        self.build(self.context(), doc)
+    }
+
+    /// Like [`policy`](Self::policy), for a policy that names objects of this [`config`], such as a secret.
+    pub fn policy_in(&self, config: &Config, doc: &str) -> BuildResult {
+        self.build(BuildContext::check(self.catalog(), config), doc)
+    }
+
+    fn build(&self, context: BuildContext<'_>, doc: &str) -> BuildResult {
+        let policy = context.build(&Name::new("p").unwrap(), &serde_json::from_str(doc).unwrap())?;
         let document = json!({"version": 1, "policies": {"p": serde_json::from_str::<Value>(doc).unwrap()}});
         let Schema(schemas, index) = self.schema.get_or_init(|| {
             let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
