@@ -102,6 +102,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "yaml",
         ],
     ),
+    ("webhook-policy", &["model", "node", "policies", "policy"]),
     ("tests", &["limits", "yaml"]),
     ("chaos", &["tests"]),
     ("xtask", &[]),

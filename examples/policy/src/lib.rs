@@ -1,0 +1,205 @@
+//! Policy `webhook-signature`: refuses webhooks that were not signed with a shared secret.
+//!
+//! The signature has GitHub's form: `sha256=`, and then the HMAC-SHA256 of the body in hexadecimal.
+//! `docs/recipes/write-a-policy.md` leads through this crate.
+
+pub mod admin;
+mod deliveries;
+
+use std::{slice, sync::Arc};
+
+use aws_lc_rs::hmac;
+use data_encoding::HEXLOWER_PERMISSIVE;
+use http::{HeaderName, HeaderValue};
+use model::{Code, Kind, Name, Violation, policy::Reference};
+use policy::{
+    BuildContext, BuildResult, Content, Error, Explain, LogField, Policy, PolicyType, Reason, Refusal, Stage,
+    StartContext, StateMap,
+    admin::Endpoint,
+    cluster::{Cluster, ControlPlane},
+    exchange::{Exchange, Verdict},
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::deliveries::{Counters, Deliveries};
+
+/// The log field with the result of the check: `valid`, `invalid` or `missing`.
+const SIGNATURE: LogField = LogField::Text("signature");
+
+/// Refuses webhooks without a valid signature with 403.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Spec {
+    /// The name of the secret that the sender signs with.
+    secret: Name,
+    /// The header with the signature. By default, `X-Hub-Signature-256`.
+    header: Option<String>,
+    /// The maximum size of a body. Larger ones get 413.
+    #[serde(default = "max_default", with = "model::size::Text")]
+    max: u64,
+}
+
+fn max_default() -> u64 {
+    1 << 20
+}
+
+/// The policy type, and a compiled policy of this type.
+#[derive(Debug)]
+pub struct WebhookSignature {
+    name: Name,
+    key: hmac::Key,
+    header: HeaderName,
+    bytes_max: usize,
+    counters: Counters,
+}
+
+/// Returns the reason for refusals in logs and metrics. Clients see only the code `denied`.
+fn reason() -> Reason {
+    Reason::add("signature_invalid", "denied")
+}
+
+impl PolicyType for WebhookSignature {
+    const NAME: &'static str = "webhook-signature";
+    const STAGE: Stage = Stage::Authenticate;
+    const LOG_FIELDS: &'static [LogField] = &[SIGNATURE];
+    const EXPLAIN: Explain = Explain::Unable("it needs the body of the request");
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let error = |field, message| vec![Violation { path: format!("policies.{name}.{field}"), message }];
+        let header = spec.header.as_deref().unwrap_or("x-hub-signature-256");
+        let Ok(header) = header.parse() else {
+            return Err(error("header", format!("{header:?} is not the name of a header")));
+        };
+        let Some(secret) = context.config.and_then(|config| config.secrets.get(&spec.secret)) else {
+            return Err(error("secret", format!("there is no secret {}", spec.secret)));
+        };
+        Ok(Arc::new(Self {
+            name: name.clone(),
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret.spec.value.0.as_bytes()),
+            header,
+            bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
+            counters: context.state::<Deliveries>().counters(name),
+        }))
+    }
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        vec![Reference::new("secret", Kind::Secret, &spec.secret)]
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        // The reason must exist before the workers start.
+        reason();
+        let deliveries = Deliveries::default();
+        deliveries.register(node.registry)?;
+        node.state.insert(Arc::new(deliveries));
+        Ok(())
+    }
+
+    fn connect(state: &StateMap, _: &Arc<dyn Cluster>, control: &mut ControlPlane) {
+        control.responders.add(&state.get::<Deliveries>().unwrap_or_default(), admin::count_on_node);
+    }
+
+    fn endpoints() -> Vec<Endpoint> {
+        vec![Endpoint::new(admin::get_deliveries)]
+    }
+}
+
+impl Policy for WebhookSignature {
+    fn name(&self) -> &Name {
+        &self.name
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        let Some(signature) = exchange.headers.get(&self.header) else {
+            return Err(self.refuse(exchange, "missing"));
+        };
+        let body = match exchange.body_content(self.bytes_max) {
+            Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
+            Content::TooLarge(bytes_max) => return Err(Refusal::body_too_large(bytes_max as u64)),
+            Content::Whole(body) => body,
+        };
+        if !self.is_valid(signature, &body) {
+            return Err(self.refuse(exchange, "invalid"));
+        }
+        self.counters.accepted.inc();
+        exchange.hooks.log_fields.set_text(SIGNATURE, "valid");
+        Ok(Verdict::Pass)
+    }
+
+    fn reads(&self) -> &[HeaderName] {
+        slice::from_ref(&self.header)
+    }
+}
+
+impl WebhookSignature {
+    fn is_valid(&self, signature: &HeaderValue, body: &[u8]) -> bool {
+        let hex = signature.as_bytes().strip_prefix(b"sha256=");
+        let tag = hex.and_then(|hex| HEXLOWER_PERMISSIVE.decode(hex).ok());
+        // `verify` compares in constant time. With `==`, response times would reveal the right tag.
+        tag.is_some_and(|tag| hmac::verify(&self.key, body, &tag).is_ok())
+    }
+
+    fn refuse(&self, exchange: &mut Exchange<'_>, result: &'static str) -> Refusal {
+        self.counters.refused.inc();
+        exchange.hooks.log_fields.set_text(SIGNATURE, result);
+        Refusal::new(Code::Denied, reason(), "The webhook has no valid signature.")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use policy::Upload;
+    use testkit::Kit;
+
+    use super::*;
+
+    static KIT: Kit = Kit::new(|catalog| catalog.with::<WebhookSignature>());
+
+    // The example in GitHub's "Validating webhook deliveries".
+    const SECRET: &str = r#"{"value": "It's a Secret to Everybody"}"#;
+    const BODY: &str = "Hello, World!";
+    const VALID: &str = "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
+
+    fn compile(fields: &str) -> BuildResult {
+        let config = testkit::config(&[(Kind::Secret, "github", SECRET)]);
+        KIT.policy_in(&config, &format!(r#"{{"type": "webhook-signature", {fields}}}"#))
+    }
+
+    fn deliver(policy: &dyn Policy, signature: &str, body: &'static str) -> Result<(), Refusal> {
+        testkit::run(policy, |exchange| {
+            exchange.headers.insert("x-hub-signature-256", signature.parse().unwrap());
+            *exchange.body = Some(Upload::from_bytes(body.into()));
+        })
+    }
+
+    #[test]
+    fn a_signature_is_valid_only_for_its_body() {
+        let policy = compile(r#""secret": "github""#).unwrap();
+        assert_eq!(deliver(&*policy, VALID, BODY), Ok(()));
+        assert_eq!(deliver(&*policy, VALID, "Hello, World?").unwrap_err().reason, reason());
+    }
+
+    #[test]
+    fn missing_shortened_and_malformed_signatures_are_refused() {
+        let policy = compile(r#""secret": "github""#).unwrap();
+        assert_eq!(testkit::run(&*policy, |_| ()).unwrap_err().reason, reason());
+        for signature in ["", "sha256=", "sha256=xy", &VALID[..39], &VALID[7..]] {
+            assert_eq!(deliver(&*policy, signature, BODY).unwrap_err().reason, reason(), "{signature}");
+        }
+    }
+
+    #[test]
+    fn a_body_above_the_maximum_size_is_refused() {
+        let policy = compile(r#""secret": "github", "max": "12B""#).unwrap();
+        assert_eq!(deliver(&*policy, VALID, BODY), Err(Refusal::body_too_large(12)));
+    }
+
+    #[test]
+    fn errors_in_the_config_name_their_field() {
+        let path = |fields| compile(fields).unwrap_err().remove(0).path;
+        assert_eq!(path(r#""secret": "other""#), "policies.p.secret");
+        assert_eq!(path(r#""secret": "github", "header": "a b""#), "policies.p.header");
+    }
+}
