@@ -114,27 +114,22 @@ Examples:
             field::drop_field(spec, "acme");
         }
         let begins_acme = self.acme && spec["acme"].is_null();
-        let mut set = |path: &[&str], value: Option<Value>| {
-            if let Some(value) = value {
-                field::put(spec, path, value);
-            }
-        };
-        let pem = |file: &Option<String>| file.as_ref().map(|file| read(file).map(Value::from)).transpose();
-        set(&["chain"], pem(&self.chain)?);
-        set(&["key"], pem(&self.key)?);
-        set(&["hosts"], (!self.host.is_empty()).then(|| json!(self.host)));
-        set(&["default"], self.default.map(Value::from));
-        set(&["min_version"], self.min_version.as_ref().map(|version| json!(version)));
-        set(&["client", "ca"], pem(&self.client_ca)?);
-        set(&["acme"], begins_acme.then(|| json!({})));
-        set(&["acme", "directory"], self.acme_directory.as_ref().map(|url| json!(url)));
-        set(&["acme", "contact"], self.acme_contact.as_ref().map(|contact| json!(contact)));
-        set(&["acme", "ca"], pem(&self.acme_ca)?);
+        let pem = |file: &Option<String>| file.as_deref().map(read).transpose();
+        field::put_option(spec, &["chain"], pem(&self.chain)?);
+        field::put_option(spec, &["key"], pem(&self.key)?);
+        field::put_option(spec, &["hosts"], &self.host);
+        field::put_option(spec, &["default"], self.default);
+        field::put_option(spec, &["min_version"], &self.min_version);
+        field::put_option(spec, &["client", "ca"], pem(&self.client_ca)?);
+        field::put_option(spec, &["acme"], begins_acme.then(|| json!({})));
+        field::put_option(spec, &["acme", "directory"], &self.acme_directory);
+        field::put_option(spec, &["acme", "contact"], &self.acme_contact);
+        field::put_option(spec, &["acme", "ca"], pem(&self.acme_ca)?);
         let account = |id| json!({"key_id": id, "secret": self.acme_eab_secret});
-        set(&["acme", "external_account"], self.acme_eab_id.as_ref().map(account));
-        let mode = |optional| if optional { json!("optional") } else { json!("required") };
-        set(&["client", "mode"], self.client_optional.map(mode));
-        set(&["client", "forward_certificate"], self.forward_certificate.map(Value::from));
+        field::put_option(spec, &["acme", "external_account"], self.acme_eab_id.as_ref().map(account));
+        let mode = |optional| if optional { "optional" } else { "required" };
+        field::put_option(spec, &["client", "mode"], self.client_optional.map(mode));
+        field::put_option(spec, &["client", "forward_certificate"], self.forward_certificate);
         match spec["client"].is_object() && spec["client"]["ca"].is_null() {
             true => Err(Failure::usage("--client-optional and --forward-certificate need --client-ca")),
             false => Ok(()),

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use model::Kind;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_texts};
 
@@ -29,12 +29,8 @@ Examples:
     const COLUMNS: &'static [&'static str] = &["GROUPS", "DISABLED"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
-        if !self.group.is_empty() {
-            field::put(spec, &["groups"], json!(self.group));
-        }
-        if let Some(disabled) = self.disabled {
-            field::put(spec, &["disabled"], json!(disabled));
-        }
+        field::put_option(spec, &["groups"], &self.group);
+        field::put_option(spec, &["disabled"], self.disabled);
         Ok(())
     }
 
@@ -47,6 +43,7 @@ Examples:
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use serde_json::json;
 
     use super::*;
 

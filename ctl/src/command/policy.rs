@@ -2,7 +2,7 @@
 
 use clap::Args;
 use model::Kind;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{command::object::Spec, failure::Failure, input::field, output::diff};
 
@@ -27,9 +27,7 @@ Examples:
     const COLUMNS: &'static [&'static str] = &["TYPE", "SETTINGS"];
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
-        if let Some(kind) = &self.kind {
-            field::put(spec, &["type"], json!(kind));
-        }
+        field::put_option(spec, &["type"], &self.kind);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ use crate::{
         explain::{self, Explain},
         object::{Spec, Verbs},
         trial::{self, Try},
-        upstream::{Protocol, UpstreamSpec},
+        upstream::{PROTOCOLS, UpstreamSpec},
     },
     failure::Failure,
     global::Global,
@@ -97,8 +97,8 @@ pub(crate) struct RouteSpec {
     #[arg(long, group = "action", value_name = "NAME[:WEIGHT]")]
     upstream: Vec<String>,
     /// Protocol of the servers of --to. gRPC needs `http2`.
-    #[arg(long, requires = "to", value_enum)]
-    protocol: Option<Protocol>,
+    #[arg(long, requires = "to", value_parser = PROTOCOLS)]
+    protocol: Option<String>,
     /// Redirect to this URL or path.
     #[arg(long, group = "action", value_name = "URL")]
     redirect: Option<String>,
@@ -142,34 +142,26 @@ Examples:
     const COLUMNS: &'static [&'static str] = &["HOSTS", "PATHS", "METHODS", "POLICIES", "GOES TO"];
 
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
-        if !self.host.is_empty() {
-            field::put(spec, &["hosts"], json!(self.host));
-        }
+        field::put_option(spec, &["hosts"], &self.host);
         self.change_match(name, spec)?;
-        if !self.policy.is_empty() {
-            field::put(spec, &["policies"], json!(self.policy));
-        }
-        let mut set = |path: &[&str], value: Option<Value>| {
-            if let Some(value) = value {
-                field::put(spec, path, value);
-            }
-        };
-        set(&["https_redirect"], self.https_redirect.map(Value::from));
-        set(&["raw_path"], self.raw_path.map(Value::from));
-        set(&["access_log"], self.access_log.clone());
-        set(&["request", "host"], self.host_rewrite.as_ref().map(|host| json!(host)));
-        set(&["request", "path"], self.rewrite_prefix.as_ref().map(|prefix| json!({"prefix": prefix})));
-        set(&["request", "path"], self.rewrite_path.as_ref().map(|path| json!({"full": path})));
+        field::put_option(spec, &["policies"], &self.policy);
+        field::put_option(spec, &["https_redirect"], self.https_redirect);
+        field::put_option(spec, &["raw_path"], self.raw_path);
+        field::put_option(spec, &["access_log"], &self.access_log);
+        field::put_option(spec, &["request", "host"], &self.host_rewrite);
+        let prefix = self.rewrite_prefix.as_ref().map(|prefix| json!({"prefix": prefix}));
+        let full = self.rewrite_path.as_ref().map(|path| json!({"full": path}));
+        field::put_option(spec, &["request", "path"], full.or(prefix));
         for label in &self.label {
             let (name, value) = split(label)?;
-            set(&["labels", name], Some(json!(value)));
+            field::put_option(spec, &["labels", name], value);
         }
         for (changes, headers) in
             [("request", &self.set_request_header), ("response", &self.set_response_header)]
         {
             for header in headers {
                 let (name, value) = split(header)?;
-                set(&[changes, "headers", "set", name], Some(json!(value)));
+                field::put_option(spec, &[changes, "headers", "set", name], value);
             }
         }
         self.change_action(name, spec)
@@ -179,7 +171,7 @@ Examples:
         if self.to.is_empty() {
             return Ok(false);
         }
-        UpstreamSpec::from_targets(&self.to, self.protocol).change("", upstream)?;
+        UpstreamSpec::from_targets(&self.to, self.protocol.clone()).change("", upstream)?;
         Ok(true)
     }
 
@@ -220,12 +212,8 @@ impl RouteSpec {
                 .hint(format!("use --set 'match[0].path.prefix=/…', or gwctl route edit {name}")));
         }
         let mut matched = matches.pop().unwrap_or_else(|| json!({}));
-        if let Some(path) = path {
-            field::put(&mut matched, &["path"], path);
-        }
-        if !self.method.is_empty() {
-            field::put(&mut matched, &["methods"], json!(self.method));
-        }
+        field::put_option(&mut matched, &["path"], path);
+        field::put_option(&mut matched, &["methods"], &self.method);
         for (values, pairs) in [("headers", &self.header), ("query", &self.query)] {
             for pair in pairs {
                 let (name, value) = split(pair)?;

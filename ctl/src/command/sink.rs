@@ -55,9 +55,7 @@ Examples:
         if self.kind.is_some() || spec.get("type").is_none() {
             field::put(spec, &["type"], json!(self.kind.as_deref().unwrap_or("otlp")));
         }
-        if let Some(upstream) = &self.upstream {
-            field::put(spec, &["upstream"], json!(upstream));
-        }
+        field::put_option(spec, &["upstream"], &self.upstream);
         if let Some(percent) = self.traces {
             field::put(spec, &["traces", "percent"], json!(percent));
         }
@@ -70,19 +68,11 @@ Examples:
             }
             Some(when) => field::put(spec, &["logs", "when"], json!(when)),
         }
-        for (name, list) in [("headers", &self.log_headers), ("omit", &self.omit)] {
-            if !list.is_empty() {
-                field::put(spec, &["logs", name], json!(list));
-            }
-        }
-        if self.audit {
-            field::put(spec, &["audit"], json!(true));
-        }
-        for (name, size) in [("buffer", &self.buffer), ("spool", &self.spool)] {
-            if let Some(size) = size {
-                field::put(spec, &[name], json!(size));
-            }
-        }
+        field::put_option(spec, &["logs", "headers"], &self.log_headers);
+        field::put_option(spec, &["logs", "omit"], &self.omit);
+        field::put_option(spec, &["audit"], self.audit.then_some(true));
+        field::put_option(spec, &["buffer"], &self.buffer);
+        field::put_option(spec, &["spool"], &self.spool);
         Ok(())
     }
 

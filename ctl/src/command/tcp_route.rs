@@ -85,19 +85,10 @@ Examples:
     const COLUMNS: &'static [&'static str] = &["LISTENERS", "HOSTS", "GOES TO"];
 
     fn change(&self, name: &str, spec: &mut Value) -> Result<(), Failure> {
-        let mut set = |field: &str, value: Value| field::put(spec, &[field], value);
-        if !self.listener.is_empty() {
-            set("listeners", json!(self.listener));
-        }
-        if !self.host.is_empty() {
-            set("hosts", json!(self.host));
-        }
-        if let Some(timeout) = &self.idle_timeout {
-            set("idle_timeout", json!(timeout));
-        }
-        if let Some(connections) = self.connections_max {
-            set("connections_max", json!(connections));
-        }
+        field::put_option(spec, &["listeners"], &self.listener);
+        field::put_option(spec, &["hosts"], &self.host);
+        field::put_option(spec, &["idle_timeout"], &self.idle_timeout);
+        field::put_option(spec, &["connections_max"], self.connections_max);
         let (action, value) = match &self.upstream[..] {
             _ if !self.to.is_empty() => ("upstream", json!(name)),
             [] => return Ok(()),

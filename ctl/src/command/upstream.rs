@@ -1,10 +1,20 @@
 //! `gwctl upstream`: options for upstreams, and the columns of the list.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use model::Kind;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use crate::{command::object::Spec, failure::Failure, input::field, output::table::join_items};
+use crate::{
+    command::{object::Spec, read},
+    failure::Failure,
+    input::field,
+    output::table::join_items,
+};
+
+/// The protocols between the gateway and targets.
+pub(crate) const PROTOCOLS: [&str; 3] = ["http1", "http2", "auto"];
+/// The load balancing strategies without settings. See docs/reference/load-balancing.md.
+const STRATEGIES: [&str; 4] = ["round_robin", "random", "least_requests", "p2c"];
 
 /// The most common options for an upstream. Other fields can be set with `--set` or a file.
 #[derive(Debug, Default, Args)]
@@ -14,15 +24,15 @@ pub(crate) struct UpstreamSpec {
     #[arg(long, value_name = "URL")]
     to: Vec<String>,
     /// How to choose a target for each request.
-    #[arg(long, value_enum, conflicts_with = "hash_by")]
-    balance: Option<Balance>,
+    #[arg(long, value_parser = STRATEGIES, conflicts_with = "hash_by")]
+    balance: Option<String>,
     /// Send requests with the same key to the same target: `header:NAME`, `cookie:NAME`,
     /// `query:NAME` or `address`.
     #[arg(long, value_name = "KEY")]
     hash_by: Option<String>,
     /// Protocol of the targets. gRPC needs `http2`; `auto` lets TLS targets choose.
-    #[arg(long, value_enum)]
-    protocol: Option<Protocol>,
+    #[arg(long, value_parser = PROTOCOLS)]
+    protocol: Option<String>,
     /// Maximum number of concurrent requests on one HTTP/2 connection.
     #[arg(long, value_name = "N")]
     http2_streams_max: Option<u32>,
@@ -77,27 +87,9 @@ pub(crate) struct UpstreamSpec {
 
 impl UpstreamSpec {
     /// Creates the options for these targets and their protocol.
-    pub(crate) fn from_targets(to: &[String], protocol: Option<Protocol>) -> Self {
+    pub(crate) fn from_targets(to: &[String], protocol: Option<String>) -> Self {
         Self { to: to.to_vec(), protocol, ..Self::default() }
     }
-}
-
-/// Load balancing strategies. See docs/reference/load-balancing.md.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-#[value(rename_all = "snake_case")]
-enum Balance {
-    RoundRobin,
-    Random,
-    LeastRequests,
-    P2c,
-}
-
-/// Protocols between the gateway and targets.
-#[derive(Debug, Clone, Copy, ValueEnum)]
-pub(crate) enum Protocol {
-    Http1,
-    Http2,
-    Auto,
 }
 
 impl Spec for UpstreamSpec {
@@ -116,32 +108,26 @@ Examples:
 
     fn change(&self, _name: &str, spec: &mut Value) -> Result<(), Failure> {
         set_targets(spec, &self.to)?;
-        let mut set = |path: &[&str], value: Option<Value>| {
-            if let Some(value) = value {
-                field::put(spec, path, value);
-            }
-        };
-        set(&["balance"], self.balance.map(word));
-        set(&["balance"], self.hash_by.as_deref().map(hash_by).transpose()?);
-        set(&["protocol"], self.protocol.map(word));
-        set(&["http2", "streams_max"], self.http2_streams_max.map(|streams| json!(streams)));
-        set(&["http2", "ping_interval"], text(&self.http2_ping_interval));
-        set(&["tls", "sni"], text(&self.tls_sni));
-        set(&["tls", "ca"], self.tls_ca.as_deref().map(file).transpose()?);
-        set(&["retry", "attempts"], self.retries.map(|attempts| json!(attempts)));
-        let conditions =
-            (!self.retry_on.is_empty()).then(|| self.retry_on.iter().map(|on| condition(on)).collect());
-        set(&["retry", "on"], conditions);
-        set(&["hedge", "after"], text(&self.hedge_after));
-        set(&["hedge", "max"], self.hedge_max.map(|max| json!(max)));
-        set(&["timeout", "connect"], text(&self.connect_timeout));
-        set(&["timeout", "response"], text(&self.response_timeout));
-        set(&["timeout", "attempt"], text(&self.attempt_timeout));
-        set(&["timeout", "request"], text(&self.request_timeout));
-        set(&["health", "passive", "failures"], self.eject_after.map(|failures| json!(failures)));
-        set(&["health", "passive", "eject"], text(&self.eject_for));
-        set(&["health", "active", "http", "path"], text(&self.health_path));
-        set(&["health", "active", "interval"], text(&self.health_interval));
+        field::put_option(spec, &["balance"], &self.balance);
+        field::put_option(spec, &["balance"], self.hash_by.as_deref().map(hash_by).transpose()?);
+        field::put_option(spec, &["protocol"], &self.protocol);
+        field::put_option(spec, &["http2", "streams_max"], self.http2_streams_max);
+        field::put_option(spec, &["http2", "ping_interval"], &self.http2_ping_interval);
+        field::put_option(spec, &["tls", "sni"], &self.tls_sni);
+        field::put_option(spec, &["tls", "ca"], self.tls_ca.as_deref().map(read).transpose()?);
+        field::put_option(spec, &["retry", "attempts"], self.retries);
+        let conditions: Vec<Value> = self.retry_on.iter().map(|on| condition(on)).collect();
+        field::put_option(spec, &["retry", "on"], conditions);
+        field::put_option(spec, &["hedge", "after"], &self.hedge_after);
+        field::put_option(spec, &["hedge", "max"], self.hedge_max);
+        field::put_option(spec, &["timeout", "connect"], &self.connect_timeout);
+        field::put_option(spec, &["timeout", "response"], &self.response_timeout);
+        field::put_option(spec, &["timeout", "attempt"], &self.attempt_timeout);
+        field::put_option(spec, &["timeout", "request"], &self.request_timeout);
+        field::put_option(spec, &["health", "passive", "failures"], self.eject_after);
+        field::put_option(spec, &["health", "passive", "eject"], &self.eject_for);
+        field::put_option(spec, &["health", "active", "http", "path"], &self.health_path);
+        field::put_option(spec, &["health", "active", "interval"], &self.health_interval);
         if self.health_path.is_some() {
             // An upstream can only have one kind of health check.
             let active = field::object(field::object(spec, "health"), "active");
@@ -202,16 +188,6 @@ Examples:
     }
 }
 
-/// Returns the value of a text option.
-fn text(flag: &Option<String>) -> Option<Value> {
-    flag.as_ref().map(|text| json!(text))
-}
-
-/// Returns the value of an option with fixed values.
-fn word(value: impl ValueEnum) -> Value {
-    value.to_possible_value().map_or(Value::Null, |value| json!(value.get_name()))
-}
-
 /// Parses a retry condition. A status is a number.
 fn condition(text: &str) -> Value {
     text.parse::<u16>().map_or_else(|_| json!(text), |status| json!(status))
@@ -221,7 +197,7 @@ fn hash_by(text: &str) -> Result<Value, Failure> {
     let by = match text.split_once(':') {
         None if text == "address" => json!("address"),
         Some((kind @ ("header" | "cookie" | "query"), name)) if !name.is_empty() => {
-            Value::Object(Map::from_iter([(kind.to_owned(), json!(name))]))
+            json!({ kind: name })
         }
         _ => {
             let failure = Failure::usage(format!("--hash-by {text:?}: not a key"));
@@ -229,10 +205,6 @@ fn hash_by(text: &str) -> Result<Value, Failure> {
         }
     };
     Ok(json!({ "maglev": { "by": by } }))
-}
-
-fn file(path: &str) -> Result<Value, Failure> {
-    crate::input::read(path).map(|text| json!(text))
 }
 
 /// Sets the targets of an upstream, and turns on TLS for `https` URLs. Existing targets keep their

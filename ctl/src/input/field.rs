@@ -1,6 +1,7 @@
 //! Reads and changes fields of an object by their paths, for example `timeout.request` or
 //! `targets[0].weight`.
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::failure::Failure;
@@ -26,6 +27,15 @@ pub(crate) fn put(spec: &mut Value, path: &[&str], value: Value) {
     if let Some((name, parents)) = path.split_last() {
         let parent = parents.iter().fold(spec, |parent, name| object(parent, name));
         fields(parent)[*name] = value;
+    }
+}
+
+/// Sets the field at this path to the value of an option. Does nothing if the option is not given,
+/// so that its value is `None` or an empty list.
+pub(crate) fn put_option(spec: &mut Value, path: &[&str], option: impl Serialize) {
+    let value = json!(option);
+    if !value.is_null() && value != json!([]) {
+        put(spec, path, value);
     }
 }
 
