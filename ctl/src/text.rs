@@ -16,6 +16,11 @@ pub(crate) fn sanitize_lines(text: &str) -> String {
     text.lines().map(|line| format!("{}\n", sanitize(line))).collect()
 }
 
+/// Formats each item, and joins the texts.
+pub(crate) fn join(items: impl IntoIterator<Item: ToString>, separator: &str) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(separator)
+}
+
 /// The width of a terminal for which texts are wrapped.
 pub(crate) const LINE_WIDTH: usize = 100;
 

@@ -11,7 +11,10 @@ use crate::{
     command::history::{Range, format_time, objects},
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{
+        self,
+        table::{Columns, optional},
+    },
 };
 
 /// The options of the command.
@@ -51,34 +54,27 @@ fn sender(action: &Action) -> String {
 }
 
 fn describe(report: &AuditReport, now_ms: u64) -> String {
-    let mut table = Table::new(&["NUMBER", "TIME", "BY", "FROM", "REQUEST", "OBJECTS", "REVISION"]);
-    for event in &report.items {
-        let Event { number, at_ms, author, action, revision, .. } = event;
-        table.row([
-            number.to_string(),
-            format_time(*at_ms, now_ms),
-            author.clone(),
-            sender(action),
-            action.request.clone(),
-            if event.objects_total == 0 { action.message.clone() } else { objects(event) },
-            revision.map(|revision| revision.to_string()).unwrap_or_default(),
-        ]);
-    }
-    table.wrapped_text(&[4, 5])
+    let subject =
+        |event: &Event| if event.objects_total == 0 { event.action.message.clone() } else { objects(event) };
+    Columns::new(&report.items)
+        .column("NUMBER", |event| event.number)
+        .column("TIME", |event| format_time(event.at_ms, now_ms))
+        .column("BY", |event| &event.author)
+        .column("FROM", |event| sender(&event.action))
+        .column("REQUEST", |event| &event.action.request)
+        .column("OBJECTS", subject)
+        .column("REVISION", |event| optional(event.revision))
+        .wrapped_text(&[4, 5])
 }
 
 fn describe_refused(report: &RefusalReport, now_ms: u64) -> String {
-    let mut table = Table::new(&["TIME", "FROM", "REQUEST", "REASON", "TOKEN OF", "NODE"]);
-    for attempt in &report.items {
-        table.row([
-            format_time(attempt.at_ms, now_ms),
-            sender(&attempt.action),
-            attempt.action.request.clone(),
-            attempt.reason.replace('_', " "),
-            attempt.author.clone(),
-            attempt.node_id.map(|node| node.to_string()).unwrap_or_default(),
-        ]);
-    }
+    let table = Columns::new(&report.items)
+        .column("TIME", |attempt| format_time(attempt.at_ms, now_ms))
+        .column("FROM", |attempt| sender(&attempt.action))
+        .column("REQUEST", |attempt| &attempt.action.request)
+        .column("REASON", |attempt| attempt.reason.replace('_', " "))
+        .column("TOKEN OF", |attempt| &attempt.author)
+        .column("NODE", |attempt| optional(attempt.node_id));
     let silent: String = report.silent.iter().map(|node| format!("node {node}: no response\n")).collect();
     table.wrapped_text(&[2]) + &silent
 }

@@ -2,9 +2,8 @@
 //! policies of the route decide.
 
 use clap::Args;
-use model::{
-    Name,
-    api::{self, ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation, PolicyResult},
+use model::api::{
+    self, ExplainRequest, ExplainedCaller, ExplainedPolicy, ExplainedStep, Explanation, PolicyResult,
 };
 
 use crate::{
@@ -13,9 +12,9 @@ use crate::{
     input,
     output::{
         self,
-        table::{Table, omitted_rows},
+        table::{Columns, omitted_rows},
     },
-    text::sanitize,
+    text::{join, sanitize},
 };
 
 /// The examples in the help text.
@@ -92,16 +91,11 @@ pub(super) fn check_url(url: &str, has_host: bool) -> Result<(), Failure> {
 }
 
 fn text(explanation: &Explanation) -> String {
-    let mut table = Table::new(&["ROUTE", "MATCH", "IF", "RESULT"]);
-    for candidate in &explanation.candidates {
-        let result = candidate.failed.clone().unwrap_or_else(|| "matches".into());
-        table.row([
-            candidate.route.to_string(),
-            candidate.index.to_string(),
-            candidate.matcher.clone(),
-            result,
-        ]);
-    }
+    let table = Columns::new(&explanation.candidates)
+        .column("ROUTE", |candidate| &candidate.route)
+        .column("MATCH", |candidate| candidate.index)
+        .column("IF", |candidate| &candidate.matcher)
+        .column("RESULT", |candidate| candidate.failed.as_deref().unwrap_or("matches"));
     let reason = explanation.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
     let verdict = match (&explanation.refused, &explanation.tcp_route, &explanation.route) {
         (Some(why), ..) => format!("refused: {why}{reason}"),
@@ -155,24 +149,13 @@ fn policies(policies: &[ExplainedPolicy]) -> String {
     if policies.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(&["POLICY", "TYPE", "RESULT", "WHY"]);
-    for policy in policies {
-        let result = match policy.result {
-            PolicyResult::Passes => "passes",
-            PolicyResult::Refuses => "refuses",
-            PolicyResult::WouldRefuse => "would refuse",
-            PolicyResult::Answers => "answers",
-            PolicyResult::NotChecked => "not checked",
-            PolicyResult::NotReached => "not reached",
-        };
-        let why = policy.caller.as_ref().map(caller).into_iter().chain(policy.why.clone());
-        table.row([
-            policy.name.to_string(),
-            policy.kind.clone(),
-            result.to_owned(),
-            why.collect::<Vec<_>>().join("; "),
-        ]);
-    }
+    let why =
+        |policy: &ExplainedPolicy| join(policy.caller.iter().map(caller).chain(policy.why.clone()), "; ");
+    let table = Columns::new(policies)
+        .column("POLICY", |policy| &policy.name)
+        .column("TYPE", |policy| &policy.kind)
+        .column("RESULT", |policy| policy.result.to_string().replace('_', " "))
+        .column("WHY", why);
     format!("\n{}", table.text())
 }
 
@@ -183,8 +166,7 @@ fn caller(caller: &ExplainedCaller) -> String {
         (None, None) => "the caller is no consumer".to_owned(),
     };
     if !caller.groups.is_empty() {
-        let groups: Vec<&str> = caller.groups.iter().map(Name::as_str).collect();
-        text.push_str(&format!(" in {}", groups.join(", ")));
+        text.push_str(&format!(" in {}", join(&caller.groups, ", ")));
     }
     text
 }
@@ -194,31 +176,27 @@ fn steps(steps: &[ExplainedStep]) -> String {
     if steps.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(&["STEP", "UPSTREAM", "REQUEST", "STARTS AFTER", "REQUESTS", "POLICIES", ""]);
-    for step in steps {
-        let after = if step.waits_for.is_empty() { "-".to_owned() } else { step.waits_for.join(", ") };
-        let requests = match step.requests_max {
+    let remarks = |step: &ExplainedStep| {
+        join(step.writes.then_some("writes").into_iter().chain(step.optional.then_some("optional")), ", ")
+    };
+    let table = Columns::new(steps)
+        .column("STEP", |step| &step.name)
+        .column("UPSTREAM", |step| &step.upstream)
+        .column("REQUEST", |step| &step.request)
+        .column("STARTS AFTER", |step| step.waits_for.join(", "))
+        .column("REQUESTS", |step| match step.requests_max {
             1 => "1".to_owned(),
-            most => format!("up to {most}"),
-        };
-        let policies: Vec<&str> = step.policies.iter().map(model::Name::as_str).collect();
-        let words = [(step.writes, "writes"), (step.optional, "optional")];
-        let words: Vec<&str> = words.into_iter().filter(|(is, _)| *is).map(|(_, word)| word).collect();
-        table.row([
-            step.name.clone(),
-            step.upstream.to_string(),
-            step.request.clone(),
-            after,
-            requests,
-            if policies.is_empty() { "-".to_owned() } else { policies.join(", ") },
-            words.join(", "),
-        ]);
-    }
+            max => format!("up to {max}"),
+        })
+        .column("POLICIES", |step| join(&step.policies, ", "))
+        .column("", remarks);
     format!("\n{}", table.text())
 }
 
 #[cfg(test)]
 mod tests {
+    use model::Name;
+
     use super::*;
 
     #[test]

@@ -18,7 +18,7 @@ use crate::{
     command::{changes, token::format_span, traffic::format::time},
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{self, table::Columns},
     text::sanitize,
 };
 
@@ -165,16 +165,12 @@ pub(crate) fn objects(event: &Event) -> String {
 }
 
 fn describe(report: &HistoryReport, now_ms: u64) -> String {
-    let mut table = Table::new(&["REVISION", "TIME", "BY", "CHANGED", "MESSAGE"]);
-    for event in &report.items {
-        table.row([
-            event.revision.unwrap_or_default().to_string(),
-            format_time(event.at_ms, now_ms),
-            event.author.clone(),
-            objects(event),
-            event.action.message.clone(),
-        ]);
-    }
+    let table = Columns::new(&report.items)
+        .column("REVISION", |event| event.revision.unwrap_or_default())
+        .column("TIME", |event| format_time(event.at_ms, now_ms))
+        .column("BY", |event| &event.author)
+        .column("CHANGED", objects)
+        .column("MESSAGE", |event| &event.action.message);
     let mut text =
         if report.items.is_empty() { "No changes\n".to_owned() } else { table.wrapped_text(&[3, 4]) };
     if let Some(UnconfirmedChange { revision, author, left_ms }) = &report.unconfirmed {

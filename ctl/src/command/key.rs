@@ -19,7 +19,10 @@ use crate::{
     },
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{
+        self,
+        table::{Columns, optional},
+    },
     text::sanitize,
 };
 
@@ -181,27 +184,24 @@ fn warn(issued: &NewKey) {
 
 /// Formats the keys as a table.
 fn format_table(items: &[Object], now_s: u64) -> String {
-    let mut table = Table::new(&["ID", "CONSUMER", "LABEL", "ENDS WITH", "CREATED", "EXPIRES", "LAST USED"]);
-    for item in items {
-        let field = |name: &str| item.spec[name].as_str().unwrap_or_default().to_owned();
-        let seconds = |name: &str| item.spec[name].as_u64();
-        let expires = seconds("expires_at_s")
-            .map(|at| format!("{} ({})", format_date(at), format_expiry(at.saturating_mul(1_000))));
-        table.row([
-            item.name.to_string(),
-            field("consumer"),
-            field("label"),
-            field("hint"),
-            seconds("issued_at_s").map(format_date).unwrap_or_default(),
-            expires.unwrap_or_else(|| "never".to_owned()),
-            match (seconds("last_used_s"), seconds("unused_since_s")) {
-                (Some(at_s), _) => format!("{} ago", format_span(now_s.saturating_sub(at_s))),
-                (None, Some(since_s)) => format!("not since {}", format_date(since_s)),
-                (None, None) => String::new(),
-            },
-        ]);
-    }
-    table.text()
+    let text = |key: &Object, field: &str| optional(key.spec[field].as_str());
+    let seconds = |key: &Object, field: &str| key.spec[field].as_u64();
+    Columns::new(items)
+        .column("ID", |key| &key.name)
+        .column("CONSUMER", |key| text(key, "consumer"))
+        .column("LABEL", |key| text(key, "label"))
+        .column("ENDS WITH", |key| text(key, "hint"))
+        .column("CREATED", |key| optional(seconds(key, "issued_at_s").map(format_date)))
+        .column("EXPIRES", |key| match seconds(key, "expires_at_s") {
+            Some(at_s) => format!("{} ({})", format_date(at_s), format_expiry(at_s.saturating_mul(1_000))),
+            None => "never".to_owned(),
+        })
+        .column("LAST USED", |key| match (seconds(key, "last_used_s"), seconds(key, "unused_since_s")) {
+            (Some(at_s), _) => format!("{} ago", format_span(now_s.saturating_sub(at_s))),
+            (None, Some(since_s)) => format!("not since {}", format_date(since_s)),
+            (None, None) => String::new(),
+        })
+        .text()
 }
 
 #[cfg(test)]

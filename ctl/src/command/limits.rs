@@ -3,14 +3,15 @@
 use clap::Args;
 use model::{
     Name,
-    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem},
+    api::{ConcurrencyReportItem, GetLimits, LimitReport, LimitReportItem, NodeCount},
     duration,
 };
 
 use crate::{
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{self, table::Columns},
+    text::join,
 };
 
 /// The options of the command.
@@ -33,70 +34,68 @@ impl Limits {
 }
 
 fn format_usage(used: &LimitReport) -> String {
-    let mut table =
-        Table::new(&["POLICY", "LIMIT", "BY", "ADMITTED", "REMAINING", "REFUSED HERE", "BY NODE"]);
-    for item in &used.items {
-        table.row(row(item));
-    }
+    const ONLY_A_PART: &str = "so it can use only a part of each limit";
+    let node = used.node_id;
     let sharing = match (used.cut_off, used.nodes) {
-        (true, nodes) => {
-            let reached = if nodes == 1 {
-                "no other node".to_owned()
-            } else {
-                format!("only {} other nodes", nodes - 1)
-            };
-            format!("node {} reaches {reached}, so it can use only a part of each limit", used.node_id)
-        }
-        (false, 1) => format!("node {} shares limits with no other node", used.node_id),
+        (true, 1) => format!("node {node} reaches no other node, {ONLY_A_PART}"),
+        (true, nodes) => format!("node {node} reaches only {} other nodes, {ONLY_A_PART}", nodes - 1),
+        (false, 1) => format!("node {node} shares limits with no other node"),
         (false, nodes) => format!("{nodes} nodes share the limits"),
     };
     let mut text = String::new();
     if !used.items.is_empty() || used.in_flight.is_empty() {
-        text.push_str(&table.text());
+        text.push_str(&rate_table(&used.items));
     }
     if !used.in_flight.is_empty() {
-        let mut table = Table::new(&["POLICY", "AT ONCE", "BY", "HERE", "ELSEWHERE", "REFUSED HERE"]);
-        used.in_flight.iter().for_each(|item| table.row(row_in_flight(item)));
-        text.push_str(&table.text());
+        text.push_str(&concurrency_table(&used.in_flight));
     }
     format!("{text}{} of {} keys; {sharing}\n", used.items.len(), used.keys)
 }
 
-fn row(item: &LimitReportItem) -> [String; 7] {
-    let policy = match (&item.policy, &item.limit) {
-        (Some(policy), Some(limit)) => format!("{policy}/{limit}"),
-        (Some(policy), None) => policy.to_string(),
-        (None, _) => format!("key {}", item.key),
-    };
-    let each = if item.each_node { " a node" } else { "" };
-    let nodes: Vec<String> =
-        item.nodes.iter().map(|node| format!("{}: {}", node.node_id, node.admitted)).collect();
-    [
-        policy,
-        format!("{} in {}{each}", item.requests, duration::format(item.per)),
-        item.by.clone(),
-        item.admitted.to_string(),
-        item.remaining.to_string(),
-        item.refused.to_string(),
-        nodes.join(", "),
-    ]
+fn rate_table(items: &[LimitReportItem]) -> String {
+    Columns::new(items)
+        .column("POLICY", |item| match (&item.policy, &item.limit) {
+            (Some(policy), Some(limit)) => format!("{policy}/{limit}"),
+            (policy, _) => policy_or_key(policy.as_ref(), &item.key),
+        })
+        .column("LIMIT", |item| {
+            format!("{} in {}{}", item.requests, duration::format(item.per), scope(item.each_node))
+        })
+        .column("BY", |item| &item.by)
+        .column("ADMITTED", |item| item.admitted)
+        .column("REMAINING", |item| item.remaining)
+        .column("REFUSED HERE", |item| item.refused)
+        .column("BY NODE", |item| format_nodes(&item.nodes))
+        .text()
 }
 
-fn row_in_flight(item: &ConcurrencyReportItem) -> [String; 6] {
-    let each = if item.each_node { " a node" } else { "" };
-    [
-        item.policy.as_ref().map_or_else(|| format!("key {}", item.key), ToString::to_string),
-        format!("{}{each}", item.limit),
-        item.by.clone(),
-        item.here.to_string(),
-        item.elsewhere.to_string(),
-        item.refused.to_string(),
-    ]
+fn concurrency_table(items: &[ConcurrencyReportItem]) -> String {
+    Columns::new(items)
+        .column("POLICY", |item| policy_or_key(item.policy.as_ref(), &item.key))
+        .column("AT ONCE", |item| format!("{}{}", item.limit, scope(item.each_node)))
+        .column("BY", |item| &item.by)
+        .column("HERE", |item| item.here)
+        .column("ELSEWHERE", |item| item.elsewhere)
+        .column("REFUSED HERE", |item| item.refused)
+        .text()
+}
+
+fn policy_or_key(policy: Option<&Name>, key: &str) -> String {
+    policy.map_or_else(|| format!("key {key}"), Name::to_string)
+}
+
+fn scope(is_per_node: bool) -> &'static str {
+    if is_per_node { " a node" } else { "" }
+}
+
+/// Formats the requests that each node has admitted.
+pub(super) fn format_nodes(nodes: &[NodeCount]) -> String {
+    join(nodes.iter().map(|node| format!("{}: {}", node.node_id, node.admitted)), ", ")
 }
 
 #[cfg(test)]
 mod tests {
-    use model::{NodeId, api::NodeCount};
+    use model::NodeId;
 
     use super::*;
 

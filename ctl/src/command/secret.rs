@@ -17,7 +17,7 @@ use crate::{
     },
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{self, table::Columns},
 };
 
 /// Commands for secrets.
@@ -68,11 +68,10 @@ impl Command {
             Self::List => {
                 let items = list(&client, Kind::Secret).await?;
                 output::print_list(global.output, &items, |items| {
-                    let mut table = Table::new(&["NAME", "CHANGED AT REVISION"]);
-                    items
-                        .iter()
-                        .for_each(|item| table.row([item.name.to_string(), item.changed.to_string()]));
-                    table.text()
+                    Columns::new(items)
+                        .column("NAME", |item| &item.name)
+                        .column("CHANGED AT REVISION", |item| item.changed)
+                        .text()
                 })
             }
             Self::Delete { name, wait } => delete(global, &client, (Kind::Secret, &name), None, &wait).await,

@@ -14,7 +14,7 @@ use crate::{
     global::Global,
     output::{
         self,
-        table::{Table, omitted_rows},
+        table::{Columns, omitted_rows},
     },
 };
 
@@ -35,40 +35,36 @@ impl Targets {
 }
 
 fn format_health(health: &TargetHealthReport) -> String {
-    let mut table = Table::new(&["UPSTREAM", "TARGET", "STATE", "CHECKS", "WHY"]);
-    for item in &health.items {
-        table.row(row(item));
-    }
+    let table = Columns::new(&health.items)
+        .column("UPSTREAM", |item| &item.upstream)
+        .column("TARGET", |item| &item.target)
+        .column("STATE", format_state)
+        .column("CHECKS", format_checks)
+        .column("WHY", |item| item.why.as_deref().unwrap_or_default());
     let (out, targets) = (health.out, health.targets);
     let omitted_rows = omitted_rows(targets.saturating_sub(health.items.len()));
     format!("{}{omitted_rows}{out} of {targets} targets are unavailable on this node\n", table.text())
 }
 
-fn row(item: &TargetHealth) -> [String; 5] {
-    let state = match item.back_in_ms {
+fn format_state(item: &TargetHealth) -> String {
+    match item.back_in_ms {
         Some(ms) => {
             format!("{} for {}", item.state, duration::format(Duration::from_secs(ms.div_ceil(1_000))))
         }
         None => item.state.clone(),
-    };
-    [
-        item.upstream.to_string(),
-        item.target.clone(),
-        state,
-        format_checks(item),
-        item.why.clone().unwrap_or_default(),
-    ]
+    }
 }
 
 /// Formats the results of health checks by node.
 fn format_checks(item: &TargetHealth) -> String {
-    let by = |well: bool| {
+    let by = |is_healthy: bool| {
         let node = |found: &TargetCheckResult| match found.node_id.0 {
             0 => "this node".to_owned(),
             node => node.to_string(),
         };
-        let nodes: Vec<String> = item.found.iter().filter(|found| found.well == well).map(node).collect();
-        let word = if well { "healthy" } else { "unhealthy" };
+        let nodes: Vec<String> =
+            item.found.iter().filter(|found| found.well == is_healthy).map(node).collect();
+        let word = if is_healthy { "healthy" } else { "unhealthy" };
         let (last, others) = nodes.split_last()?;
         let nodes = match others {
             [] if last == "this node" => last.clone(),

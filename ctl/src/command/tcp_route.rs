@@ -18,7 +18,7 @@ use crate::{
     input::field,
     output::{
         self,
-        table::{Table, join_texts, omitted_rows},
+        table::{Columns, join_texts, omitted_rows},
     },
     text::sanitize,
 };
@@ -142,11 +142,10 @@ impl Explain {
 }
 
 fn text(explanation: &TcpExplanation) -> String {
-    let mut table = Table::new(&["TCP ROUTE", "HOST", "RESULT"]);
-    for candidate in &explanation.candidates {
-        let result = candidate.failed.clone().unwrap_or_else(|| "matches".into());
-        table.row([candidate.route.to_string(), candidate.host.clone(), result]);
-    }
+    let table = Columns::new(&explanation.candidates)
+        .column("TCP ROUTE", |candidate| &candidate.route)
+        .column("HOST", |candidate| &candidate.host)
+        .column("RESULT", |candidate| candidate.failed.as_deref().unwrap_or("matches"));
     let host = explanation.host.as_deref().unwrap_or("no host");
     let verdict = match &explanation.route {
         Some(route) => format!("{route} -> {}", explanation.action),

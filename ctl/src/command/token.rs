@@ -13,7 +13,10 @@ use crate::{
     command::{cluster::status, object::parse_name},
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{
+        self,
+        table::{Columns, optional},
+    },
     text::sanitize,
 };
 
@@ -121,14 +124,13 @@ impl Command {
 
 /// Formats the tokens as a table.
 pub(crate) fn format_table(tokens: &[TokenInfo]) -> String {
-    let mut table = Table::new(&["ID", "ROLE", "LABEL", "USES LEFT", "EXPIRES"]);
-    for token in tokens {
-        let role = token.role.map(|role| format!("{role:?}").to_lowercase()).unwrap_or_default();
-        let uses = token.uses_left.map(|uses| uses.to_string()).unwrap_or_default();
-        let expires = token.expires_at_ms.map(format_expiry).unwrap_or_default();
-        table.row([token.id.clone(), role, token.label.clone(), uses, expires]);
-    }
-    table.text()
+    Columns::new(tokens)
+        .column("ID", |token| &token.id)
+        .column("ROLE", |token| optional(token.role.map(|role| format!("{role:?}").to_lowercase())))
+        .column("LABEL", |token| &token.label)
+        .column("USES LEFT", |token| optional(token.uses_left))
+        .column("EXPIRES", |token| optional(token.expires_at_ms.map(format_expiry)))
+        .text()
 }
 
 /// Formats the time until `at_ms` (milliseconds since the Unix epoch), for example `in 5m`.

@@ -7,10 +7,10 @@ use model::{
 };
 
 use crate::{
-    command::token::format_expiry,
+    command::{limits::format_nodes, token::format_expiry},
     failure::Failure,
     global::Global,
-    output::{self, table::Table},
+    output::{self, table::Columns},
 };
 
 /// The options of the command.
@@ -33,27 +33,22 @@ impl Usage {
 }
 
 fn format_usage(used: &QuotaReport) -> String {
-    let mut table = Table::new(&["POLICY", "BY", "USED", "OF", "REPLICATED", "PERIOD ENDS", "BY NODE"]);
-    used.items.iter().for_each(|item| table.row(row(item)));
-    format!("{}{} of {} keys\n", table.text(), used.items.len(), used.keys)
-}
-
-fn row(item: &QuotaReportItem) -> [String; 7] {
-    let policy = match item.limit.as_str() {
-        "" => item.policy.clone(),
-        limit => format!("{}/{limit}", item.policy),
+    let period_end = |item: &QuotaReportItem| match item.over {
+        true => "ended".to_owned(),
+        false => format_expiry(item.ends_at_s.saturating_mul(1_000)),
     };
-    let nodes: Vec<String> =
-        item.nodes.iter().map(|node| format!("{}: {}", node.node_id, node.admitted)).collect();
-    [
-        policy,
-        item.by.clone(),
-        item.used.to_string(),
-        item.requests.to_string(),
-        item.replicated.to_string(),
-        if item.over { "ended".to_owned() } else { format_expiry(item.ends_at_s.saturating_mul(1_000)) },
-        nodes.join(", "),
-    ]
+    let table = Columns::new(&used.items)
+        .column("POLICY", |item| match item.limit.as_str() {
+            "" => item.policy.clone(),
+            limit => format!("{}/{limit}", item.policy),
+        })
+        .column("BY", |item| &item.by)
+        .column("USED", |item| item.used)
+        .column("OF", |item| item.requests)
+        .column("REPLICATED", |item| item.replicated)
+        .column("PERIOD ENDS", period_end)
+        .column("BY NODE", |item| format_nodes(&item.nodes));
+    format!("{}{} of {} keys\n", table.text(), used.items.len(), used.keys)
 }
 
 #[cfg(test)]

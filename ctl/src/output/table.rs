@@ -29,6 +29,47 @@ pub(crate) fn omitted_rows(rows: usize) -> String {
     if rows == 0 { String::new() } else { format!("{rows} more are not shown\n") }
 }
 
+/// Formats a value that may be missing for a table cell.
+pub(crate) fn optional(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+/// Builds a table with a row for each item, column by column.
+pub(crate) struct Columns<'i, T> {
+    items: &'i [T],
+    table: Table,
+}
+
+impl<'i, T> Columns<'i, T> {
+    /// Starts a table without columns.
+    pub(crate) fn new(items: &'i [T]) -> Self {
+        Self { items, table: Table { rows: vec![Vec::new(); 1 + items.len()], numbers: 0..0 } }
+    }
+
+    /// Adds a column. `cell` returns the value of an item.
+    pub(crate) fn column<C: ToString>(mut self, heading: &str, cell: impl Fn(&'i T) -> C) -> Self {
+        let cells = self.items.iter().map(|item| format_cell(cell(item).to_string()));
+        for (row, cell) in self.table.rows.iter_mut().zip([heading.to_owned()].into_iter().chain(cells)) {
+            row.push(cell);
+        }
+        self
+    }
+
+    /// See [`Table::text`].
+    pub(crate) fn text(self) -> String {
+        self.table.text()
+    }
+
+    /// See [`Table::wrapped_text`].
+    pub(crate) fn wrapped_text(self, columns: &[usize]) -> String {
+        self.table.wrapped_text(columns)
+    }
+}
+
+fn format_cell(cell: String) -> String {
+    if cell.is_empty() { "-".to_owned() } else { sanitize(&cell) }
+}
+
 /// The minimum width of a wrapped column.
 const WRAPPED_WIDTH_MIN: usize = 16;
 
@@ -53,20 +94,15 @@ impl Table {
 
     /// Adds a row. An empty cell is shown as `-`.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let cell = |cell: String| if cell.is_empty() { "-".to_owned() } else { sanitize(&cell) };
-        self.rows.push(cells.into_iter().map(cell).collect());
+        self.rows.push(cells.into_iter().map(format_cell).collect());
     }
 
     /// The width of the widest cell in each column.
     fn widths(&self) -> Vec<usize> {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let width = |column: usize| {
-            self.rows
-                .iter()
-                .filter_map(|row| row.get(column))
-                .map(|cell| cell.chars().count())
-                .max()
-                .unwrap_or(0)
+            let cells = self.rows.iter().filter_map(|row| row.get(column));
+            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
         };
         (0..columns).map(width).collect()
     }

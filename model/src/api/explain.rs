@@ -101,8 +101,9 @@ pub struct ExplainedPolicy {
 }
 
 /// The decision of a policy about a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, strum::Display)]
 #[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
 pub enum PolicyResult {
     /// The request continues.
     Passes,

@@ -12,7 +12,10 @@ use crate::{
     command::token::format_expiry,
     failure::{AUTH, Failure, USAGE},
     global::Global,
-    output::{self, table::Table},
+    output::{
+        self,
+        table::{Columns, optional},
+    },
     text::sanitize,
 };
 
@@ -199,40 +202,21 @@ pub(crate) fn summary(status: &ClusterStatus) -> String {
 }
 
 fn table(status: &ClusterStatus) -> String {
-    let mut table = Table::new(&[
-        "ID",
-        "NAME",
-        "ROLE",
-        "HEALTH",
-        "PHASE",
-        "CONTACT",
-        "APPLIED",
-        "INSTALLED",
-        "LAG",
-        "VERSION",
-        "CERTIFICATE",
-        "PEER",
-        "ADMIN",
-    ]);
-    for member in &status.members {
-        let number = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
-        table.row([
-            member.id.to_string(),
-            member.name.clone(),
-            member.role.clone(),
-            member.health.clone(),
-            member.phase.clone(),
-            member.last_contact_ms.map(|ms| format!("{ms}ms")).unwrap_or_default(),
-            number(member.applied.map(|revision| revision.0)),
-            number(member.installed.map(|revision| revision.0)),
-            number(member.lag),
-            member.version.clone(),
-            member.certificate_expires_at_ms.map(format_expiry).unwrap_or_default(),
-            member.address.clone(),
-            member.admin.clone(),
-        ]);
-    }
-    table.text()
+    Columns::new(&status.members)
+        .column("ID", |member| member.id)
+        .column("NAME", |member| &member.name)
+        .column("ROLE", |member| &member.role)
+        .column("HEALTH", |member| &member.health)
+        .column("PHASE", |member| &member.phase)
+        .column("CONTACT", |member| optional(member.last_contact_ms.map(|ms| format!("{ms}ms"))))
+        .column("APPLIED", |member| optional(member.applied))
+        .column("INSTALLED", |member| optional(member.installed))
+        .column("LAG", |member| optional(member.lag))
+        .column("VERSION", |member| &member.version)
+        .column("CERTIFICATE", |member| optional(member.certificate_expires_at_ms.map(format_expiry)))
+        .column("PEER", |member| &member.address)
+        .column("ADMIN", |member| &member.admin)
+        .text()
 }
 
 #[cfg(test)]
