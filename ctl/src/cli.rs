@@ -14,7 +14,6 @@ use crate::{
         group::GroupSpec,
         history, import, issuer, key, limits,
         object::{Verbs, edit::Edit},
-        plan,
         policy::PolicySpec,
         revocation, route, rule_set, schema, secret,
         sink::SinkSpec,
@@ -97,7 +96,7 @@ enum Command {
     /// Apply a configuration document atomically.
     Apply(apply::Apply),
     /// Show which changes `apply` would make.
-    Plan(plan::Plan),
+    Plan(apply::Plan),
     /// Print the configuration as a document for `apply`.
     Export(export::Export),
     /// Show who changed the configuration, and why.

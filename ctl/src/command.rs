@@ -20,7 +20,6 @@ pub(crate) mod issuer;
 pub(crate) mod key;
 pub(crate) mod limits;
 pub(crate) mod object;
-pub(crate) mod plan;
 pub(crate) mod policy;
 pub(crate) mod revocation;
 pub(crate) mod route;
@@ -49,7 +48,7 @@ use model::{
 };
 
 pub(crate) use crate::input::{read, secret};
-use crate::{client, failure::Failure, global::Global, output};
+use crate::{client, failure::Failure, global::Global, output, text::join};
 
 /// Options of all commands that change the config.
 #[derive(Debug, Clone, Default, Args)]
@@ -89,11 +88,13 @@ impl Confirm {
         CommonParameters { confirm_within: self.confirm_within, ..wait.parameters(global) }
     }
 
-    /// Reminds the user to confirm the change.
-    pub(crate) fn remind(&self, applied: &WriteResult) {
+    /// Prints the changes of a write request, and reminds the user to confirm them.
+    pub(crate) fn report(&self, global: &Global, applied: &WriteResult) -> Result<(), Failure> {
+        changes::report(global, applied)?;
         if let Some(within) = self.confirm_within.filter(|_| applied.changed).map(duration::format) {
             output::note(&format!("This change is reverted in {within}. To keep it: gwctl confirm"));
         }
+        Ok(())
     }
 }
 
@@ -102,10 +103,7 @@ pub(crate) fn check_lagging(nodes: &[model::NodeId]) -> Result<(), Failure> {
     if nodes.is_empty() {
         return Ok(());
     }
-    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-    Err(Failure::unknown(format!(
-        "the change was made, but not installed in time on node {}",
-        nodes.join(", ")
-    ))
-    .hint("these nodes install it as soon as they can; `gwctl cluster wait` waits for them"))
+    let nodes = join(nodes, ", ");
+    Err(Failure::unknown(format!("the change was made, but not installed in time on node {nodes}"))
+        .hint("these nodes install it as soon as they can; `gwctl cluster wait` waits for them"))
 }

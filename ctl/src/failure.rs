@@ -103,22 +103,15 @@ impl Failure {
             (502 | 503, _) => UNAVAILABLE,
             _ => REFUSED,
         };
-        let code = code.to_owned();
-        let mut failure = match problem {
-            Some(problem) => {
-                // The title only repeats the status.
-                let mut text = if problem.detail.is_empty() { problem.title } else { problem.detail };
-                if !problem.request_id.is_empty() {
-                    text = format!("{text} (request {})", problem.request_id);
-                }
-                let mut failure = Self::new(exit, text);
-                failure.lines = problem.violations.iter().map(Violation::to_string).collect();
-                failure
-            }
-            None => Self::new(exit, format!("the node responded with status {status} and no description")),
+        let Some(Problem { title, detail, request_id, violations, code, .. }) = problem else {
+            return Self::new(exit, format!("the node responded with status {status} and no description"));
         };
-        failure.code = code;
-        failure
+        // The title only repeats the status.
+        let mut text = if detail.is_empty() { title } else { detail };
+        if !request_id.is_empty() {
+            text = format!("{text} (request {request_id})");
+        }
+        Self { exit, text, lines: violations.iter().map(Violation::to_string).collect(), code, hint: None }
     }
 }
 

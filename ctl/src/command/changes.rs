@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     global::Global,
     output::{self, diff},
-    text::sanitize,
+    text::{join, sanitize},
 };
 
 /// Prints the changes of a write request. Fails if some nodes did not install them in time.
@@ -72,7 +72,7 @@ fn reroutes(reroutes: &[Reroute]) -> String {
 pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> bool) -> String {
     let mut text = String::new();
     for step in steps {
-        text.push_str(&format!("{} {} {}\n", word(step.verb), command_name(step.kind), step.name));
+        text.push_str(&format!("{} {} {}\n", step.verb, command_name(step.kind), step.name));
         if has_fields(step) {
             for change in diff::changes(step.before.as_ref(), step.after.as_ref()) {
                 text.push_str(&format!("  {}\n", change.line()));
@@ -86,11 +86,8 @@ pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> b
         delete: all.delete - shown.delete,
     };
     if missing.total() > 0 {
-        text.push_str(&format!(
-            "{} more are not shown: {}\n",
-            missing.total(),
-            format_counts(missing, "to ", "")
-        ));
+        let counts = format_counts(missing, "to ", "");
+        text.push_str(&format!("{} more are not shown: {counts}\n", missing.total()));
     }
     text
 }
@@ -100,15 +97,7 @@ pub(crate) fn steps(steps: &[Step], all: Counts, has_fields: impl Fn(&Step) -> b
 fn format_counts(counts: Counts, before: &str, after: &str) -> String {
     let parts = [(counts.create, Verb::Create), (counts.update, Verb::Update), (counts.delete, Verb::Delete)];
     let parts = parts.into_iter().filter(|(count, _)| *count > 0);
-    parts.map(|(count, verb)| format!("{count} {before}{}{after}", word(verb))).collect::<Vec<_>>().join(", ")
-}
-
-fn word(verb: Verb) -> &'static str {
-    match verb {
-        Verb::Create => "create",
-        Verb::Update => "update",
-        Verb::Delete => "delete",
-    }
+    join(parts.map(|(count, verb)| format!("{count} {before}{verb}{after}")), ", ")
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use crate::{
     failure::Failure,
     global::Global,
     output,
-    text::{sanitize, sanitize_lines},
+    text::{join, sanitize, sanitize_lines},
 };
 
 /// The commands for the cluster.
@@ -153,10 +153,9 @@ impl Command {
                     let hint = "check that these are addresses of peer ports (7000 by default)";
                     return Err(Failure::unavailable("no other member responds").hint(hint));
                 }
-                let reached: Vec<String> = reached.iter().map(ToString::to_string).collect();
                 output::write(&format!(
                     "These members responded: {}. The others will receive the new addresses automatically.\n",
-                    reached.join(", ")
+                    join(&reached, ", ")
                 ))
             }
             Self::Remove { id } => removal::remove(global, NodeId(id)).await,
@@ -170,10 +169,8 @@ impl Command {
             }
             Self::RotateSecrets => rotate_secrets::run(global).await,
             Self::Transfer { to } => {
-                global
-                    .client()?
-                    .call_with(&TransferLeadership {}, &TransferRequest { to: to.map(NodeId) })
-                    .await?;
+                let request = TransferRequest { to: to.map(NodeId) };
+                global.client()?.call_with(&TransferLeadership {}, &request).await?;
                 output::write("The leadership was transferred.\n")
             }
             Self::Ca => {

@@ -2,17 +2,14 @@
 
 use base::clock;
 use clap::Args;
-use model::{
-    NodeId,
-    api::{FoundProblem, ListProblems, ProblemKind, ProblemReport},
-};
+use model::api::{FoundProblem, ListProblems, ProblemKind, ProblemReport};
 
 use crate::{
     command::history::age,
     failure::Failure,
     global::Global,
     output,
-    text::{LINE_WIDTH, sanitize, wrap},
+    text::{LINE_WIDTH, join, sanitize, wrap},
 };
 
 /// The command has no options.
@@ -28,17 +25,13 @@ impl Doctor {
     }
 }
 
-fn list(nodes: &[NodeId]) -> String {
-    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
-}
-
 fn describe(report: &ProblemReport, now_ms: u64) -> String {
     let mut text = String::new();
     for found in &report.problems {
         let FoundProblem { problem, what, clients, next, since_ms, nodes, .. } = found;
         let reporters = match nodes.len() {
             count if count == report.nodes.len() && count > 1 => "all nodes".to_owned(),
-            _ => format!("node {}", list(nodes)),
+            _ => format!("node {}", join(nodes, ", ")),
         };
         let lines = [
             ("", format!("{}: {what}", problem.as_str())),
@@ -51,7 +44,10 @@ fn describe(report: &ProblemReport, now_ms: u64) -> String {
         }
     }
     if !report.silent.is_empty() {
-        text.push_str(&format!("No response from node {}: gwctl cluster status\n", list(&report.silent)));
+        text.push_str(&format!(
+            "No response from node {}: gwctl cluster status\n",
+            join(&report.silent, ", ")
+        ));
     }
     let is_passed = |kind: &&ProblemKind| !report.problems.iter().any(|found| found.problem == **kind);
     let passed = ProblemKind::ALL.iter().filter(is_passed).count().min(report.checks);
@@ -67,6 +63,8 @@ fn describe(report: &ProblemReport, now_ms: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use model::NodeId;
+
     use super::*;
 
     #[test]

@@ -10,10 +10,7 @@ use model::{
 
 use crate::{
     client::Call,
-    command::{
-        Confirm, Wait,
-        changes::{report, report_plan},
-    },
+    command::{Confirm, Wait, changes::report_plan},
     failure::Failure,
     global::Global,
     output::{self, Format},
@@ -65,10 +62,7 @@ impl Undo {
             // The user has agreed to these changes only.
             base = Some(planned.revision.0);
         }
-        let applied = client.send(call(false).if_match(base)).await?;
-        report(global, &applied)?;
-        self.confirm.remind(&applied);
-        Ok(())
+        self.confirm.report(global, &client.send(call(false).if_match(base)).await?)
     }
 }
 

@@ -43,10 +43,7 @@ pub(crate) async fn list_members(global: &Global) -> Result<(), Failure> {
 pub(crate) async fn run(global: &Global) -> Result<(), Failure> {
     let status = fetch_and_learn(global).await?;
     print(global, &status)?;
-    match refuses_changes(&status) {
-        Some(failure) => Err(failure),
-        None => Ok(()),
-    }
+    refuses_changes(&status).map_or(Ok(()), Err)
 }
 
 /// Waits up to `timeout` until all members are healthy and have installed the current
@@ -61,16 +58,11 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
     let (mut healthy_since, mut revision) = (None, None);
     loop {
         let result = fetch_and_learn(global).await;
-        if let Err(failure) = &result
-            && matches!(failure.exit, AUTH | USAGE)
-        {
+        if result.as_ref().is_err_and(|failure| matches!(failure.exit, AUTH | USAGE)) {
             return result.map(drop);
         }
-        if let Ok(status) = &result {
-            revision.get_or_insert(status.revision);
-        }
-        let expected = revision.unwrap_or_default();
-        let status = result.as_ref().ok().filter(|status| is_complete(status, expected));
+        let status = result.as_ref().ok();
+        let status = status.filter(|status| is_complete(status, *revision.get_or_insert(status.revision)));
         healthy_since = status.and(healthy_since.or_else(|| Some(Instant::now())));
         if let (Some(status), Some(since)) = (status, healthy_since)
             && since.elapsed() >= STABLE_FOR
@@ -88,13 +80,13 @@ pub(crate) async fn wait(global: &Global, timeout: Duration) -> Result<(), Failu
 
 /// Returns true if every member is healthy, is a voter, and has installed this revision.
 fn is_complete(status: &ClusterStatus, revision: Revision) -> bool {
-    let is_well = |member: &MemberStatus| {
+    let is_ready = |member: &MemberStatus| {
         member.health == "healthy"
             && member.role != "learner"
             && member.phase == "ready"
             && member.installed >= Some(revision)
     };
-    status.quorum && !status.removed && status.members.iter().all(is_well)
+    status.quorum && !status.removed && status.members.iter().all(is_ready)
 }
 
 /// Returns the reason why the cluster refuses changes, or `None` if it accepts them.
@@ -155,17 +147,12 @@ fn notes(status: &ClusterStatus) -> String {
 
 /// Lists the problems of unhealthy members after an empty line.
 fn problems(status: &ClusterStatus) -> String {
-    let ill = status.members.iter().filter(|member| !member.problem.is_empty());
-    let lines = ill.map(|member| {
-        format!(
-            "node {} ({}) is {}: {}\n",
-            member.id,
-            sanitize(&member.name),
-            sanitize(&member.health),
-            sanitize(&member.problem)
-        )
-    });
-    let lines: String = lines.collect();
+    let mut lines = String::new();
+    for MemberStatus { id, name, health, problem, .. } in &status.members {
+        if !problem.is_empty() {
+            lines += &(sanitize(&format!("node {id} ({name}) is {health}: {problem}")) + "\n");
+        }
+    }
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 

@@ -5,12 +5,12 @@ use model::{
     Kind,
     api::{Apply, ApplyRequest, ListObjects, NoBody, Object, ObjectSpec, PutObject, WriteResult},
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{Spec, command_name, linearizable, parse_name, read_newest};
 use crate::{
     client::{Call, Client},
-    command::{Confirm, Wait, changes::report},
+    command::{Confirm, Wait},
     failure::Failure,
     global::Global,
     input::{self, field},
@@ -121,12 +121,7 @@ impl<S: Spec> Put<S> {
                 Err(failure) if failure.is_collision() && add && !with_upstream => {
                     return Err(already_exists(S::KIND, name));
                 }
-                applied => {
-                    let applied = applied?;
-                    report(global, &applied)?;
-                    self.confirm.remind(&applied);
-                    return Ok(());
-                }
+                applied => return self.confirm.report(global, &applied?),
             }
         }
     }
@@ -199,7 +194,8 @@ impl<S: Spec> Put<S> {
         let spec = self.changed(name, file.unwrap_or_else(|| object.into()).spec)?;
         let mut pool = upstream.map_or_else(|| json!({}), |upstream| upstream.spec);
         self.spec.change_upstream(&mut pool)?;
-        let document = document(&[(Kind::Upstream, name, pool), (S::KIND, name, spec)]).to_string();
+        let document =
+            json!({"version": 1, "upstreams": {name: pool}, S::KIND.plural(): {name: spec}}).to_string();
         let request = ApplyRequest { document, prune: false, dry_run: false };
         Ok(Call::new(&Apply {}, &request, &self.confirm.parameters(&self.wait, global))
             .if_match(Some(base.0)))
@@ -220,16 +216,6 @@ fn unchanged_since(wanted: u64, changed: u64, kind: Kind, name: &str) -> Result<
     Err(Failure::conflict(text).hint("fetch the object again and repeat your change"))
 }
 
-/// Creates a document with these objects.
-pub(crate) fn document(objects: &[(Kind, &str, Value)]) -> Value {
-    let mut document = Map::from_iter([("version".to_owned(), json!(1))]);
-    for (kind, name, spec) in objects {
-        let map = document.entry(kind.plural()).or_insert_with(|| json!({}));
-        map[*name] = spec.clone();
-    }
-    Value::Object(document)
-}
-
 /// Reads an object from a file. The file contains either only its fields, or the output of `get -o
 /// yaml` or `get -o json`.
 fn from_file(file: &str, kind: Kind, name: &str) -> Result<Before, Failure> {
@@ -240,11 +226,8 @@ fn from_file(file: &str, kind: Kind, name: &str) -> Result<Before, Failure> {
     }
     let object: Object = serde_json::from_value(value).map_err(|error| refused(error.to_string()))?;
     if object.kind != kind {
-        return Err(refused(format!(
-            "this is a {}, not a {}",
-            command_name(object.kind),
-            command_name(kind)
-        )));
+        let (found, wanted) = (command_name(object.kind), command_name(kind));
+        return Err(refused(format!("this is a {found}, not a {wanted}")));
     }
     // If the file belongs to an object with another name, its revision has no meaning here.
     let changed = (object.name.as_str() == name).then_some(object.changed.0);

@@ -36,11 +36,7 @@ struct Column {
 }
 
 fn columns(scope: &Scope) -> Vec<Column> {
-    let column = |heading: &'static str, sort: Option<Sort>, cell: fn(&Row) -> Option<String>| Column {
-        heading,
-        sort,
-        cell,
-    };
+    let column = |heading, sort, cell: fn(&Row) -> Option<String>| Column { heading, sort, cell };
     let mut columns = vec![column("REQUESTS/S", Some(Sort::Requests), |row| Some(rate(row.requests_per_s)))];
     if scope.has_averages() {
         columns.push(column("4XX", None, |row| row.client_errors.map(share)));

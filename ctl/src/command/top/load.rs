@@ -48,7 +48,7 @@ impl View {
 }
 
 /// The requests that a table shows.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Scope {
     pub(super) view: View,
     /// Counts only the requests of this route, consumer or node.

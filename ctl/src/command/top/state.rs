@@ -22,8 +22,9 @@ const PAGE: isize = 10;
 const FILTER_BYTES_MAX: usize = 60;
 
 /// The column by which rows are sorted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Sort {
+    #[default]
     Requests,
     Errors,
     Duration,
@@ -64,7 +65,7 @@ esc            back
 q              quit";
 
 /// The state of `gwctl top`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) context: Option<String>,
     pub(super) scope: Scope,
@@ -90,22 +91,7 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn new(context: Option<String>, view: View) -> Self {
-        Self {
-            context,
-            scope: Scope::all(view),
-            snapshot: Snapshot::default(),
-            has_rows: false,
-            failure: None,
-            trends: HashMap::new(),
-            sort: Sort::Requests,
-            sorted_at: None,
-            filter: String::new(),
-            is_typing: false,
-            is_paused: false,
-            selected: None,
-            table: TableState::default(),
-            overlay: None,
-        }
+        Self { context, scope: Scope::all(view), ..Self::default() }
     }
 
     /// The content that the screen needs next.
@@ -147,11 +133,10 @@ impl State {
         }
         self.sort_rows();
         if self.sorted_at.is_some_and(|at| now.duration_since(at) < RESORT_INTERVAL) {
-            let places: HashMap<&str, usize> =
-                old.rows.iter().enumerate().map(|(place, row)| (row.name.as_str(), place)).collect();
-            self.snapshot
-                .rows
-                .sort_by_key(|row| places.get(row.name.as_str()).copied().unwrap_or(usize::MAX));
+            let positions: HashMap<&str, usize> =
+                old.rows.iter().map(|row| row.name.as_str()).zip(0..).collect();
+            let position = |row: &Row| positions.get(row.name.as_str()).copied().unwrap_or(usize::MAX);
+            self.snapshot.rows.sort_by_key(position);
         } else {
             self.sorted_at = Some(now);
         }

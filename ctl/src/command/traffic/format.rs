@@ -57,11 +57,8 @@ fn size(bytes: u64) -> String {
 
 /// Formats a local time. Omits the date if it is today.
 pub(crate) fn time(at_s: u64) -> String {
-    let Ok(at) =
-        i64::try_from(at_s).map_err(|_| ()).and_then(|at| Timestamp::from_second(at).map_err(|_| ()))
-    else {
-        return String::new();
-    };
+    let at = i64::try_from(at_s).ok().and_then(|at| Timestamp::from_second(at).ok());
+    let Some(at) = at else { return String::new() };
     let (at, now) = (at.to_zoned(TimeZone::system()), Timestamp::now().to_zoned(TimeZone::system()));
     let pattern = if at.date() == now.date() { "%H:%M" } else { "%Y-%m-%d %H:%M" };
     at.strftime(pattern).to_string()
