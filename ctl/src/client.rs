@@ -8,14 +8,14 @@ mod hint;
 pub(crate) mod local;
 pub(crate) mod members;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt::Display, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use model::api::{ClusterStatus, CommonParameters, NoBody, Operation};
+use model::api::{CommonParameters, NoBody, Operation};
 use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde::de::DeserializeOwned;
 use tokio::net::{TcpStream, UnixStream};
@@ -40,7 +40,7 @@ const CRASH_HINT: &str = "If the node has crashed, read its log first: the reque
 pub(crate) struct Client {
     transport: Transport,
     /// Empty for the local socket.
-    addresses: Addresses,
+    pub(crate) addresses: Addresses,
     timeout: Duration,
 }
 
@@ -126,6 +126,11 @@ impl Client {
         }
     }
 
+    /// True if this client uses the local socket of a node.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self.transport, Transport::Socket(_))
+    }
+
     /// Calls an operation that takes no body.
     pub(crate) async fn call<O>(&self, operation: &O) -> Result<O::Response, Failure>
     where
@@ -188,7 +193,6 @@ impl Client {
         read: impl AsyncFn(Response<Incoming>) -> Result<T, String>,
     ) -> Result<T, Failure> {
         let (method, path) = (call.method.clone(), call.path.clone());
-        let is_local = matches!(self.transport, Transport::Socket(_));
         let read = async |response: Response<Incoming>| {
             let status = response.status();
             if status.is_success() {
@@ -196,7 +200,7 @@ impl Client {
             }
             let problem = read_body(response).await?;
             let failure = Failure::from_response(status.as_u16(), &problem);
-            Ok(Err(hint::refused(failure, &method, &path, is_local)))
+            Ok(Err(hint::refused(failure, &method, &path, self.is_local())))
         };
         self.request(call, read).await
     }
@@ -225,30 +229,25 @@ impl Client {
                 call.path.push_str(&format!("{separator}timeout={timeout}"));
             }
         }
-        let order: Vec<Option<String>> = match &self.transport {
-            Transport::Socket(_) => vec![None],
-            Transport::Network { .. } => self.addresses.order().into_iter().map(Some).collect(),
-        };
+        let order = if self.is_local() { vec!["the socket".to_owned()] } else { self.addresses.order() };
         let mut reasons = Vec::new();
         let mut sent = false;
-        for address in order.iter().map(Option::as_deref) {
+        for address in &order {
             let attempt = async {
                 let response = self.attempt(address, &call).await?;
-                let from = address.unwrap_or("the socket");
-                read(response).await.map_err(|reason| Attempt::Broken(format!("{from}: {reason}")))
+                read(response).await.map_err(|reason| Attempt::Broken(format!("{address}: {reason}")))
             };
             match tokio::time::timeout(self.timeout, attempt).await {
                 Ok(Ok(Err(failure))) if failure.code == "removed" && order.len() > 1 => {
-                    self.record(address, Addresses::avoid);
-                    let address = address.unwrap_or_default();
+                    self.addresses.avoid(address);
                     reasons.push(format!("{address}: the node was removed from the cluster"));
                 }
                 Ok(Ok(answer)) => {
-                    self.record(address, Addresses::record_success);
+                    self.addresses.record_success(address);
                     return answer;
                 }
                 Ok(Err(Attempt::Unreachable(reason))) => {
-                    self.record(address, Addresses::record_failure);
+                    self.addresses.record_failure(address);
                     reasons.push(reason);
                 }
                 Ok(Err(Attempt::Broken(reason))) => {
@@ -258,7 +257,7 @@ impl Client {
                 }
                 Err(_) => {
                     sent = true;
-                    reasons.push(format!("{}: no response in time", address.unwrap_or("the socket")));
+                    reasons.push(format!("{address}: no response in time"));
                     break;
                 }
             }
@@ -269,48 +268,15 @@ impl Client {
         } else if sent {
             Failure::unknown("no response").hint(format!("the request went to no other node. {CRASH_HINT}"))
         } else {
-            hint::unreachable(&reasons, matches!(self.transport, Transport::Socket(_)))
+            hint::unreachable(&reasons, self.is_local())
         };
         failure.lines = reasons;
         Err(failure)
     }
 
-    fn record(&self, address: Option<&str>, note: impl Fn(&Addresses, &str)) {
-        if let Some(address) = address {
-            note(&self.addresses, address);
-        }
-    }
-
-    /// Tries this address last, and drops it from contexts, because its node leaves the cluster.
-    pub(crate) fn avoid(&self, address: &str) {
-        self.addresses.avoid(address);
-    }
-
-    /// Removes the address of the node that responded last, so that another node is asked. Returns
-    /// false if there is no other address.
-    pub(crate) fn skip_current(&self) -> bool {
-        self.addresses.skip_current()
-    }
-
-    /// Stops using this address. Returns false if there is no other address.
-    pub(crate) fn skip(&self, address: &str) -> bool {
-        self.addresses.skip(address)
-    }
-
-    /// Returns the new addresses for a context that has the `known` addresses, given the current
-    /// members of the cluster.
-    pub(crate) fn addresses_after(&self, known: &[String], status: &ClusterStatus) -> Vec<String> {
-        self.addresses.updated(known, status)
-    }
-
-    /// Returns the addresses for another user: the addresses of this client and of all members.
-    pub(crate) fn all_addresses(&self, status: &ClusterStatus) -> Vec<String> {
-        self.addresses_after(&self.addresses.order(), status)
-    }
-
-    async fn attempt(&self, address: Option<&str>, call: &RawCall) -> Result<Response<Incoming>, Attempt> {
-        match (&self.transport, address) {
-            (Transport::Network { token, tls, .. }, Some(address)) => {
+    async fn attempt(&self, address: &str, call: &RawCall) -> Result<Response<Incoming>, Attempt> {
+        match &self.transport {
+            Transport::Network { token, tls, .. } => {
                 let unreachable = |what: String| Attempt::Unreachable(format!("{address}: {what}"));
                 let host = host(address).ok_or_else(|| unreachable("not HOST:PORT".into()))?;
                 let name = ServerName::try_from(host.to_owned()).map_err(|e| unreachable(e.to_string()))?;
@@ -325,14 +291,13 @@ impl Client {
                     .map_err(|error| unreachable(hint::connection_error(&error)))?;
                 request(stream, address, Some(token), call).await
             }
-            (Transport::Socket(path), _) => {
+            Transport::Socket(path) => {
                 let at = path.display().to_string();
                 let stream = UnixStream::connect(path)
                     .await
                     .map_err(|error| Attempt::Unreachable(format!("{at}: {error}")))?;
                 request(stream, "localhost", None, call).await
             }
-            (Transport::Network { .. }, None) => Err(Attempt::Unreachable("no address".into())),
         }
     }
 }
@@ -346,11 +311,9 @@ pub(crate) fn node_timeout(timeout: Duration) -> Duration {
 /// Parses CA certificates in PEM format.
 pub(crate) fn roots(ca: &str) -> Result<rustls::RootCertStore, Failure> {
     let mut roots = rustls::RootCertStore::empty();
+    let bad = |error: &dyn Display| Failure::usage(format!("the CA certificate is invalid: {error}"));
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
-        let bad = |what: String| Failure::usage(format!("the CA certificate is invalid: {what}"));
-        roots
-            .add(certificate.map_err(|error| bad(error.to_string()))?)
-            .map_err(|error| bad(error.to_string()))?;
+        roots.add(certificate.map_err(|error| bad(&error))?).map_err(|error| bad(&error))?;
     }
     if roots.is_empty() {
         return Err(Failure::usage("there is no CA certificate for verifying the nodes").hint(

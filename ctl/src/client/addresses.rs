@@ -6,7 +6,7 @@ use model::api::ClusterStatus;
 
 /// Addresses in the order in which they are tried.
 #[derive(Default)]
-pub(super) struct Addresses {
+pub(crate) struct Addresses {
     state: RefCell<State>,
 }
 
@@ -22,7 +22,7 @@ impl Addresses {
         Self { state: RefCell::new(State { order, lost: Vec::new() }) }
     }
 
-    pub(super) fn order(&self) -> Vec<String> {
+    pub(crate) fn order(&self) -> Vec<String> {
         self.state.borrow().order.clone()
     }
 
@@ -40,18 +40,18 @@ impl Addresses {
     }
 
     /// Tries this address last, and drops it from contexts, because its node leaves the cluster.
-    pub(super) fn avoid(&self, address: &str) {
+    pub(crate) fn avoid(&self, address: &str) {
         self.record_failure(address);
         self.state.borrow_mut().order.sort_by_key(|known| known == address);
     }
 
     /// Removes the address that responded last. Returns false if it is the only one.
-    pub(super) fn skip_current(&self) -> bool {
+    pub(crate) fn skip_current(&self) -> bool {
         self.order().first().is_some_and(|current| self.skip(current))
     }
 
     /// Removes this address. Returns false, and keeps the address, if there is no other.
-    pub(super) fn skip(&self, address: &str) -> bool {
+    pub(crate) fn skip(&self, address: &str) -> bool {
         let mut state = self.state.borrow_mut();
         if state.order.iter().all(|known| known == address) {
             return false;
@@ -66,7 +66,7 @@ impl Addresses {
     ///
     /// An address that failed is removed, unless it belongs to a member. Other addresses are kept,
     /// because they may belong to a tunnel or load balancer.
-    pub(super) fn updated(&self, known: &[String], status: &ClusterStatus) -> Vec<String> {
+    pub(crate) fn updated(&self, known: &[String], status: &ClusterStatus) -> Vec<String> {
         let state = self.state.borrow();
         let members = || status.members.iter().map(|member| &member.admin).filter(|admin| !admin.is_empty());
         let first =

@@ -153,21 +153,9 @@ impl Contexts {
     }
 }
 
-/// Formats a TOML string.
+/// Formats a TOML string. TOML knows all escapes of JSON, and also needs one for DEL.
 fn quote(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => quoted.extend(['\\', c]),
-            '\n' => quoted.push_str("\\n"),
-            c if c.is_control() => {
-                let _ = write!(quoted, "\\u{:04X}", u32::from(c));
-            }
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
+    serde_json::Value::from(text).to_string().replace('\x7f', "\\u007F")
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ async fn try_learn(client: &Client, status: &ClusterStatus) -> Result<(), Failur
     let mut contexts = Contexts::load(&path)?;
     let before = contexts.clone();
     for context in contexts.contexts.values_mut().filter(|context| is_same_ca(&context.ca, &ca)) {
-        context.addresses = client.addresses_after(&context.addresses, status);
+        context.addresses = client.addresses.updated(&context.addresses, status);
     }
     if contexts == before { Ok(()) } else { contexts.save(&path) }
 }

@@ -102,7 +102,8 @@ impl Command {
                 };
                 // Fetch this before the token is created: if a later request failed, the new token
                 // could not be shown.
-                let addresses = client.all_addresses(&status::fetch(&client).await?);
+                let status = status::fetch(&client).await?;
+                let addresses = client.addresses.updated(&client.addresses.order(), &status);
                 let ca = members::ca(&client).await?;
                 let request = AdminTokenRequest { role, label, ttl };
                 let NewAdminToken { id, token } = client.call_with(&CreateAdminToken {}, &request).await?;

@@ -25,14 +25,13 @@ pub(super) async fn remove(global: &Global, id: NodeId) -> Result<(), Failure> {
     let member = status.members.iter().position(|member| member.id == id).map(|at| status.members.remove(at));
     let (client, removal) = (global.client()?, RemoveMember { id });
     if let Some(member) = &member {
-        client.avoid(&member.admin);
+        client.addresses.avoid(&member.admin);
     }
     // If the node is no longer listed, this waits until its earlier removal is complete.
     client.call(&removal).await.map_err(explain_timeout)?;
     members::learn(&client, &status).await;
-    let is_local = client.ca().is_none();
     let address = member.as_ref().map_or("", |member| &member.admin);
-    let is_confirmed = is_local || is_confirmed_by_second_node(&client, &removal, address).await?;
+    let is_confirmed = client.is_local() || is_confirmed_by_second_node(&client, &removal, address).await?;
     if member.is_none() && !status.leaving.contains(&id) {
         let text = format!("no member has the id {id}: it was removed earlier, or never existed");
         return Err(Failure::not_found(text).hint("`gwctl cluster status` shows the ids"));
@@ -53,7 +52,7 @@ async fn is_confirmed_by_second_node(
     removal: &RemoveMember,
     removed: &str,
 ) -> Result<bool, Failure> {
-    while client.skip_current() && client.skip(removed) {
+    while client.addresses.skip_current() && client.addresses.skip(removed) {
         match client.call(removal).await {
             Ok(_) => return Ok(true),
             // A failure without a code is not the response of a node.

@@ -160,7 +160,7 @@ fn problems(status: &ClusterStatus) -> String {
 pub(crate) async fn fetch(client: &Client) -> Result<ClusterStatus, Failure> {
     let ask = || client.call(&GetCluster {});
     let mut status = ask().await?;
-    while status.removed && client.skip_current() {
+    while status.removed && client.addresses.skip_current() {
         status = ask().await.map_err(|mut failure| {
             failure.lines.push("a node has responded, but it was removed from the cluster".to_owned());
             failure
