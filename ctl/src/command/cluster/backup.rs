@@ -4,7 +4,7 @@ mod encryption;
 mod writer;
 
 use std::{
-    io::{IsTerminal, Write},
+    io::IsTerminal,
     path::{Path, PathBuf},
 };
 

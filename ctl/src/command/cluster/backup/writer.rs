@@ -11,14 +11,10 @@ use tempfile::NamedTempFile;
 
 /// The destination of a backup, and the number of bytes written.
 pub(super) struct Destination {
-    to: To,
+    /// A file that only its owner can read. It gets its final name when it is complete. `None` for
+    /// standard output.
+    file: Option<NamedTempFile>,
     bytes: u64,
-}
-
-enum To {
-    Stdout(io::Stdout),
-    /// A file that only its owner can read. It gets its final name when it is complete.
-    File(NamedTempFile),
 }
 
 /// A backup that is being written.
@@ -31,66 +27,48 @@ impl Output {
     /// Starts a backup: on standard output if `file` is `-`, otherwise in a temporary file in the
     /// folder of `file`.
     pub(super) fn create(file: &Path, encryptor: Option<Encryptor>) -> io::Result<Self> {
-        let to = match file == Path::new("-") {
-            true => To::Stdout(io::stdout()),
-            false => To::File(tempfile::Builder::new().prefix(".backup-").tempfile_in(folder(file))?),
-        };
-        let destination = Destination { to, bytes: 0 };
+        let create = || tempfile::Builder::new().prefix(".backup-").tempfile_in(folder(file));
+        let destination = Destination { file: (file != Path::new("-")).then(create).transpose()?, bytes: 0 };
         match encryptor {
             Some(encryptor) => encryptor.wrap_output(destination).map(Self::Encrypted),
             None => Ok(Self::Plain(destination)),
         }
     }
 
+    /// Appends a part of the backup.
+    pub(super) fn write_all(&mut self, part: &[u8]) -> io::Result<()> {
+        match self {
+            Self::Plain(destination) => destination.write_all(part),
+            Self::Encrypted(writer) => writer.write_all(part),
+        }
+    }
+
     /// Completes the backup and returns its size in bytes. Fails if `file` already exists.
     pub(super) fn finish(self, file: &Path) -> io::Result<u64> {
-        let Destination { to, bytes } = match self {
+        let mut destination = match self {
             Self::Plain(destination) => destination,
             Self::Encrypted(writer) => writer.finish()?,
         };
-        match to {
-            To::Stdout(mut stdout) => stdout.flush()?,
-            To::File(temporary) => {
-                temporary.as_file().sync_all()?;
-                temporary.persist_noclobber(file).map_err(|error| error.error)?;
-                File::open(folder(file))?.sync_all()?;
-            }
+        destination.flush()?;
+        if let Some(temporary) = destination.file {
+            temporary.as_file().sync_all()?;
+            temporary.persist_noclobber(file).map_err(|error| error.error)?;
+            File::open(folder(file))?.sync_all()?;
         }
-        Ok(bytes)
+        Ok(destination.bytes)
     }
 }
 
 impl Write for Destination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = match &mut self.to {
-            To::Stdout(stdout) => stdout.write(bytes),
-            To::File(file) => file.write(bytes),
-        }?;
+        let written =
+            self.file.as_mut().map_or_else(|| io::stdout().write(bytes), |file| file.write(bytes))?;
         self.bytes += written as u64;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match &mut self.to {
-            To::Stdout(stdout) => stdout.flush(),
-            To::File(file) => file.flush(),
-        }
-    }
-}
-
-impl Write for Output {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self {
-            Self::Plain(destination) => destination.write(bytes),
-            Self::Encrypted(writer) => writer.write(bytes),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        match self {
-            Self::Plain(destination) => destination.flush(),
-            Self::Encrypted(writer) => writer.flush(),
-        }
+        self.file.as_mut().map_or_else(|| io::stdout().flush(), Write::flush)
     }
 }
 
