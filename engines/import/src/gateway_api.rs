@@ -9,7 +9,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Effect, Error, Imported, Options, SourcePosition, host,
+    Error, Imported, Options, SourcePosition, host,
     node::Node,
     order,
     output::Output,
@@ -199,7 +199,7 @@ impl<'m> Manifests<'m> {
             upstream["protocol"] = json!(protocol);
         }
         let text = "targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses";
-        self.output.findings.add(Effect::Step, &backend.position, text);
+        self.output.report_step(&backend.position, text);
         self.output.share(Kind::Upstream, service, upstream, &backend.position)
     }
 }

@@ -16,7 +16,7 @@ mod value;
 
 pub use self::include::{Files, matches};
 use self::{scope::Scope, server::Server, syntax::Directive};
-use crate::{Effect, Error, Imported, Options, SourcePosition, order, output::Output};
+use crate::{Error, Imported, Options, SourcePosition, order, output::Output};
 
 /// The state of a translation.
 struct Nginx<'n> {
@@ -50,7 +50,7 @@ pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Re
     for missing in http.iter().filter(|directive| directive.name == "include") {
         let text =
             format!("the file `{}` is missing. To import everything: `nginx -T > all.conf`", missing.first());
-        nginx.output.findings.add(Effect::Changed, &missing.position, text);
+        nginx.output.report_change(&missing.position, text);
     }
     include::report_missing(&http, &mut nginx.output);
     for stream in directives.iter().filter(|directive| directive.name == "stream") {
@@ -76,7 +76,7 @@ impl Nginx<'_> {
         let proxies = scope.all("set_real_ip_from");
         if let Some(first) = proxies.first() {
             let text = "set the addresses in `set_real_ip_from` on each node: `trusted_proxies`";
-            self.output.findings.add(Effect::Step, &first.position, text);
+            self.output.report_step(&first.position, text);
         }
         let mut directives = self.http.iter().chain(self.http.iter().flat_map(|server| &server.block));
         let forwarding = directives.find(|directive| {
@@ -87,7 +87,7 @@ impl Nginx<'_> {
         });
         if let Some(forwarding) = forwarding {
             let text = "to forward headers with `_` or `.`, set on each node: `underscores_in_headers: on`";
-            self.output.findings.add(Effect::Step, &forwarding.position, text);
+            self.output.report_step(&forwarding.position, text);
         }
     }
 }

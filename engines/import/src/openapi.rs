@@ -11,7 +11,6 @@ use crate::{
     order,
     output::Output,
     path::{self, Path},
-    report::Effect,
     rule::{Condition, Rule},
     text,
 };
@@ -121,7 +120,7 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
             Some(server) => servers.push(server),
             None => {
                 let text = format!("the URL `{url}` can't be read, so its host is missing in `hosts`");
-                output.findings.add(Effect::Changed, &server.position, text);
+                output.report_change(&server.position, text);
             }
         }
     }
@@ -193,7 +192,7 @@ fn report_security(root: &Node, output: &mut Output) {
             "the API expects credentials (`{name}`). The upstream still has to check them, unless you add a policy such \
              as {policy}"
         );
-        output.findings.add(Effect::Step, &scheme.position, text);
+        output.report_step(&scheme.position, text);
     }
 }
 

@@ -83,6 +83,21 @@ impl Output {
         self.add(Kind::TcpRoute, wish, value, vec![position.to_string()]);
     }
 
+    /// Reports something that works differently than in the old gateway.
+    pub(crate) fn report_change(&mut self, position: &SourcePosition, text: impl Into<String>) {
+        self.findings.add(Effect::Changed, position, text);
+    }
+
+    /// Reports something that the user must do before clients can use the routes.
+    pub(crate) fn report_step(&mut self, position: &SourcePosition, text: impl Into<String>) {
+        self.findings.add(Effect::Step, position, text);
+    }
+
+    /// Adds a policy to a rule. Rules with equal policies share one: see [`Output::share`].
+    pub(crate) fn attach(&mut self, rule: &mut Rule, wish: &str, policy: Value, position: &SourcePosition) {
+        rule.treatment.policies.push(self.share(Kind::Policy, wish, policy, position));
+    }
+
     /// Adds an object unless there is an equal one with the same or a numbered name. Returns its name.
     pub(crate) fn share(
         &mut self,
@@ -167,7 +182,7 @@ impl Output {
         if hosts.is_empty() || hosts.iter().any(|host| host.contains('*')) {
             let text =
                 "certificates by ACME need hosts without wildcards: see `gwctl certificate add --help`";
-            return self.findings.add(Effect::Step, position, text);
+            return self.report_step(position, text);
         }
         let options: String = hosts.iter().map(|host| format!(" --host {}", text::shell(host))).collect();
         self.set_certificate(&hosts[0], &format!(" --acme{options}"));
@@ -202,7 +217,7 @@ impl Output {
                 "keys and certificates ({count}) are not part of the document: write them to a script with \
                  `--credentials FILE`, and run it after `gwctl apply`"
             );
-            self.findings.add(Effect::Step, &position, text);
+            self.report_step(&position, text);
         }
         let findings = std::mem::take(&mut self.findings).into_sorted();
         let mut document = String::new();

@@ -9,7 +9,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Effect, Error, Imported, Options, SourcePosition,
+    Error, Imported, Options, SourcePosition,
     address::Address,
     node::Node,
     order,
@@ -147,7 +147,7 @@ impl Traefik<'_> {
                 rule.refused.extend(path.to_expression());
                 rule.excluded.push(path);
                 let text = "paths that the rule excludes with `!` get 403, unless a route names them";
-                self.output.findings.add(Effect::Changed, &router.position, text);
+                self.output.report_change(&router.position, text);
             }
             if !alternative.addresses.is_empty() {
                 let text = "`ClientIP` in the rule of the router: use the policy `ip`";

@@ -1,7 +1,7 @@
 //! Translates the other objects that affect a route: gateways, listeners and attached policies.
 
 use super::{Manifests, name, refers_to};
-use crate::{Effect, node::Node, rule::Rule};
+use crate::{node::Node, rule::Rule};
 
 impl Manifests<'_> {
     /// Reports the setup that gateways need besides routes.
@@ -10,7 +10,7 @@ impl Manifests<'_> {
         for (at, (_, gateway)) in gateways.enumerate() {
             if at > 0 {
                 let text = "the routes of all gateways have the same addresses here. Protect internal ones with a policy `ip`";
-                self.output.findings.add(Effect::Changed, &gateway.position, text);
+                self.output.report_change(&gateway.position, text);
             }
             let listeners = gateway.get("spec").into_iter().flat_map(|spec| spec.list("listeners"));
             for secret in listeners
@@ -20,7 +20,7 @@ impl Manifests<'_> {
                 let name = secret.text("name").unwrap_or_default();
                 let text =
                     format!("store the certificate in the secret `{name}` with `gwctl certificate add`");
-                self.output.findings.add(Effect::Step, &secret.position, text);
+                self.output.report_step(&secret.position, text);
             }
         }
     }
@@ -59,7 +59,7 @@ impl Manifests<'_> {
         for (field, replacement) in [("retry", "retry"), ("sessionPersistence", "sticky")] {
             if let Some(option) = node.get(field) {
                 let text = format!("`{field}` is left out. Use `{replacement}` of the upstream");
-                self.output.findings.add(Effect::Changed, &option.position, text);
+                self.output.report_change(&option.position, text);
             }
         }
     }

@@ -1,6 +1,5 @@
 //! Filters of rules.
 
-use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::Manifests;
@@ -74,12 +73,7 @@ impl Manifests<'_> {
                     if let Some(age) = cors.number("maxAge") {
                         policy["max_age"] = json!(format!("{age}s"));
                     }
-                    rule.treatment.policies.push(self.output.share(
-                        Kind::Policy,
-                        "cors",
-                        policy,
-                        &filter.position,
-                    ));
+                    self.output.attach(rule, "cors", policy, &filter.position);
                 }
                 other => rule
                     .close(&filter.position, format!("the filter `{other}` has no equivalent. Use a policy")),

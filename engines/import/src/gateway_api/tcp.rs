@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Manifests, hosts, name};
-use crate::{Effect, node::Node};
+use crate::node::Node;
 
 impl<'m> Manifests<'m> {
     /// Adds a TCP route.
@@ -35,12 +35,12 @@ impl<'m> Manifests<'m> {
             });
             let ports = ports.collect::<Vec<_>>().join(",");
             let text = format!("each node needs this listener: gwnode run --tcp {ports}");
-            self.output.findings.add(Effect::Step, &route.position, text);
+            self.output.report_step(&route.position, text);
         }
         if kind == "TCPRoute" && names.is_empty() {
             let listener = crate::text::name(name(route));
             let text = format!("each node needs this listener: gwnode run --tcp {listener}=0.0.0.0:PORT");
-            self.output.findings.add(Effect::Step, &route.position, text);
+            self.output.report_step(&route.position, text);
             object["listeners"] = json!([listener]);
         }
         match hosts(spec, &listeners) {

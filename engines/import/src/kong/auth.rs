@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
-use crate::{Effect, SourcePosition, node::Node, rule::Rule};
+use crate::{SourcePosition, node::Node, rule::Rule};
 
 /// The credentials that a route accepts.
 #[derive(Debug, Default)]
@@ -43,11 +43,7 @@ impl Kong<'_> {
             }
         }
         if config.flag("key_in_body") == Some(true) {
-            self.output.findings.add(
-                Effect::Changed,
-                position,
-                "API keys in bodies are not accepted (`key_in_body`)",
-            );
+            self.output.report_change(position, "API keys in bodies are not accepted (`key_in_body`)");
         }
         logins.add(policies, config);
         logins.keys.push("key-auth");
@@ -90,8 +86,7 @@ impl Kong<'_> {
         let optional = anonymous.len();
         if let ([kind], false, true) = (&keys[..], accepts_strangers, self.has_passwords_and_keys()) {
             let only = json!({"type": "authorize", "allow": [{"groups": [kind]}]});
-            let only = self.output.share(Kind::Policy, &format!("only-{kind}"), only, &position);
-            rule.treatment.policies.push(only);
+            self.output.attach(rule, &format!("only-{kind}"), only, &position);
         }
         let policies = &mut rule.treatment.policies;
         // If all plugins allow anonymous access, one credential is enough. Otherwise, all are
@@ -134,8 +129,7 @@ impl Kong<'_> {
                 policy[field] = rules;
             }
         }
-        let policy = self.output.share(Kind::Policy, "acl", policy, position);
-        rule.treatment.policies.push(policy);
+        self.output.attach(rule, "acl", policy, position);
         if config.flag("hide_groups_header") != Some(true) {
             let groups = "{caller.groups.join(', ')}".to_owned();
             rule.treatment.request.set.insert("x-consumer-groups".to_owned(), groups);
@@ -150,7 +144,7 @@ impl Kong<'_> {
             let node = self.root.list("consumers").iter().find(|one| plugin.is_for(one));
             let Some(name) = node.and_then(|node| self.consumers.get(&identity(node))).cloned() else {
                 let text = format!("the plugin `{}` for `{consumer}` is left out. Use a group", plugin.name);
-                self.output.findings.add(Effect::Changed, position, text);
+                self.output.report_change(position, text);
                 continue;
             };
             let config = plugin.config();
@@ -159,7 +153,7 @@ impl Kong<'_> {
             let limits = self.limit_fields(&config).filter(|_| is_short);
             if let Some(limits) = limits.filter(|_| !self.limits.is_empty()) {
                 let text = "the limit of a consumer replaces the limits of all routes that have one, and of no others";
-                self.output.findings.add(Effect::Changed, position, text);
+                self.output.report_change(position, text);
                 let is_rate = |name: &&String| {
                     self.output.get(Kind::Policy, name).is_some_and(|policy| policy["type"] == "rate-limit")
                 };
@@ -191,7 +185,7 @@ impl Kong<'_> {
                      own limits",
                     plugin.name
                 );
-                self.output.findings.add(Effect::Changed, position, text);
+                self.output.report_change(position, text);
             }
         }
     }

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::Kong;
 use crate::{
-    Effect, SourcePosition,
+    SourcePosition,
     node::Node,
     rule::{Headers, Rewrite, Rule},
     text::{literal, milliseconds, without_expressions},
@@ -77,7 +76,7 @@ impl Kong<'_> {
     pub(super) fn change_request(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         for name in change_headers(config, "request", &mut rule.treatment.request) {
             let text = format!("targets don't get the header `{name}`: its value has no equivalent");
-            self.output.findings.add(Effect::Changed, position, text);
+            self.output.report_change(position, text);
         }
         if changes(config, "body") {
             rule.close(position, "this change of the body: use the policy `transform`");
@@ -92,7 +91,7 @@ impl Kong<'_> {
             });
             query.insert("set".to_owned(), Value::Object(added.collect()));
             let policy = json!({"type": "transform", "request": {"query": query}});
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "query", policy, position));
+            self.output.attach(rule, "query", policy, position);
             if ["append", "rename", "replace"]
                 .iter()
                 .any(|verb| !pairs(config, verb, "querystring").is_empty())
@@ -118,11 +117,8 @@ impl Kong<'_> {
     pub(super) fn change_response(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let unknown = change_headers(config, "response", &mut rule.treatment.response);
         if !unknown.is_empty() || changes(config, "json") {
-            self.output.findings.add(
-                Effect::Changed,
-                position,
-                "this change of responses is left out: use the policy `transform`",
-            );
+            self.output
+                .report_change(position, "this change of responses is left out: use the policy `transform`");
         }
     }
 
@@ -164,9 +160,9 @@ impl Kong<'_> {
         }
         if config.flag("preflight_continue") == Some(true) {
             let text = "the gateway answers preflights itself (`preflight_continue`)";
-            self.output.findings.add(Effect::Changed, position, text);
+            self.output.report_change(position, text);
         }
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "cors", policy, position));
+        self.output.attach(rule, "cors", policy, position);
     }
 
     pub(super) fn correlation_id(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
@@ -176,7 +172,7 @@ impl Kong<'_> {
         let is_own = header == "x-request-id";
         let policy = json!({"type": "request-id", "header": header, "accept": !is_own, "response": echo});
         if echo || !is_own {
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "request-id", policy, position));
+            self.output.attach(rule, "request-id", policy, position);
         }
     }
 
@@ -196,9 +192,9 @@ impl Kong<'_> {
         let deny =
             patterns.map(|text| json!({"when": format!("{agent}.matches({}){allowed}", literal(&text))}));
         let policy = json!({"type": "authorize", "deny": deny.collect::<Vec<_>>()});
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "no-bots", policy, position));
+        self.output.attach(rule, "no-bots", policy, position);
         let text = "bots are recognised by the words bot, crawl, spider and slurp in `User-Agent`, and not by a list";
-        self.output.findings.add(Effect::Changed, position, text);
+        self.output.report_change(position, text);
     }
 
     pub(super) fn terminate(&mut self, config: &Node, rule: &mut Rule) {

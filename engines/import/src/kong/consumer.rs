@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::json;
 
 use super::{Kong, identity, is_named, reference};
-use crate::{Effect, node::Node, text};
+use crate::{node::Node, text};
 
 /// The shortest API key that can be imported.
 const KEY_CHARS_MIN: usize = 8;
@@ -63,7 +63,7 @@ impl<'k> Kong<'k> {
             if name != old {
                 let text =
                     format!("the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`");
-                self.output.findings.add(Effect::Changed, &consumer.position, text);
+                self.output.report_change(&consumer.position, text);
             }
             self.output.edit(Kind::Consumer, &name, |empty| *empty = object);
             let keys = keys.iter().filter_map(|key| Some((*key, key.text("key")?)));
@@ -86,11 +86,11 @@ impl<'k> Kong<'k> {
                  --consumer {consumer}`",
                 if is_digest { "only a digest" } else { "shorter than 8 characters" }
             );
-            return self.output.findings.add(Effect::Step, &node.position, text);
+            return self.output.report_step(&node.position, text);
         }
         if key.starts_with(['$', '{']) {
             let text = "replace the variables in the document and in the script with credentials";
-            self.output.findings.add(Effect::Step, &node.position, text);
+            self.output.report_step(&node.position, text);
         }
         self.output.add_credential(&format!("gwctl key import - --consumer {consumer}"), key);
     }

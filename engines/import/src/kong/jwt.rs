@@ -8,7 +8,7 @@ use x509_parser::{prelude::FromDer, public_key::PublicKey, x509::SubjectPublicKe
 
 use super::{Kong, auth::Logins, identity};
 use crate::{
-    Effect, SourcePosition,
+    SourcePosition,
     node::Node,
     rule::Rule,
     text::{self, literal},
@@ -59,7 +59,7 @@ impl Kong<'_> {
         let text = format!(
             "every valid token of {issuer} is accepted, and its caller has no consumer and no groups"
         );
-        self.output.findings.add(Effect::Changed, position, text);
+        self.output.report_change(position, text);
         let policy = self.token_policy(&issuer, config, position);
         logins.add(vec![self.output.share(Kind::Policy, "jwt", policy, position)], config);
     }
@@ -105,7 +105,7 @@ impl Kong<'_> {
         let audience = self.audience.clone().unwrap_or_else(|| {
             let text = "access tokens need an audience, which Kong does not check: import again with `--audience NAME`. \
                         Until then, all tokens are refused";
-            self.output.findings.add(Effect::Step, position, text);
+            self.output.report_step(position, text);
             "unknown".to_owned()
         });
         let from = |field: &str, default: &[&str]| match config.texts(field) {

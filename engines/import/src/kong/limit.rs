@@ -75,7 +75,7 @@ impl Kong<'_> {
             _ => "MiB",
         };
         let policy = json!({"type": "body-limit", "max": format!("{size}{unit}")});
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "body-limit", policy, position));
+        self.output.attach(rule, "body-limit", policy, position);
     }
 
     pub(super) fn ip_restriction(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
@@ -86,6 +86,6 @@ impl Kong<'_> {
                 policy[field] = json!(ranges);
             }
         }
-        rule.treatment.policies.push(self.output.share(Kind::Policy, "ip", policy, position));
+        self.output.attach(rule, "ip", policy, position);
     }
 }

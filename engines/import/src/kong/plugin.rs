@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use model::Kind;
 use serde_json::json;
 
 use super::{Kong, auth::Logins, is_named, reference};
-use crate::{Effect, node::Node, rule::Rule};
+use crate::{node::Node, rule::Rule};
 
 /// The object for which a plugin runs.
 #[derive(Debug, Clone, Copy)]
@@ -161,23 +160,18 @@ impl<'k> Kong<'k> {
             "redirect" => self.redirect(position, &config, rule),
             "grpc-web" => {
                 let policy = json!({"type": "grpc-web"});
-                let policy = self.output.share(Kind::Policy, "grpc-web", policy, position);
-                rule.treatment.policies.push(policy);
+                self.output.attach(rule, "grpc-web", policy, position);
             }
             "acme" => {
                 self.output.order_certificate(&config.texts("domains"), position);
             }
             "proxy-cache" | "proxy-cache-advanced" => {
-                self.output.findings.add(
-                    Effect::Changed,
-                    position,
-                    "`proxy-cache` is left out. Use the policy `cache`",
-                );
+                self.output.report_change(position, "`proxy-cache` is left out. Use the policy `cache`");
             }
             name if is_log(name) => {
                 let text = "plugins for logs, metrics and traces are left out. Nodes have Prometheus metrics, an \
                             access log, and sinks for OpenTelemetry";
-                self.output.findings.add(Effect::Changed, position, text);
+                self.output.report_change(position, text);
             }
             name => rule.close(position, format!("the plugin `{name}` has no equivalent{}", advice(name))),
         }

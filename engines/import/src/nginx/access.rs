@@ -1,10 +1,9 @@
 //! Checks of addresses and credentials, limits, and changes to responses.
 
-use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::{Nginx, Scope, reply, syntax::Directive, upstream::time};
-use crate::{Effect, rule::Rule, text};
+use crate::{rule::Rule, text};
 
 /// The maximum size of a body that nginx accepts by default.
 const BODY_MAX: &str = "1m";
@@ -17,10 +16,8 @@ impl<'n> Nginx<'n> {
         let realm = scope.one("auth_basic").filter(|realm| realm.first() != "off");
         if scope.text("satisfy") == "any" && (realm.is_some() || scope.one("auth_request").is_some()) {
             let text = "`satisfy any` accepts an address or a login. Use two routes, or a policy `authorize` with both";
-            rule.close_fully(
-                &scope.one("satisfy").map_or(rule.position.clone(), |satisfy| satisfy.position.clone()),
-                text,
-            );
+            let position = scope.one("satisfy").map_or(&rule.position, |satisfy| &satisfy.position).clone();
+            rule.close_fully(&position, text);
         }
         if let Some(realm) = realm {
             let file = scope.text("auth_basic_user_file");
@@ -90,7 +87,7 @@ impl<'n> Nginx<'n> {
             policy["deny"] = json!(denied);
         }
         if ends_with_deny || !denied.is_empty() {
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "ip", policy, position));
+            self.output.attach(rule, "ip", policy, position);
         }
     }
 
@@ -139,15 +136,10 @@ impl<'n> Nginx<'n> {
                 policy[field] = json!(names);
             }
         }
-        rule.treatment.policies.push(self.output.share(
-            Kind::Policy,
-            "forward-auth",
-            policy,
-            &request.position,
-        ));
+        self.output.attach(rule, "forward-auth", policy, &request.position);
         let text = "the service for `auth_request` gets other headers: `X-Forwarded-Uri`, `X-Forwarded-Method` and the like. \
                     Its redirects reach clients, but `error_page 401` is left out";
-        self.output.findings.add(Effect::Changed, &request.position, text);
+        self.output.report_change(&request.position, text);
     }
 
     /// Translates limits of requests and bodies.
@@ -162,20 +154,16 @@ impl<'n> Nginx<'n> {
         };
         if digits != "0" {
             let policy = json!({"type": "body-limit", "max": format!("{digits}{unit}")});
-            let position = scope.one("client_max_body_size").map_or(&rule.position, |size| &size.position);
+            let position =
+                scope.one("client_max_body_size").map_or(&rule.position, |size| &size.position).clone();
             let name = format!("body-{}", text::name(&size));
-            rule.treatment.policies.push(self.output.share(Kind::Policy, &name, policy, position));
+            self.output.attach(rule, &name, policy, &position);
         }
         for limit in scope.all("limit_req").into_iter().chain(scope.all("limit_conn")) {
             match self.limit(limit, scope) {
                 Some(policy) => {
                     let zone = limit.option("zone").unwrap_or(limit.first());
-                    rule.treatment.policies.push(self.output.share(
-                        Kind::Policy,
-                        zone,
-                        policy,
-                        &limit.position,
-                    ));
+                    self.output.attach(rule, zone, policy, &limit.position);
                 }
                 None => rule.close(
                     &limit.position,
@@ -232,8 +220,8 @@ impl<'n> Nginx<'n> {
             types.sort();
             types.dedup();
             let policy = json!({"type": "compress", "encodings": ["gzip"], "types": types});
-            let position = scope.one("gzip").map_or(&rule.position, |gzip| &gzip.position);
-            rule.treatment.policies.push(self.output.share(Kind::Policy, "compress", policy, position));
+            let position = scope.one("gzip").map_or(&rule.position, |gzip| &gzip.position).clone();
+            self.output.attach(rule, "compress", policy, &position);
         }
         let headers = &mut rule.treatment.response;
         let hidden = [scope.all("proxy_hide_header"), scope.all("more_clear_headers")].concat();
@@ -254,7 +242,7 @@ impl<'n> Nginx<'n> {
                     let text = format!(
                         "the response header `{name}` is left out: its value `{value}` has no equivalent"
                     );
-                    self.output.findings.add(Effect::Changed, &rule.position, text);
+                    self.output.report_change(&rule.position, text);
                     continue;
                 };
                 // Several headers with one name are the same as a list.
@@ -269,9 +257,7 @@ impl<'n> Nginx<'n> {
         };
         match value {
             Some(value) => drop(headers.set.entry("cache-control".to_owned()).or_insert(value)),
-            None => {
-                self.output.findings.add(Effect::Changed, &expires.position, "this `expires` is left out")
-            }
+            None => self.output.report_change(&expires.position, "this `expires` is left out"),
         }
     }
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Nginx, Scope, reply, syntax::Directive};
 use crate::{
-    Effect, host,
+    host,
     path::Path,
     pattern,
     rule::{Condition, Rule},
@@ -46,7 +46,7 @@ impl<'n> Nginx<'n> {
                 (Some(reply), Some(Branch::Refused(expression))) if status >= 400 => {
                     if status != 403 {
                         let text = format!("clients get 403 in place of {status}");
-                        self.output.findings.add(Effect::Changed, &reply.position, text);
+                        self.output.report_change(&reply.position, text);
                     }
                     rule.refused.push(expression);
                 }

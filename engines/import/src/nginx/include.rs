@@ -1,7 +1,7 @@
 //! Files that a config includes, and the output of `nginx -T`, which contains all of them.
 
 use super::syntax::{self, Directive};
-use crate::{Effect, Error, output::Output};
+use crate::{Error, output::Output};
 
 /// Returns the files for an `include`, each with its name and text. The pattern may contain `*`. The
 /// result is empty if there is no such file.
@@ -100,7 +100,7 @@ pub(super) fn report_missing(directives: &[Directive], output: &mut Output) {
                 "no file fits `{}`. If there are some, import the output of `nginx -T`",
                 directive.first()
             );
-            output.findings.add(Effect::Changed, &directive.position, text);
+            output.report_change(&directive.position, text);
         }
         report_missing(&directive.block, output);
     }

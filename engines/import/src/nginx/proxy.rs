@@ -4,7 +4,6 @@ use serde_json::{Map, json};
 
 use super::{Nginx, Scope, reply, syntax::Directive};
 use crate::{
-    Effect,
     path::Path,
     rule::{Rewrite, Rule},
     text,
@@ -94,7 +93,7 @@ impl<'n> Nginx<'n> {
         if has_own_path(scope) && !keeps_query {
             let text =
                 "nginx drops the query if `proxy_pass` has variables and a path. Here the target gets it";
-            self.output.findings.add(Effect::Changed, &pass.position, text);
+            self.output.report_change(&pass.position, text);
         }
         let upstream = self.upstream(&address, pass, scope);
         rule.treatment.action.insert("upstream".to_owned(), json!(upstream));
@@ -123,7 +122,7 @@ impl<'n> Nginx<'n> {
             (Path::Start(start), path) => {
                 if !start.ends_with('/') && path.ends_with('/') {
                     let text = "nginx replaces `/a` by `/b/`, so that `/a/x` becomes `/b//x`. Here it becomes `/b/x`, and `/a` becomes `/b`";
-                    self.output.findings.add(Effect::Changed, &pass.position, text);
+                    self.output.report_change(&pass.position, text);
                 }
                 Rewrite::Prefix(path.trim_end_matches('/').to_owned())
             }
@@ -169,7 +168,7 @@ impl<'n> Nginx<'n> {
             if OWN.contains(&name.as_str()) {
                 if name.starts_with("x-forwarded") && !value.contains('$') {
                     let text = format!("targets get the real value in `{name}`, and not `{value}`");
-                    self.output.findings.add(Effect::Changed, &header.position, text);
+                    self.output.report_change(&header.position, text);
                 }
                 continue;
             }
@@ -192,7 +191,7 @@ impl<'n> Nginx<'n> {
                             .to_owned(),
                         _ => format!("the header `{name}` has the value `{value}`, and is left out"),
                     };
-                    self.output.findings.add(Effect::Changed, &header.position, text);
+                    self.output.report_change(&header.position, text);
                     rule.treatment.request.remove.push(name);
                 }
             }

@@ -5,7 +5,6 @@ use serde_json::{Map, Value, json};
 
 use super::{Nginx, Scope, rewrite, syntax::Directive, value};
 use crate::{
-    Effect,
     address::{Address, split_port},
     path::{self, Path},
     rule::Rule,
@@ -83,7 +82,7 @@ impl Nginx<'_> {
         };
         if status == 444 {
             let text = "nginx closes the connection for the status 444. Here clients get 403";
-            self.output.findings.add(Effect::Changed, &reply.position, text);
+            self.output.report_change(&reply.position, text);
             status = 403;
         }
         let text = scope.with_constants(&text);
@@ -94,7 +93,7 @@ impl Nginx<'_> {
                 let (url, keeps_query) = without_query(&text);
                 if !keeps_query {
                     let text = "nginx drops the query in this redirect. Here it stays";
-                    self.output.findings.add(Effect::Changed, &reply.position, text);
+                    self.output.report_change(&reply.position, text);
                 }
                 redirect(status, url, rule).map(|redirect| ("redirect", redirect))
             }
@@ -111,7 +110,7 @@ impl Nginx<'_> {
                     let text = format!(
                         "the response header `{name}` is left out: its value `{text}` has no equivalent"
                     );
-                    self.output.findings.add(Effect::Changed, &header.position, text);
+                    self.output.report_change(&header.position, text);
                 }
             }
         }

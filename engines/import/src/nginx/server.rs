@@ -1,11 +1,10 @@
 //! Servers: their hosts, and whether clients use TLS.
 
-use model::Kind;
 use serde_json::{Map, json};
 
 use super::{Nginx, Scope, location, reply, syntax::Directive};
 use crate::{
-    Effect, host,
+    host,
     output::Output,
     path::Path,
     rule::{Condition, Rule},
@@ -104,17 +103,17 @@ impl<'n> Server<'n> {
         let Some(first) = servers.first() else { return };
         if is_local(first.node) {
             let text = "nginx accepts only local clients. Give the nodes such an address too: `proxy`";
-            output.findings.add(Effect::Step, &first.node.position, text);
+            output.report_step(&first.node.position, text);
         }
         if servers.iter().all(|server| !server.hosts.is_empty()) {
             let text = "nginx gives requests for unknown hosts to this server. Here they get 404";
-            output.findings.add(Effect::Changed, &first.node.position, text);
+            output.report_change(&first.node.position, text);
         }
         let is_usual = |port: &u16| matches!(port, 80 | 443);
         let has_others = servers.iter().any(|server| ports(server.node) != ports(first.node));
         for server in servers.iter().filter(|server| has_others && !ports(server.node).iter().any(is_usual)) {
             let text = "this server has a port of its own. Here, all clients of the nodes reach its hosts";
-            output.findings.add(Effect::Changed, &server.node.position, text);
+            output.report_change(&server.node.position, text);
         }
     }
 
@@ -210,7 +209,7 @@ impl<'n> Nginx<'n> {
                 self.output.skip(&server.node.position, &name, &text);
                 return Vec::new();
             }
-            self.output.findings.add(Effect::Changed, &server.node.position, text);
+            self.output.report_change(&server.node.position, text);
         }
         let shares_host = |other: &&Server<'_>| {
             other.node.position != server.node.position
@@ -241,7 +240,7 @@ impl<'n> Nginx<'n> {
         rules.extend(self.locations(server.node, &base, &scope));
         if !is_replaced && !rules.iter().any(location::is_for_all) {
             let text = "nginx serves files for paths without a location. Here they get 404";
-            self.output.findings.add(Effect::Changed, &server.node.position, text);
+            self.output.report_change(&server.node.position, text);
         }
         if is_replaced {
             // The routes of the other server redirect to HTTPS.
@@ -275,13 +274,7 @@ impl<'n> Nginx<'n> {
         let client = match scope.text("ssl_verify_client") {
             "on" => {
                 let policy = json!({"type": "client-certificate"});
-                let position = &server.node.position;
-                base.treatment.policies.push(self.output.share(
-                    Kind::Policy,
-                    "client-certificate",
-                    policy,
-                    position,
-                ));
+                self.output.attach(base, "client-certificate", policy, &server.node.position);
                 format!(" --client-ca {}", text::shell(scope.text("ssl_client_certificate")))
             }
             _ => String::new(),

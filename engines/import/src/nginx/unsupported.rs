@@ -1,7 +1,7 @@
 //! Known directives that have no translation.
 
 use super::{Nginx, Scope};
-use crate::{Effect, rule::Rule};
+use crate::rule::Rule;
 
 /// Directives without which a route still works, each with the nearest way to replace it.
 const LEFT_OUT: [(&str, &str); 13] = [
@@ -36,11 +36,7 @@ impl Nginx<'_> {
         let used = |name| scope.one(name).filter(|directive| !matches!(directive.first(), "off" | "default"));
         for (name, advice) in LEFT_OUT {
             if let Some(directive) = used(name) {
-                self.output.findings.add(
-                    Effect::Changed,
-                    &directive.position,
-                    format!("`{name}` is left out. {advice}"),
-                );
+                self.output.report_change(&directive.position, format!("`{name}` is left out. {advice}"));
             }
         }
         for (name, advice) in CLOSING {

@@ -5,7 +5,6 @@ use serde_json::{Map, Value, json};
 
 use super::{Nginx, Scope, syntax::Directive};
 use crate::{
-    Effect,
     address::{Address, split_port},
     text::milliseconds,
 };
@@ -82,7 +81,7 @@ impl Nginx<'_> {
         for server in group.all("server").filter(|server| !server.has("down")) {
             let Some((host, port)) = split_port(server.first(), 80) else {
                 let text = format!("the target `{}` is left out: it has no host and port", server.first());
-                self.output.findings.add(Effect::Changed, &server.position, text);
+                self.output.report_change(&server.position, text);
                 continue;
             };
             let mut target = json!({"address": format!("{}:{port}", host.to_ascii_lowercase())});
@@ -131,7 +130,7 @@ impl Nginx<'_> {
         {
             let text =
                 format!("this `{}` is left out. Use `balance` or `sticky` of the upstream", directive.name);
-            self.output.findings.add(Effect::Changed, &directive.position, text);
+            self.output.report_change(&directive.position, text);
         }
         fields.extend(balance.map(|balance| ("balance".to_owned(), balance)));
         fields

@@ -8,7 +8,6 @@ use crate::{
     host,
     output::Output,
     path::Path,
-    report::Effect,
     rule::{Condition, Rewrite, Rule, Treatment},
 };
 
@@ -66,7 +65,7 @@ fn keep_longer(rules: &mut Vec<Rule>, at: usize, longer: Condition, output: &mut
         rules.push(rest);
     }
     let text = "a path such as `/a` also took `/ab`. Here it takes only `/a` and `/a/…`";
-    output.findings.add(Effect::Changed, &rules[at].position, text);
+    output.report_change(&rules[at].position, text);
 }
 
 /// `/a/` does not take `/a`, but the prefix of Phalanx does. So the rules that took this path before get
@@ -99,11 +98,7 @@ fn keep_exact(rules: &mut Vec<Rule>, at: usize, exact: &Condition, output: &mut 
     }
     rules.append(&mut copies);
     if !is_taken {
-        output.findings.add(
-            Effect::Changed,
-            &rule.position,
-            "a path such as `/a/` did not take `/a`. Here it does",
-        );
+        output.report_change(&rule.position, "a path such as `/a/` did not take `/a`. Here it does");
     }
 }
 

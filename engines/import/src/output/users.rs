@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::json;
 
 use super::Output;
-use crate::{SourcePosition, report::Effect};
+use crate::SourcePosition;
 
 impl Output {
     /// Adds the policies that accept only the users of a password file or list, and returns their names.
@@ -39,7 +39,7 @@ impl Output {
                 "the users in `{list}` need new passwords, because it has only digests: gwctl key create --consumer NAME"
             ),
         };
-        self.findings.add(Effect::Step, position, text);
+        self.report_step(position, text);
         let basic = self.share(Kind::Policy, "basic", json!({"type": "basic", "hide": hide}), position);
         let only = json!({"type": "authorize", "allow": [{"groups": [group]}]});
         [basic, self.share(Kind::Policy, &format!("only-{group}"), only, position)]

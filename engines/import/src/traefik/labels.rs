@@ -1,7 +1,6 @@
 //! Labels of containers in Compose files.
 
 use crate::{
-    Effect,
     node::{DEPTH_MAX, Node},
     output::Output,
 };
@@ -57,7 +56,7 @@ pub(super) fn read(compose: &Node, http: &mut Node, output: &mut Output) {
             if ports.len() != 1 {
                 let text =
                     format!("Traefik asks Docker for the port of `{service}`. Here it is {port}: check that");
-                output.findings.add(Effect::Step, &container.position, text);
+                output.report_step(&container.position, text);
             }
             let url = Node::scalar(
                 &container.position,

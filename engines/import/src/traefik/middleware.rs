@@ -7,7 +7,6 @@ use serde_json::{Map, Value, json};
 
 use super::{Traefik, path, texts};
 use crate::{
-    Effect,
     address::Address,
     node::Node,
     rule::{Headers, Rule},
@@ -48,11 +47,7 @@ impl Traefik<'_> {
     fn report(&mut self, config: &Node, options: &[(&str, &str)]) {
         for (name, advice) in options {
             if let Some(option) = config.get(&name.to_ascii_lowercase()) {
-                self.output.findings.add(
-                    Effect::Changed,
-                    &option.position,
-                    format!("`{name}` is left out. {advice}"),
-                );
+                self.output.report_change(&option.position, format!("`{name}` is left out. {advice}"));
             }
         }
     }
@@ -68,11 +63,8 @@ impl Traefik<'_> {
             _ => by,
         };
         source.into_iter().for_each(|source| self.report(source, &[IP_STRATEGY]));
-        self.share(&format!("{}-{name}", rule.name), policy, config, rule);
-    }
-
-    fn share(&mut self, name: &str, policy: Value, config: &Node, rule: &mut Rule) {
-        rule.treatment.policies.push(self.output.share(Kind::Policy, name, policy, &config.position));
+        let name = format!("{}-{name}", rule.name);
+        self.output.attach(rule, &name, policy, &config.position);
     }
 
     fn translate_middleware(&mut self, name: &str, kind: &str, config: &Node, rule: &mut Rule) {
@@ -143,11 +135,12 @@ impl Traefik<'_> {
                         policy[field] = json!(headers);
                     }
                 }
-                self.share("forward-auth", policy, config, rule);
+                self.output.attach(rule, "forward-auth", policy, position);
             }
             "ipwhitelist" | "ipallowlist" => {
                 self.report(config, &[IP_STRATEGY]);
-                self.share("ip", json!({"type": "ip", "allow": texts(config, "sourcerange")}), config, rule);
+                let policy = json!({"type": "ip", "allow": texts(config, "sourcerange")});
+                self.output.attach(rule, "ip", policy, position);
             }
             "ratelimit" => {
                 let Some(average) = config.number("average").filter(|average| *average > 0) else { return };
@@ -159,13 +152,8 @@ impl Traefik<'_> {
                 let per = period.and_then(|period| u64::try_from(period.as_millis()).ok()).unwrap_or(1_000);
                 let burst = burst(config.number("burst").unwrap_or(1), average, per);
                 let limit = json!({"requests": average, "per": milliseconds(per), "burst": burst});
-                self.count(
-                    name,
-                    json!({"type": "rate-limit", "limit": limit}),
-                    json!("address"),
-                    config,
-                    rule,
-                );
+                let policy = json!({"type": "rate-limit", "limit": limit});
+                self.count(name, policy, json!("address"), config, rule);
             }
             "inflightreq" => {
                 let policy = json!({"type": "concurrency", "limit": config.number("amount")});
@@ -173,21 +161,17 @@ impl Traefik<'_> {
             }
             "buffering" if config.number("maxrequestbodybytes").is_some_and(|size| size > 0) => {
                 let size = config.number("maxrequestbodybytes").unwrap_or_default();
-                self.share(
-                    "body-limit",
-                    json!({"type": "body-limit", "max": model::size::format(size)}),
-                    config,
-                    rule,
-                );
+                let policy = json!({"type": "body-limit", "max": model::size::format(size)});
+                self.output.attach(rule, "body-limit", policy, position);
             }
-            "compress" => self.share("compress", json!({"type": "compress"}), config, rule),
-            "grpcweb" => self.share("grpc-web", json!({"type": "grpc-web"}), config, rule),
+            "compress" => self.output.attach(rule, "compress", json!({"type": "compress"}), position),
+            "grpcweb" => self.output.attach(rule, "grpc-web", json!({"type": "grpc-web"}), position),
             "buffering" | "contenttype" => {}
             "retry" | "circuitbreaker" | "errors" => {
                 let text = format!(
                     "`{kind}` is left out: upstreams have `retry` and `health`, and there is a policy `error-pages`"
                 );
-                self.output.findings.add(Effect::Changed, position, text);
+                self.output.report_change(position, text);
             }
             _ => rule.close(position, format!("the middleware `{kind}` has no equivalent")),
         }
@@ -279,6 +263,6 @@ impl Traefik<'_> {
         if let Some(age) = config.number("accesscontrolmaxage") {
             policy["max_age"] = json!(format!("{}s", age.min(86_400)));
         }
-        self.share("cors", policy, config, rule);
+        self.output.attach(rule, "cors", policy, &config.position);
     }
 }
