@@ -9,7 +9,9 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Error, Imported, Options, SourcePosition, host,
+    Error, Imported, Options, SourcePosition,
+    field::put,
+    host,
     node::Node,
     order,
     output::Output,
@@ -195,9 +197,7 @@ impl<'m> Manifests<'m> {
         let domain = if backend.text("kind") == Some("ServiceImport") { "clusterset" } else { "cluster" };
         let target = format!("{service}.{namespace}.svc.{domain}.local:{port}");
         let mut upstream = json!({"targets": [{"address": target}]});
-        if let Some(protocol) = protocol {
-            upstream["protocol"] = json!(protocol);
-        }
+        put(&mut upstream, "protocol", protocol);
         let text = "targets have the names of services in the Kubernetes cluster. Nodes outside of it need other addresses";
         self.output.report_step(&backend.position, text);
         self.output.share(Kind::Upstream, service, upstream, &backend.position)

@@ -9,6 +9,7 @@
 //! specific route, makes the same choice.
 
 mod address;
+mod field;
 mod gateway_api;
 mod host;
 mod kong;

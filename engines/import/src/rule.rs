@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use crate::{SourcePosition, host, path::Path, text::literal};
+use crate::{SourcePosition, field::put, host, path::Path, text::literal};
 
 /// A route of another gateway.
 #[derive(Debug, Clone)]
@@ -168,19 +168,13 @@ impl Condition {
 
     /// The match of a route.
     pub(crate) fn to_json(&self) -> Value {
-        let mut fields = Map::new();
-        fields.extend(self.path.to_json().map(|path| ("path".to_owned(), path)));
-        fields.extend(self.scheme.map(|scheme| ("scheme".to_owned(), scheme.into())));
-        for (name, is_empty, value) in [
-            ("methods", self.methods.is_empty(), json!(self.methods)),
-            ("headers", self.headers.is_empty(), json!(self.headers)),
-            ("query", self.query.is_empty(), json!(self.query)),
-        ] {
-            if !is_empty {
-                fields.insert(name.to_owned(), value);
-            }
-        }
-        Value::Object(fields)
+        let mut fields = json!({});
+        put(&mut fields, "path", self.path.to_json());
+        put(&mut fields, "scheme", self.scheme);
+        put(&mut fields, "methods", json!(self.methods));
+        put(&mut fields, "headers", json!(self.headers));
+        put(&mut fields, "query", json!(self.query));
+        fields
     }
 
     /// The same condition in the expression language.
@@ -248,18 +242,12 @@ impl Headers {
                 .iter()
                 .any(|own| own.eq_ignore_ascii_case(name))
         };
-        let mut fields = Map::new();
-        let removed: Vec<&String> = self.remove.iter().filter(is_changeable).collect();
-        if !removed.is_empty() {
-            fields.insert("remove".to_owned(), json!(removed));
-        }
+        let mut fields = json!({});
+        put(&mut fields, "remove", self.remove.iter().filter(is_changeable).cloned().collect::<Value>());
         for (field, values) in [("set", &self.set), ("add", &self.add)] {
-            let values: BTreeMap<&String, &String> =
-                values.iter().filter(|(name, _)| is_changeable(name)).collect();
-            if !values.is_empty() {
-                fields.insert(field.to_owned(), json!(values));
-            }
+            let values: BTreeMap<_, _> = values.iter().filter(|(name, _)| is_changeable(name)).collect();
+            put(&mut fields, field, json!(values));
         }
-        (!fields.is_empty()).then_some(Value::Object(fields))
+        (fields != json!({})).then_some(fields)
     }
 }

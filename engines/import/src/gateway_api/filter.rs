@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::Manifests;
 use crate::{
+    field::put,
     node::Node,
     rule::{Headers, Rewrite, Rule},
     text::without_expressions,
@@ -46,33 +47,20 @@ impl Manifests<'_> {
                         let hundredfold = fraction.number("numerator")?.checked_mul(100)?;
                         hundredfold.checked_div(fraction.number("denominator").unwrap_or(100))
                     };
-                    if let Some(percent) =
-                        mirror.number("percent").or_else(|| mirror.get("fraction").and_then(of_fraction))
-                    {
-                        copy["percent"] = json!(percent);
-                    }
+                    let percent =
+                        mirror.number("percent").or_else(|| mirror.get("fraction").and_then(of_fraction));
+                    put(&mut copy, "percent", percent);
                     let mirrors = rule.treatment.action.entry("mirror").or_insert_with(|| json!([]));
                     mirrors.as_array_mut().into_iter().for_each(|mirrors| mirrors.push(copy.clone()));
                 }
                 "CORS" => {
                     let Some(cors) = filter.get("cors") else { continue };
                     let mut policy = json!({"type": "cors", "origins": cors.texts("allowOrigins")});
-                    for (field, from) in [
-                        ("methods", "allowMethods"),
-                        ("headers", "allowHeaders"),
-                        ("expose", "exposeHeaders"),
-                    ] {
-                        let names = cors.texts(from);
-                        if !names.is_empty() {
-                            policy[field] = json!(names);
-                        }
-                    }
-                    if cors.flag("allowCredentials") == Some(true) {
-                        policy["credentials"] = json!(true);
-                    }
-                    if let Some(age) = cors.number("maxAge") {
-                        policy["max_age"] = json!(format!("{age}s"));
-                    }
+                    put(&mut policy, "methods", cors.texts("allowMethods"));
+                    put(&mut policy, "headers", cors.texts("allowHeaders"));
+                    put(&mut policy, "expose", cors.texts("exposeHeaders"));
+                    put(&mut policy, "credentials", cors.flag("allowCredentials").filter(|is_on| *is_on));
+                    put(&mut policy, "max_age", cors.number("maxAge").map(|age| format!("{age}s")));
                     self.output.attach(rule, "cors", policy, &filter.position);
                 }
                 other => rule
@@ -96,14 +84,9 @@ fn headers(changes: Option<&Node>, to: &mut Headers) {
 
 fn redirect(node: &Node) -> Value {
     let mut redirect = json!({"status": node.number("statusCode").unwrap_or(302)});
-    for (field, from) in [("scheme", "scheme"), ("host", "hostname")] {
-        if let Some(value) = node.text(from) {
-            redirect[field] = json!(value);
-        }
-    }
-    if let Some(port) = node.number("port") {
-        redirect["port"] = json!(port);
-    }
+    put(&mut redirect, "scheme", node.text("scheme"));
+    put(&mut redirect, "host", node.text("hostname"));
+    put(&mut redirect, "port", node.number("port"));
     if let Some(path) = node.get("path") {
         let (field, from) = match path.get("replacePrefixMatch") {
             Some(_) => ("prefix", "replacePrefixMatch"),

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Manifests, hosts, name};
-use crate::node::Node;
+use crate::{field::put, node::Node};
 
 impl<'m> Manifests<'m> {
     /// Adds a TCP route.
@@ -27,11 +27,8 @@ impl<'m> Manifests<'m> {
         if !is_on_https && !names.is_empty() {
             object["listeners"] = json!(names);
             let ports = listeners.iter().filter_map(|listener| {
-                Some(format!(
-                    "{}=0.0.0.0:{}",
-                    crate::text::name(listener.text("name")?),
-                    listener.number("port")?
-                ))
+                let (name, port) = (crate::text::name(listener.text("name")?), listener.number("port")?);
+                Some(format!("{name}=0.0.0.0:{port}"))
             });
             let ports = ports.collect::<Vec<_>>().join(",");
             let text = format!("each node needs this listener: gwnode run --tcp {ports}");
@@ -43,10 +40,7 @@ impl<'m> Manifests<'m> {
             self.output.report_step(&route.position, text);
             object["listeners"] = json!([listener]);
         }
-        match hosts(spec, &listeners) {
-            Some(hosts) if !hosts.is_empty() => object["hosts"] = json!(hosts),
-            _ => {}
-        }
+        put(&mut object, "hosts", hosts(spec, &listeners));
         self.output.add_tcp_route(name(route), object, &route.position);
     }
 }

@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Value, json};
 
 use super::{Kong, identity, is_named, reference};
-use crate::{SourcePosition, node::Node, rule::Rule};
+use crate::{SourcePosition, field::put, node::Node, rule::Rule};
 
 /// The credentials that a route accepts.
 #[derive(Debug, Default)]
@@ -78,13 +78,13 @@ impl Kong<'_> {
     /// Adds the policies that check credentials to the route.
     pub(super) fn require(&mut self, logins: Logins, rule: &mut Rule) {
         let Logins { plugins, anonymous, keys, position: Some(position) } = logins else { return };
-        let Some(accepts_strangers) = self.allows_anonymous(&anonymous) else {
+        let Some(allows_anonymous) = self.allows_anonymous(&anonymous) else {
             let text =
                 "the anonymous consumer has groups or plugins. Use the policies `any-of` and `authorize`";
             return rule.close(&position, text);
         };
         let optional = anonymous.len();
-        if let ([kind], false, true) = (&keys[..], accepts_strangers, self.has_passwords_and_keys()) {
+        if let ([kind], false, true) = (&keys[..], allows_anonymous, self.has_passwords_and_keys()) {
             let only = json!({"type": "authorize", "allow": [{"groups": [kind]}]});
             self.output.attach(rule, &format!("only-{kind}"), only, &position);
         }
@@ -101,13 +101,11 @@ impl Kong<'_> {
         };
         for group in groups {
             match &group[..] {
-                [only] if !accepts_strangers => policies.push(only.clone()),
+                [only] if !allows_anonymous => policies.push(only.clone()),
                 _ => {
-                    let name = if accepts_strangers { "optional-credentials" } else { "credentials" };
+                    let name = if allows_anonymous { "optional-credentials" } else { "credentials" };
                     let mut policy = json!({"type": "any-of", "policies": group});
-                    if accepts_strangers {
-                        policy["otherwise"] = json!("anonymous");
-                    }
+                    put(&mut policy, "otherwise", allows_anonymous.then_some("anonymous"));
                     policies.push(self.output.share(Kind::Policy, name, policy, &position));
                 }
             }
@@ -117,17 +115,12 @@ impl Kong<'_> {
     }
 
     pub(super) fn acl(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
-        let mut rules = |fields: [&str; 2]| -> Option<Value> {
-            let groups = fields.iter().flat_map(|field| config.texts(field));
-            let groups: Vec<String> = groups.map(|group| self.output.ensure(Kind::Group, &group)).collect();
-            (!groups.is_empty()).then(|| json!([{"groups": groups}]))
-        };
-        let (allow, deny) = (rules(["allow", "whitelist"]), rules(["deny", "blacklist"]));
         let mut policy = json!({"type": "authorize"});
-        for (field, rules) in [("allow", allow), ("deny", deny)] {
-            if let Some(rules) = rules {
-                policy[field] = rules;
-            }
+        for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
+            let groups = [config.texts(field), config.texts(old)].concat();
+            let groups: Vec<String> =
+                groups.iter().map(|group| self.output.ensure(Kind::Group, group)).collect();
+            put(&mut policy, field, (!groups.is_empty()).then(|| json!([{"groups": groups}])));
         }
         self.output.attach(rule, "acl", policy, position);
         if config.flag("hide_groups_header") != Some(true) {
@@ -157,20 +150,10 @@ impl Kong<'_> {
                 let is_rate = |name: &&String| {
                     self.output.get(Kind::Policy, name).is_some_and(|policy| policy["type"] == "rate-limit")
                 };
-                let policies: serde_json::Map<String, Value> = self
-                    .limits
-                    .values()
-                    .flatten()
-                    .filter(is_rate)
-                    .map(|policy| (policy.clone(), limits.clone()))
-                    .collect();
-                let comments = vec![position.to_string()];
-                let group = self.output.add(
-                    Kind::Group,
-                    &format!("{name}-limits"),
-                    json!({"policies": policies}),
-                    comments,
-                );
+                let policies = self.limits.values().flatten().filter(is_rate);
+                let policies: Value = policies.map(|policy| (policy.clone(), limits.clone())).collect();
+                let (wish, group) = (format!("{name}-limits"), json!({"policies": policies}));
+                let group = self.output.add(Kind::Group, &wish, group, vec![position.to_string()]);
                 self.output.edit(Kind::Consumer, &name, |consumer| {
                     // The first group with a limit counts.
                     let groups = consumer["groups"].as_array().cloned().unwrap_or_default();

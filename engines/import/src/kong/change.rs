@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use super::Kong;
 use crate::{
     SourcePosition,
+    field::put,
     node::Node,
     rule::{Headers, Rewrite, Rule},
     text::{literal, milliseconds, without_expressions},
@@ -82,14 +83,12 @@ impl Kong<'_> {
             rule.close(position, "this change of the body: use the policy `transform`");
         }
         if changes(config, "querystring") {
-            let mut query = Map::new();
             let removed = config.get("remove").map(|remove| remove.texts("querystring")).unwrap_or_default();
-            query.insert("remove".to_owned(), json!(removed));
             let added = pairs(config, "add", "querystring").into_iter().map(|(name, value)| {
                 let text = format!("{{request.query[?{}].orValue({})}}", literal(&name), literal(&value));
                 (name, Value::from(text))
             });
-            query.insert("set".to_owned(), Value::Object(added.collect()));
+            let query = json!({"remove": removed, "set": Value::Object(added.collect())});
             let policy = json!({"type": "transform", "request": {"query": query}});
             self.output.attach(rule, "query", policy, position);
             if ["append", "rename", "replace"]
@@ -148,16 +147,13 @@ impl Kong<'_> {
             headers => headers,
         };
         let mut policy = json!({"type": "cors", "origins": origins, "methods": methods, "headers": headers});
-        if credentials {
-            policy["credentials"] = json!(true);
-        }
-        let exposed = config.texts("exposed_headers");
-        if !exposed.is_empty() {
-            policy["expose"] = json!(exposed);
-        }
-        if let Some(age) = config.number("max_age") {
-            policy["max_age"] = json!(milliseconds(age.min(86_400) * 1_000));
-        }
+        put(&mut policy, "credentials", credentials.then_some(true));
+        put(&mut policy, "expose", config.texts("exposed_headers"));
+        put(
+            &mut policy,
+            "max_age",
+            config.number("max_age").map(|age| milliseconds(age.min(86_400) * 1_000)),
+        );
         if config.flag("preflight_continue") == Some(true) {
             let text = "the gateway answers preflights itself (`preflight_continue`)";
             self.output.report_change(position, text);

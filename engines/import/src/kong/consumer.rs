@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::json;
 
 use super::{Kong, identity, is_named, reference};
-use crate::{node::Node, text};
+use crate::{field::put, node::Node, text};
 
 /// The shortest API key that can be imported.
 const KEY_CHARS_MIN: usize = 8;
@@ -54,12 +54,8 @@ impl<'k> Kong<'k> {
             let mut aliases: Vec<&str> = users.filter(|user| *user != name).collect();
             aliases.dedup();
             let mut object = json!({});
-            if !groups.is_empty() {
-                object["groups"] = json!(groups);
-            }
-            if !aliases.is_empty() {
-                object["aliases"] = json!(aliases);
-            }
+            put(&mut object, "groups", groups);
+            put(&mut object, "aliases", aliases);
             if name != old {
                 let text =
                     format!("the consumer `{old}` is now `{name}`, also in the header `X-Consumer-Username`");

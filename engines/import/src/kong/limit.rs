@@ -4,7 +4,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use super::{Kong, identity, plugin::Plugin};
-use crate::{SourcePosition, node::Node, rule::Rule};
+use crate::{SourcePosition, field::put, node::Node, rule::Rule};
 
 /// The periods of `rate-limiting` with their lengths.
 const PERIODS: [(&str, &str); 4] = [("second", "1s"), ("minute", "1m"), ("hour", "1h"), ("day", "1d")];
@@ -81,10 +81,7 @@ impl Kong<'_> {
     pub(super) fn ip_restriction(&mut self, position: &SourcePosition, config: &Node, rule: &mut Rule) {
         let mut policy = json!({"type": "ip"});
         for (field, old) in [("allow", "whitelist"), ("deny", "blacklist")] {
-            let ranges = [config.texts(field), config.texts(old)].concat();
-            if !ranges.is_empty() {
-                policy[field] = json!(ranges);
-            }
+            put(&mut policy, field, [config.texts(field), config.texts(old)].concat());
         }
         self.output.attach(rule, "ip", policy, position);
     }

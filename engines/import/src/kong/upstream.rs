@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use super::{Kong, identity, is_named, reference};
 use crate::{
     address::{self, Address},
+    field::put,
     node::Node,
     rule::Rule,
     text::milliseconds,
@@ -168,19 +169,14 @@ fn active_check(active: &Node) -> Option<Value> {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "saturates")]
     let text = |seconds: f64| milliseconds(((seconds * 1_000.0) as u64).clamp(100, TIMEOUT_MS_MAX));
     let path = active.text("http_path").unwrap_or("/");
-    let mut check = Map::from_iter([("interval".to_owned(), json!(text(interval)))]);
-    match active.text("type") {
-        Some("tcp") => check.insert("tcp".to_owned(), json!({})),
-        _ => check.insert("http".to_owned(), json!({"path": path})),
+    let mut check = match active.text("type") {
+        Some("tcp") => json!({"tcp": {}, "interval": text(interval)}),
+        _ => json!({"http": {"path": path}, "interval": text(interval)}),
     };
-    if let Some(timeout) = seconds(&["timeout"]) {
-        check.insert("timeout".to_owned(), json!(text(timeout)));
+    put(&mut check, "timeout", seconds(&["timeout"]).map(text));
+    for (field, counter) in [("healthy", "successes"), ("unhealthy", "http_failures")] {
+        let count = active.get(field).and_then(|node| node.number(counter));
+        put(&mut check, field, count.filter(|count| *count > 0));
     }
-    for (field, from) in
-        [("healthy", ["healthy", "successes"]), ("unhealthy", ["unhealthy", "http_failures"])]
-    {
-        let count = active.at(&from[..1]).and_then(|node| node.number(from[1]));
-        check.extend(count.filter(|count| *count > 0).map(|count| (field.to_owned(), json!(count))));
-    }
-    Some(Value::Object(check))
+    Some(check)
 }

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{Nginx, Scope, reply, syntax::Directive, upstream::time};
-use crate::{rule::Rule, text};
+use crate::{field::put, rule::Rule, text};
 
 /// The maximum size of a body that nginx accepts by default.
 const BODY_MAX: &str = "1m";
@@ -79,14 +79,10 @@ impl<'n> Nginx<'n> {
             rule.treatment.action = Map::from_iter([("respond".to_owned(), json!({"status": 403}))]);
             return;
         }
-        let mut policy = json!({"type": "ip"});
-        if ends_with_deny {
-            policy["allow"] = json!(allowed);
-        }
-        if !denied.is_empty() {
-            policy["deny"] = json!(denied);
-        }
         if ends_with_deny || !denied.is_empty() {
+            let mut policy = json!({"type": "ip"});
+            put(&mut policy, "allow", ends_with_deny.then_some(allowed));
+            put(&mut policy, "deny", denied);
             self.output.attach(rule, "ip", policy, position);
         }
     }
@@ -131,11 +127,8 @@ impl<'n> Nginx<'n> {
         policy["path"] = json!(if address.path.is_empty() { path } else { &address.path });
         let names =
             |sets: Vec<(&str, String)>| sets.into_iter().map(|(_, header)| header).collect::<Vec<_>>();
-        for (field, names) in [("take", names(taken)), ("client_headers", names(others))] {
-            if !names.is_empty() {
-                policy[field] = json!(names);
-            }
-        }
+        put(&mut policy, "take", names(taken));
+        put(&mut policy, "client_headers", names(others));
         self.output.attach(rule, "forward-auth", policy, &request.position);
         let text = "the service for `auth_request` gets other headers: `X-Forwarded-Uri`, `X-Forwarded-Method` and the like. \
                     Its redirects reach clients, but `error_page 401` is left out";
@@ -202,12 +195,8 @@ impl<'n> Nginx<'n> {
             json!({"type": "rate-limit", "limit": limit})
         };
         policy["by"] = by?;
-        if scope.is_on(&format!("{}_dry_run", limit.name)) {
-            policy["shadow"] = json!(true);
-        }
-        if status != 429 {
-            policy["refusal"] = json!({"status": status});
-        }
+        put(&mut policy, "shadow", scope.is_on(&format!("{}_dry_run", limit.name)).then_some(true));
+        put(&mut policy, "refusal", (status != 429).then(|| json!({"status": status})));
         Some(policy)
     }
 

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{Nginx, Scope, rewrite, syntax::Directive, value};
 use crate::{
     address::{Address, split_port},
+    field::put,
     path::{self, Path},
     rule::Rule,
     text,
@@ -139,15 +140,11 @@ fn redirect(status: u16, url: &str, rule: &mut Rule) -> Option<Value> {
         false => Target::parse(url)?,
     };
     let mut redirect = json!({"status": status});
-    if let Some(scheme) = scheme {
-        redirect["scheme"] = json!(scheme);
-    }
+    put(&mut redirect, "scheme", scheme);
     if let Some(host) = host {
         let (host, port) = split_port(host, 0)?;
         redirect["host"] = json!(host.to_ascii_lowercase());
-        if port > 0 {
-            redirect["port"] = json!(port);
-        }
+        put(&mut redirect, "port", (port > 0).then_some(port));
     }
     if SAME_PATHS.contains(&path) {
         return Some(redirect);

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{Nginx, Scope, syntax::Directive};
 use crate::{
     address::{Address, split_port},
+    field::put,
     text::milliseconds,
 };
 
@@ -85,20 +86,14 @@ impl Nginx<'_> {
                 continue;
             };
             let mut target = json!({"address": format!("{}:{port}", host.to_ascii_lowercase())});
-            if let Some(weight) = server.option("weight").and_then(|weight| weight.parse::<u16>().ok()) {
-                target["weight"] = json!(weight);
-            }
-            if server.has("backup") {
-                target["priority"] = json!(1);
-            }
+            put(&mut target, "weight", server.option("weight").and_then(|weight| weight.parse::<u16>().ok()));
+            put(&mut target, "priority", server.has("backup").then_some(1));
             targets.push(target);
             let failures = server.option("max_fails").and_then(|failures| failures.parse::<u32>().ok());
             let eject = server.option("fail_timeout").and_then(time).filter(|time| *time > 0);
             if let Some(failures) = failures {
                 let mut passive = json!({"failures": failures});
-                if let Some(eject) = eject.filter(|_| failures > 0) {
-                    passive["eject"] = json!(milliseconds(eject));
-                }
+                put(&mut passive, "eject", eject.filter(|_| failures > 0).map(milliseconds));
                 fields.insert("health".to_owned(), json!({"passive": passive}));
             }
         }
@@ -158,9 +153,7 @@ fn retry(scope: &Scope<'_>) -> Option<Value> {
         retry["methods"] = json!(["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE", "POST", "PATCH"]);
     }
     let tries = scope.text("proxy_next_upstream_tries").parse::<u32>().ok().filter(|tries| *tries > 0);
-    if let Some(tries) = tries {
-        retry["attempts"] = json!((tries - 1).min(10));
-    }
+    put(&mut retry, "attempts", tries.map(|tries| (tries - 1).min(10)));
     Some(retry)
 }
 

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use super::{Traefik, path, texts};
 use crate::{
     address::Address,
+    field::put,
     node::Node,
     rule::{Headers, Rule},
     text::{burst, milliseconds, without_expressions},
@@ -90,9 +91,7 @@ impl Traefik<'_> {
                 let status = if config.flag("permanent") == Some(true) { 301 } else { 302 };
                 let mut redirect =
                     json!({"status": status, "scheme": config.text("scheme").unwrap_or("https")});
-                if let Some(port) = config.number("port").filter(|port| *port != 443) {
-                    redirect["port"] = json!(port);
-                }
+                put(&mut redirect, "port", config.number("port").filter(|port| *port != 443));
                 rule.treatment.action = Map::from_iter([("redirect".to_owned(), redirect)]);
             }
             "headers" => self.headers(config, rule),
@@ -129,12 +128,8 @@ impl Traefik<'_> {
                 self.report(config, &options);
                 let path = if address.path.is_empty() { "/" } else { &address.path };
                 let mut policy = json!({"type": "forward-auth", "upstream": upstream, "path": path});
-                for (field, from) in [("take", "authresponseheaders"), ("send", "authrequestheaders")] {
-                    let headers = texts(config, from);
-                    if !headers.is_empty() {
-                        policy[field] = json!(headers);
-                    }
-                }
+                put(&mut policy, "take", texts(config, "authresponseheaders"));
+                put(&mut policy, "send", texts(config, "authrequestheaders"));
                 self.output.attach(rule, "forward-auth", policy, position);
             }
             "ipwhitelist" | "ipallowlist" => {
@@ -247,22 +242,12 @@ impl Traefik<'_> {
         let origins: Vec<Value> =
             origins.chain(regexes.iter().map(|regex| json!({"regex": format!(".*(?:{regex}).*")}))).collect();
         let mut policy = json!({"type": "cors", "origins": origins});
-        for (field, from) in [
-            ("methods", "accesscontrolallowmethods"),
-            ("headers", "accesscontrolallowheaders"),
-            ("expose", "accesscontrolexposeheaders"),
-        ] {
-            let names = texts(config, from);
-            if !names.is_empty() {
-                policy[field] = json!(names);
-            }
-        }
-        if credentials {
-            policy["credentials"] = json!(true);
-        }
-        if let Some(age) = config.number("accesscontrolmaxage") {
-            policy["max_age"] = json!(format!("{}s", age.min(86_400)));
-        }
+        put(&mut policy, "methods", texts(config, "accesscontrolallowmethods"));
+        put(&mut policy, "headers", texts(config, "accesscontrolallowheaders"));
+        put(&mut policy, "expose", texts(config, "accesscontrolexposeheaders"));
+        put(&mut policy, "credentials", credentials.then_some(true));
+        let max_age = config.number("accesscontrolmaxage");
+        put(&mut policy, "max_age", max_age.map(|age| format!("{}s", age.min(86_400))));
         self.output.attach(rule, "cors", policy, &config.position);
     }
 }
