@@ -9,7 +9,7 @@ use model::Kind;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    Error, Imported, Options, SourcePosition,
+    Error, Imported, Options,
     field::put,
     host,
     node::Node,
@@ -25,8 +25,12 @@ struct Manifests<'m> {
     output: Output,
 }
 
-/// Translates manifests. See [`crate::gateway_api()`].
-pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
+/// Translates manifests of the Kubernetes Gateway API. `file` is their name for messages.
+///
+/// # Errors
+///
+/// Fails if the text has no such manifests.
+pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
     // `kubectl get -o yaml` prints a list.
     let objects = documents.iter().flat_map(|document| match document.text("kind") {
@@ -36,11 +40,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
     let objects: Vec<(&str, &Node)> =
         objects.filter_map(|object| Some((object.text("kind")?, object))).collect();
     if !objects.iter().any(|(kind, _)| kind.ends_with("Route")) {
-        let position = SourcePosition { file: file.into(), line: 1 };
-        return Err(Error {
-            position,
-            message: "there is no HTTPRoute or other route of the Gateway API".to_owned(),
-        });
+        return Err(Error::in_file(file, "there is no HTTPRoute or other route of the Gateway API"));
     }
     let mut manifests = Manifests { objects, output: Output::new(file, options) };
     manifests.report_gateways();
@@ -118,17 +118,12 @@ impl<'m> Manifests<'m> {
                 || if all.len() > 1 { format!("{}-{}", name(route), at + 1) } else { name(route).to_owned() };
             let name = node.text("name").map_or_else(named, |rule| format!("{}-{rule}", name(route)));
             let mut rule = Rule::new(&name, &node.position);
-            match &hosts {
-                Some(hosts) => rule.hosts.clone_from(hosts),
-                None => {
-                    self.output.skip(
-                        &route.position,
-                        &name,
-                        "the hosts of the route and of its listener have nothing in common",
-                    );
-                    continue;
-                }
-            }
+            let Some(hosts) = &hosts else {
+                let text = "the hosts of the route and of its listener have nothing in common";
+                self.output.skip(&route.position, &name, text);
+                continue;
+            };
+            rule.hosts.clone_from(hosts);
             self.backends(kind, route, node, &mut rule);
             self.check_attached(route, node, &listeners, &mut rule);
             let matches =

@@ -12,7 +12,7 @@ mod upstream;
 use std::collections::HashMap;
 
 use self::plugin::Plugin;
-use crate::{Error, Imported, Options, SourcePosition, node::Node, order, output::Output, rule::Rule};
+use crate::{Error, Imported, Options, node::Node, order, output::Output, rule::Rule};
 
 /// The state of a translation.
 struct Kong<'k> {
@@ -29,18 +29,18 @@ struct Kong<'k> {
     issuer: Option<String>,
 }
 
-/// Translates a config. See [`crate::kong()`].
-pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
+/// Translates a declarative config of Kong (`kong.yml`). `file` is its name for messages.
+///
+/// # Errors
+///
+/// Fails if the text is not such a config.
+pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
-    let start = SourcePosition { file: file.into(), line: 1 };
     let is_config =
         |node: &&Node| ["_format_version", "services", "routes"].iter().any(|key| node.get(key).is_some());
-    let root = documents.iter().find(is_config).ok_or_else(|| Error {
-        position: start,
-        message: "this is no config of Kong: it has neither services nor routes. Export one with \
-                  `deck gateway dump` or `kong config db_export`"
-            .to_owned(),
-    })?;
+    let message = "this is no config of Kong: it has neither services nor routes. Export one with \
+                   `deck gateway dump` or `kong config db_export`";
+    let root = documents.iter().find(is_config).ok_or_else(|| Error::in_file(file, message))?;
     let mut kong = Kong {
         root,
         plugins: plugin::collect(root),
@@ -69,8 +69,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
     }
     // The sort is stable: of equal routes, Kong prefers the oldest.
     rules.sort_by(|(one, _), (other, _)| other.cmp(one));
-    let rules = rules.into_iter().map(|(_, rule)| rule).collect();
-    let rules = order::settle(rules, &mut kong.output);
+    let rules = order::settle(rules.into_iter().map(|(_, rule)| rule).collect(), &mut kong.output);
     kong.output.add_rules(rules);
     kong.plugins_of_consumers();
     kong.certificates();

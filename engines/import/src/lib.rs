@@ -28,9 +28,12 @@ mod traefik;
 use serde_json::Value;
 
 pub use crate::{
+    gateway_api::gateway_api,
+    kong::kong,
     nginx::{Files, matches, nginx},
     openapi::openapi,
     report::{Effect, Finding, SourcePosition},
+    traefik::traefik,
 };
 
 /// Settings of a translation.
@@ -74,30 +77,9 @@ pub struct Error {
     pub message: String,
 }
 
-/// Translates a declarative config of Kong (`kong.yml`). `file` is its name for messages.
-///
-/// # Errors
-///
-/// Fails if the text is not such a config.
-pub fn kong(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
-    kong::import(file, text, options)
-}
-
-/// Translates a dynamic config of Traefik, or a Compose file with labels for Traefik. `file` is its
-/// name for messages.
-///
-/// # Errors
-///
-/// Fails if the text is not such a config.
-pub fn traefik(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
-    traefik::import(file, text, options)
-}
-
-/// Translates manifests of the Kubernetes Gateway API. `file` is their name for messages.
-///
-/// # Errors
-///
-/// Fails if the text has no such manifests.
-pub fn gateway_api(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
-    gateway_api::import(file, text, options)
+impl Error {
+    /// Creates an error that concerns a whole file.
+    fn in_file(file: &str, message: &str) -> Self {
+        Self { position: SourcePosition { file: file.into(), line: 1 }, message: message.to_owned() }
+    }
 }

@@ -16,7 +16,7 @@ mod value;
 
 pub use self::include::{Files, matches};
 use self::{scope::Scope, server::Server, syntax::Directive};
-use crate::{Error, Imported, Options, SourcePosition, order, output::Output};
+use crate::{Error, Imported, Options, order, output::Output};
 
 /// The state of a translation.
 struct Nginx<'n> {
@@ -41,9 +41,8 @@ pub fn nginx(file: &str, text: &str, files: &Files<'_>, options: &Options) -> Re
         false => directives.clone(),
     };
     if !http.iter().any(|directive| directive.name == "server") {
-        let position = SourcePosition { file: file.into(), line: 1 };
-        let message = "this config has no `server`. To import everything: `nginx -T > all.conf`".to_owned();
-        return Err(Error { position, message });
+        let message = "this config has no `server`. To import everything: `nginx -T > all.conf`";
+        return Err(Error::in_file(file, message));
     }
     http.iter_mut().filter(|directive| directive.name == "server").for_each(server::replace_own_name);
     let mut nginx = Nginx { http: &http, files, output: Output::new(file, options) };

@@ -4,7 +4,7 @@ use model::{Kind, Name};
 use serde_json::json;
 
 use crate::{
-    Error, Imported, Options, SourcePosition,
+    Error, Imported, Options,
     address::Address,
     host,
     node::Node,
@@ -26,10 +26,8 @@ const METHODS: [&str; 8] = ["get", "head", "post", "put", "patch", "delete", "op
 pub fn openapi(file: &str, text: &str, upstream: &Name, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
     let is_api = |node: &&Node| node.get("openapi").is_some() || node.get("swagger").is_some();
-    let root = documents.iter().find(is_api).ok_or_else(|| Error {
-        position: SourcePosition { file: file.into(), line: 1 },
-        message: "this is no OpenAPI document: it has no field `openapi`".to_owned(),
-    })?;
+    let message = "this is no OpenAPI document: it has no field `openapi`";
+    let root = documents.iter().find(is_api).ok_or_else(|| Error::in_file(file, message))?;
     let mut output = Output::new(file, options);
     output.refer(Kind::Upstream, upstream.as_str());
     let all_servers = servers(root, &mut output);
@@ -133,10 +131,7 @@ fn servers(node: &Node, output: &mut Output) -> Vec<Server> {
 /// Returns the condition for a path with variables in braces.
 fn condition(template: &str, rule: &mut Rule) -> Path {
     if !template.contains('{') {
-        if !path::is_normal(template) {
-            let position = rule.position.clone();
-            rule.close(&position, format!("no request has the path `{template}` after it was normalised"));
-        }
+        rule.check_path(template);
         return Path::Exact(template.to_owned());
     }
     let is_whole = |segment: &str| {
@@ -199,6 +194,7 @@ fn report_security(root: &Node, output: &mut Output) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::SourcePosition;
 
     #[test]
     fn variables_can_be_parts_of_segments() {

@@ -5,7 +5,7 @@ mod users;
 
 use std::collections::BTreeMap;
 
-use model::{Change, Config, Kind, Name, Op, Revision, check, document};
+use model::{Change, Config, Kind, Name, Op, Revision, check, document, policy::NoPolicyTypes};
 use serde_json::{Map, Value, json};
 
 use crate::{
@@ -27,7 +27,7 @@ struct Object {
 }
 
 /// The document that is being built.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Output {
     file: String,
     pub(crate) options: Options,
@@ -46,17 +46,7 @@ pub(crate) struct Output {
 impl Output {
     /// Begins the document for a file.
     pub(crate) fn new(file: &str, options: &Options) -> Self {
-        Self {
-            file: file.to_owned(),
-            options: options.clone(),
-            objects: BTreeMap::new(),
-            names: BTreeMap::new(),
-            findings: Report::default(),
-            routes: 0,
-            closed: 0,
-            script: Vec::new(),
-            outside: Vec::new(),
-        }
+        Self { file: file.to_owned(), options: options.clone(), ..Self::default() }
     }
 
     /// Returns a name that no object of this kind has yet.
@@ -267,11 +257,7 @@ impl Output {
             Some(Op::Put { kind: *kind, name: Name::new(name).ok()?, doc: document::canonical(&doc) })
         });
         config.apply(&Change { base: Revision::default(), ops: outside.collect() });
-        violations.extend(check::check(
-            &config,
-            &document.change(&config, false),
-            &model::policy::NoPolicyTypes,
-        ));
+        violations.extend(check::check(&config, &document.change(&config, false), &NoPolicyTypes));
         violations
     }
 

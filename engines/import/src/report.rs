@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 /// A line of a file.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SourcePosition {
     /// The name of the file.
     pub file: Arc<str>,

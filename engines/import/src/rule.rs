@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use crate::{SourcePosition, field::put, host, path::Path, text::literal};
 
 /// A route of another gateway.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Rule {
     /// The name that the route gets, unless another route has it.
     pub(crate) name: String,
@@ -105,25 +105,26 @@ impl Treatment {
 impl Rule {
     /// Creates a route for all requests.
     pub(crate) fn new(name: &str, position: &SourcePosition) -> Self {
-        Self {
-            name: name.to_owned(),
-            position: position.clone(),
-            rank: 0,
-            hosts: Vec::new(),
-            conditions: Vec::new(),
-            treatment: Treatment::default(),
-            problems: Vec::new(),
-            notes: Vec::new(),
-            refused: Vec::new(),
-            excluded: Vec::new(),
-            is_extra: false,
-            is_draft: false,
-        }
+        Self { name: name.to_owned(), position: position.clone(), ..Self::default() }
     }
 
     /// Closes the route until the user has solved a problem.
     pub(crate) fn close(&mut self, position: &SourcePosition, text: impl Into<String>) {
         self.problems.push(Problem { position: position.clone(), text: text.into(), needs_client: false });
+    }
+
+    /// Closes the route for a problem at its own position.
+    pub(crate) fn close_itself(&mut self, text: impl Into<String>) {
+        self.close(&self.position.clone(), text);
+    }
+
+    /// Closes the route and returns false if no request can have this path.
+    pub(crate) fn check_path(&mut self, path: &str) -> bool {
+        let is_normal = crate::path::is_normal(path);
+        if !is_normal {
+            self.close_itself(format!("no request has the path `{path}` after it was normalised"));
+        }
+        is_normal
     }
 
     /// Closes the route, also if there is an old gateway.

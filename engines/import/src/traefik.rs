@@ -35,8 +35,13 @@ struct Traefik<'t> {
     output: Output,
 }
 
-/// Translates a config. See [`crate::traefik()`].
-pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
+/// Translates a dynamic config of Traefik, or a Compose file with labels for Traefik. `file` is its
+/// name for messages.
+///
+/// # Errors
+///
+/// Fails if the text is not such a config.
+pub fn traefik(file: &str, text: &str, options: &Options) -> Result<Imported, Error> {
     let documents = Node::parse(file, text)?;
     let position = SourcePosition { file: file.into(), line: 1 };
     let (mut http, mut tls) = (Node::null(&position), Node::null(&position));
@@ -59,8 +64,7 @@ pub(crate) fn import(file: &str, text: &str, options: &Options) -> Result<Import
         }
     }
     if http.get("routers").is_none() {
-        let message = "this config has no routers in `http`, and no labels of Traefik".to_owned();
-        return Err(Error { position, message });
+        return Err(Error::in_file(file, "this config has no routers in `http`, and no labels of Traefik"));
     }
     let http = http.with_lower_keys();
     let mut traefik = Traefik { http: &http, tls: &tls, output };
@@ -189,15 +193,13 @@ impl Traefik<'_> {
         let plain = name.split('@').next().unwrap_or(name).to_ascii_lowercase();
         if name.ends_with("@internal") {
             if plain != "noop" {
-                rule.close(&rule.position.clone(), format!("`{name}` is a part of Traefik itself"));
+                rule.close_itself(format!("`{name}` is a part of Traefik itself"));
             }
             return;
         }
         let Some(service) = self.http.at(&["services", &plain]).cloned() else {
-            return rule.close(
-                &rule.position.clone(),
-                format!("the service `{name}` is in another file. Import both together"),
-            );
+            return rule
+                .close_itself(format!("the service `{name}` is in another file. Import both together"));
         };
         if let Some(weighted) = service.get("weighted") {
             let parts = weighted.list("services").iter().filter_map(|part| {

@@ -6,7 +6,7 @@ use super::{Kong, upstream};
 use crate::{
     host,
     node::Node,
-    path::{self, Path},
+    path::Path,
     pattern,
     rule::{Condition, Rewrite, Rule},
     text,
@@ -177,9 +177,7 @@ fn header(values: &[String]) -> Value {
 }
 
 fn translate_plain_path(text: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
-    if !path::is_normal(text) {
-        let position = rule.position.clone();
-        rule.close(&position, format!("no request has the path `{text}` after it was normalised"));
+    if !rule.check_path(text) {
         return (Path::Regex(regex::escape(text)), Rewrite::None);
     }
     let own = if is_stripped { "" } else { text.trim_end_matches('/') };
@@ -189,11 +187,10 @@ fn translate_plain_path(text: &str, is_stripped: bool, base: &str, rule: &mut Ru
 }
 
 fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, Rewrite) {
-    let position = rule.position.clone();
     let Some(whole) = pattern::from_start(found) else {
         let text =
             format!("the expression `{found}` uses look-around or back references. Write it without them");
-        rule.close(&position, text);
+        rule.close_itself(text);
         let wider = pattern::without_look_around(found).and_then(|found| pattern::from_start(&found));
         return (wider.map_or(Path::ANY, Path::Regex), Rewrite::None);
     };
@@ -216,7 +213,7 @@ fn regex(found: &str, is_stripped: bool, base: &str, rule: &mut Rule) -> (Path, 
             let text = format!(
                 "Kong replaces the part of the path that fits `{found}`. End the expression with `/` or `$`"
             );
-            rule.close(&position, text);
+            rule.close_itself(text);
             (Path::Regex(whole), Rewrite::None)
         }
     }

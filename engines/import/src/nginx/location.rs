@@ -6,7 +6,7 @@ use serde_json::{Map, json};
 
 use super::{Nginx, Scope, syntax::Directive};
 use crate::{
-    path::{self, Path},
+    path::Path,
     pattern,
     rule::{Condition, Rule},
     text,
@@ -191,7 +191,7 @@ fn close_unclear(found: &mut [RankedRule]) {
         if has_regex || has_nested && !parent.is_empty() {
             let text = "a shorter location has `^~` or regular expressions of its own, and other expressions win \
                         against this one. Add `^~` here, and import again";
-            rule.close(&rule.position.clone(), text);
+            rule.close_itself(text);
         }
     }
 }
@@ -208,18 +208,14 @@ fn is_proxied(location: &Directive) -> bool {
 
 /// Returns the condition of a location.
 fn condition(kind: Kind, text: &str, parent: &str, rule: &mut Rule) -> Path {
-    let position = rule.position.clone();
     let Kind::Regex { ignores_case } = kind else {
-        if !path::is_normal(text) {
-            rule.close(&position, format!("no request has the path `{text}` after it was normalised"));
-        }
+        rule.check_path(text);
         return if kind == Kind::Exact { Path::Exact(text.to_owned()) } else { Path::Start(text.to_owned()) };
     };
     let whole = pattern::whole(text, ignores_case).or_else(|| {
-        rule.close(
-            &position,
-            format!("the expression `{text}` uses look-around or back references. Write it without them"),
-        );
+        rule.close_itself(format!(
+            "the expression `{text}` uses look-around or back references. Write it without them"
+        ));
         pattern::whole(&pattern::without_look_around(text)?, ignores_case)
     });
     let Some(whole) = whole else { return Path::ANY };

@@ -40,12 +40,8 @@ impl Output {
             let policy = json!({"type": "authorize", "deny": deny});
             let comment =
                 format!("Requests that another route took before, although they fit `{}`.", rule.name);
-            rule.treatment.policies.push(self.add(
-                Kind::Policy,
-                &format!("{}-not", rule.name),
-                policy,
-                vec![comment],
-            ));
+            let wish = format!("{}-not", rule.name);
+            rule.treatment.policies.push(self.add(Kind::Policy, &wish, policy, vec![comment]));
         }
         let mut comments = vec![rule.position.to_string()];
         comments.append(&mut rule.notes);
