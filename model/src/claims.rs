@@ -38,11 +38,11 @@ pub(crate) struct Claim<'r> {
 pub(crate) struct Claims(OrdSet<(u64, Name)>);
 
 impl Claims {
-    pub(crate) fn insert(&mut self, name: &Name, hashes: impl Iterator<Item = u64>) {
+    pub(crate) fn insert(&mut self, name: &Name, hashes: &mut dyn Iterator<Item = u64>) {
         hashes.for_each(|hash| drop(self.0.insert((hash, name.clone()))));
     }
 
-    pub(crate) fn remove(&mut self, name: &Name, hashes: impl Iterator<Item = u64>) {
+    pub(crate) fn remove(&mut self, name: &Name, hashes: &mut dyn Iterator<Item = u64>) {
         hashes.for_each(|hash| drop(self.0.remove(&(hash, name.clone()))));
     }
 

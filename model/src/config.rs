@@ -141,27 +141,19 @@ impl Config {
     /// configuration from disk or a snapshot.
     pub fn insert(&mut self, kind: Kind, name: Name, stored: StoredObject) {
         self.remove(kind, &name);
-        let unreadable = match kind {
-            Kind::Route => self.insert_route(&name, &stored),
-            Kind::TcpRoute => self.insert_tcp_route(&name, &stored),
-            kind => with_objects!([&mut self], kind, map => insert(map, &name, &stored),
-                keys => self.insert_key(&name, &stored)),
-        };
+        let unreadable = with_objects!([&mut self], kind, map => insert(map, &name, &stored),
+            keys => self.insert_key(&name, &stored));
         match unreadable {
-            Ok(()) => self.change_aliases(kind, &name, Aliases::insert),
+            Ok(()) => self.change_indexes(kind, &name, Claims::insert, Aliases::insert),
             Err(error) => drop(self.unreadable.insert((kind, name), UnreadableObject { stored, error })),
         }
     }
 
     /// Removes an object. Returns true if it existed.
     pub fn remove(&mut self, kind: Kind, name: &Name) -> bool {
-        self.change_aliases(kind, name, Aliases::remove);
-        let readable = match kind {
-            Kind::Route => self.remove_route(name),
-            Kind::TcpRoute => self.remove_tcp_route(name),
-            kind => with_objects!([&mut self], kind, map => map.remove(name).is_some(),
-                keys => self.keys.remove(name.as_str())),
-        };
+        self.change_indexes(kind, name, Claims::remove, Aliases::remove);
+        let readable = with_objects!([&mut self], kind, map => map.remove(name).is_some(),
+            keys => self.keys.remove(name.as_str()));
         readable || self.unreadable.remove(&(kind, name.clone())).is_some()
     }
 
@@ -175,34 +167,31 @@ impl Config {
         Ok(())
     }
 
-    fn insert_route(&mut self, name: &Name, stored: &StoredObject) -> Result<(), String> {
-        insert(&mut self.routes, name, stored)?;
-        let route = self.routes.get(name).map(|entry| &*entry.spec);
-        let hashes = route.into_iter().flat_map(claims::route_claims).map(|claim| claim.hash);
-        self.claims.insert(name, hashes);
-        Ok(())
-    }
-
-    fn remove_route(&mut self, name: &Name) -> bool {
-        let route = self.routes.remove(name).map(|entry| entry.spec);
-        let hashes = route.iter().flat_map(|route| claims::route_claims(route)).map(|claim| claim.hash);
-        self.claims.remove(name, hashes);
-        route.is_some()
-    }
-
-    fn insert_tcp_route(&mut self, name: &Name, stored: &StoredObject) -> Result<(), String> {
-        insert(&mut self.tcp_routes, name, stored)?;
-        let route = self.tcp_routes.get(name).map(|entry| &*entry.spec);
-        let hashes = route.into_iter().flat_map(claims::tcp_route_claims).map(|claim| claim.hash);
-        self.tcp_claims.insert(name, hashes);
-        Ok(())
-    }
-
-    fn remove_tcp_route(&mut self, name: &Name) -> bool {
-        let route = self.tcp_routes.remove(name).map(|entry| entry.spec);
-        let hashes = route.iter().flat_map(|route| claims::tcp_route_claims(route)).map(|claim| claim.hash);
-        self.tcp_claims.remove(name, hashes);
-        route.is_some()
+    /// Adds an existing object to the index of its kind, or removes it from there.
+    fn change_indexes(
+        &mut self,
+        kind: Kind,
+        name: &Name,
+        change_claims: fn(&mut Claims, &Name, &mut dyn Iterator<Item = u64>),
+        change_aliases: fn(&mut Aliases, &Name, &[String]),
+    ) {
+        match kind {
+            Kind::Route if let Some(entry) = self.routes.get(name) => {
+                let mut hashes = claims::route_claims(&entry.spec).map(|claim| claim.hash);
+                change_claims(&mut self.claims, name, &mut hashes);
+            }
+            Kind::TcpRoute if let Some(entry) = self.tcp_routes.get(name) => {
+                let mut hashes = claims::tcp_route_claims(&entry.spec).map(|claim| claim.hash);
+                change_claims(&mut self.tcp_claims, name, &mut hashes);
+            }
+            Kind::Consumer if let Some(entry) = self.consumers.get(name) => {
+                change_aliases(&mut self.consumer_aliases, name, &entry.spec.aliases);
+            }
+            Kind::Group if let Some(entry) = self.groups.get(name) => {
+                change_aliases(&mut self.group_aliases, name, &entry.spec.aliases);
+            }
+            _ => {}
+        }
     }
 
     /// Returns this configuration with those parts of a newer one that can revoke access: API keys,

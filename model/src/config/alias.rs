@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::{Config, Consumer, Entry, Kind, Name, Objects};
+use crate::{Config, Consumer, Entry, Name, Objects};
 
 /// The names of objects by their aliases.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -57,34 +57,12 @@ impl Config {
     pub fn group(&self, name_or_alias: &str) -> Option<&Name> {
         find(&self.groups, &self.group_aliases, name_or_alias).map(|(name, _)| name)
     }
-
-    /// Adds the aliases of an object to the index, or removes them from it.
-    pub(crate) fn change_aliases(
-        &mut self,
-        kind: Kind,
-        name: &Name,
-        change: impl FnOnce(&mut Aliases, &Name, &[String]),
-    ) {
-        match kind {
-            Kind::Consumer => {
-                if let Some(entry) = self.consumers.get(name) {
-                    change(&mut self.consumer_aliases, name, &entry.spec.aliases);
-                }
-            }
-            Kind::Group => {
-                if let Some(entry) = self.groups.get(name) {
-                    change(&mut self.group_aliases, name, &entry.spec.aliases);
-                }
-            }
-            _ => {}
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Revision, config::StoredObject};
+    use crate::{Kind, Revision, config::StoredObject};
 
     fn put(config: &mut Config, kind: Kind, name: &str, doc: &str) {
         let stored = StoredObject { created: Revision(1), changed: Revision(1), doc: doc.as_bytes().into() };
