@@ -9,7 +9,7 @@ use crate::{Config, Consumer, Kind, Op, Policy};
 impl Config {
     /// True if this operation is part of revoking access, and can't grant any. `now_s` is the
     /// current time, in seconds since the Unix epoch.
-    pub fn only_ends_access(&self, op: &Op, now_s: u64) -> bool {
+    pub fn only_revokes_access(&self, op: &Op, now_s: u64) -> bool {
         match op {
             // Only the cluster creates rotating keys. It rotates them to invalidate tokens and
             // sessions.
@@ -17,7 +17,7 @@ impl Config {
             | Op::Put { kind: Kind::RotatingKey, .. } => true,
             // Expired revocations must be deleted, or they would use up the limit.
             Op::Delete { kind: Kind::Revocation, name } => {
-                self.revocations.get(name).is_some_and(|old| old.spec.has_ended(now_s))
+                self.revocations.get(name).is_some_and(|old| old.spec.has_expired(now_s))
             }
             Op::Put { kind: Kind::Revocation, name, doc } => {
                 self.get(Kind::Revocation, name).is_none_or(|old| old.doc == *doc)
@@ -86,7 +86,7 @@ mod tests {
             put(Kind::Consumer, "a", r#"{"groups":["g"],"disabled":true}"#),
             put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2","10.0.0.1"]}"#),
         ] {
-            assert!(config.only_ends_access(&op, 99), "{op:?}");
+            assert!(config.only_revokes_access(&op, 99), "{op:?}");
         }
         for op in [
             put(Kind::Key, "a", "{}"),
@@ -101,8 +101,8 @@ mod tests {
             put(Kind::Policy, "a", r#"{"type":"ip","allow":["10.0.0.0/8"],"deny":["10.0.0.2"]}"#),
             put(Kind::Policy, "a", r#"{"type":"ip","deny":["10.0.0.1","10.0.0.2"]}"#),
         ] {
-            assert!(!config.only_ends_access(&op, 99), "{op:?}");
+            assert!(!config.only_revokes_access(&op, 99), "{op:?}");
         }
-        assert!(config.only_ends_access(&delete(Kind::Revocation, "a"), 100));
+        assert!(config.only_revokes_access(&delete(Kind::Revocation, "a"), 100));
     }
 }

@@ -234,7 +234,7 @@ pub struct Created {
     pub lagging: Vec<NodeId>,
 }
 
-/// A request that replaces the signing key of a `token-issuer` policy.
+/// A request that rotates the signing key of a `token-issuer` policy.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RotateIssuerRequest {
     /// If true, the new key is used at once, and all tokens that were signed with earlier keys are

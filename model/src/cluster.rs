@@ -43,7 +43,7 @@ pub struct Cluster {
     /// The keys that encrypt gossip, newest first. Each of them can decrypt it.
     pub gossip_keys: Vec<GossipKey>,
     /// TLS session tickets are encrypted under keys derived from this secret (64 hexadecimal
-    /// digits). `None` until the cluster's secrets were replaced for the first time: until then,
+    /// digits). `None` until the cluster's secrets were rotated for the first time: until then,
     /// the pepper is used.
     pub ticket_secret: Option<Secret<String>>,
     /// The public keys of removed nodes that are still part of the Raft group. These nodes may only
@@ -98,7 +98,7 @@ pub struct Node {
     pub admin: String,
     /// The SHA-256 of the node's public key (SubjectPublicKeyInfo, DER): 64 hexadecimal digits.
     pub public_key: String,
-    /// The version of the program, as last reported by the node.
+    /// The version of the binary, as last reported by the node.
     pub version: String,
     /// When the node joined, in milliseconds since the Unix epoch.
     pub joined_at_ms: u64,
@@ -223,7 +223,7 @@ pub enum ClusterChange {
         /// The new secrets.
         secrets: MemberSecrets,
     },
-    /// Replace all secrets of the cluster: the CA, the pepper and the secrets of members. Join
+    /// Rotate all secrets of the cluster: the CA, the pepper and the secrets of members. Join
     /// tokens are deleted, because they name the old CA.
     ReplaceSecrets {
         /// The new CA's certificate, PEM.
@@ -353,7 +353,7 @@ impl Cluster {
                 let leaving = self.leaving.len();
                 self.leaving.retain(|id, _| !node_ids.contains(id));
                 if self.leaving.len() < leaving {
-                    self.replace_member_secrets(secrets);
+                    self.rotate_member_secrets(secrets);
                 }
                 ClusterOutcome::Done
             }
@@ -367,7 +367,7 @@ impl Cluster {
                 self.old_peppers.insert(founding.pepper_number, old_pepper);
                 founding.pepper_number += 1;
                 self.join_tokens.clear();
-                self.replace_member_secrets(secrets);
+                self.rotate_member_secrets(secrets);
                 ClusterOutcome::Done
             }
             ClusterChange::PutJoinToken { id, token } => {
@@ -430,7 +430,7 @@ impl Cluster {
     }
 
     /// Rotates the secrets that all members know. The old ones are invalid at once.
-    fn replace_member_secrets(&mut self, secrets: &MemberSecrets) {
+    fn rotate_member_secrets(&mut self, secrets: &MemberSecrets) {
         let id = self.gossip_keys.first().map_or(1, |key| key.id.wrapping_add(1));
         self.gossip_keys = vec![GossipKey { id, secret: secrets.gossip.clone() }];
         self.ticket_secret = Some(secrets.tickets.clone());

@@ -80,7 +80,7 @@ pub struct Config {
     pub secrets: Objects<NamedSecret>,
     /// Tokens and sessions that are refused although they have not expired.
     pub revocations: Objects<Revocation>,
-    /// Keys that the cluster creates and replaces itself.
+    /// Keys that the cluster creates and rotates itself.
     pub rotating_keys: Objects<RotatingKey>,
     /// Descriptions of APIs.
     pub schemas: Objects<FileSet>,

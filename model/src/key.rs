@@ -136,10 +136,10 @@ mod tests {
     #[test]
     fn a_changed_character_makes_a_key_invalid() {
         let key = generate(&(10..60).collect::<Vec<u8>>()).unwrap();
-        for place in 0..key.len() {
+        for offset in 0..key.len() {
             let mut other = key.clone().into_bytes();
-            other[place] = if other[place] == b'x' { b'y' } else { b'x' };
-            assert!(!is_well_formed(&String::from_utf8(other).unwrap()), "{place}");
+            other[offset] = if other[offset] == b'x' { b'y' } else { b'x' };
+            assert!(!is_well_formed(&String::from_utf8(other).unwrap()), "{offset}");
         }
         for bad in ["", "gw_live_", "gw_live_é", &key[..43], &format!("{key}0"), &key.to_uppercase()] {
             assert!(!is_well_formed(bad), "{bad}");

@@ -59,7 +59,7 @@ impl RevokedTokens {
 
 impl Revocation {
     /// True if the revocation has no effect any more at `now_s` (seconds since the Unix epoch).
-    pub fn has_ended(&self, now_s: u64) -> bool {
+    pub fn has_expired(&self, now_s: u64) -> bool {
         self.ends_at_s <= now_s
     }
 }

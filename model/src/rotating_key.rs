@@ -1,4 +1,4 @@
-//! Keys that the cluster creates and replaces itself: the signing keys of token issuers, and the keys
+//! Keys that the cluster creates and rotates itself: the signing keys of token issuers, and the keys
 //! that encrypt login sessions.
 //!
 //! The leader rotates them: see [`rotation`](crate::rotation).

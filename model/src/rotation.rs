@@ -47,9 +47,9 @@ pub fn due(config: &Config, now_s: u64, catalog: &dyn PolicyCatalog) -> Due {
             }
         }
         // A key is used until the next one is.
-        let ended =
+        let expired =
             keys.windows(2).filter(|pair| pair[1].1.used_from_s.saturating_add(algorithm.kept_s()) <= now_s);
-        due.delete.extend(ended.map(|pair| pair[0].0.clone()));
+        due.delete.extend(expired.map(|pair| pair[0].0.clone()));
     }
     due.delete.extend(by_policy.into_values().flatten().map(|(id, _)| id.clone()));
     due

@@ -115,7 +115,7 @@ fn description(kind: Kind) -> &'static str {
         Kind::TcpRoute => "Connections that are forwarded without reading HTTP, by name.",
         Kind::Secret => "Secrets that policies and upstreams refer to, by name.",
         Kind::Revocation => "Tokens and sessions that are refused before they expire, by id.",
-        Kind::RotatingKey => "Keys that the cluster creates and replaces itself, by id.",
+        Kind::RotatingKey => "Keys that the cluster creates and rotates itself, by id.",
         Kind::Schema => "Descriptions of APIs, by name.",
         Kind::RuleSet => "Rules of the firewall, by name.",
         Kind::Sink => "Receivers of traces and log lines, by name.",

@@ -56,10 +56,10 @@ struct Benchmark {
 }
 
 impl Benchmark {
-    /// Returns the command that runs the benchmark. `programs` is the folder of `microbench`.
-    fn command<'a>(&self, sh: &'a Shell, programs: &Path) -> Cmd<'a> {
+    /// Returns the command that runs the benchmark. `binaries` is the folder of `microbench`.
+    fn command<'a>(&self, sh: &'a Shell, binaries: &Path) -> Cmd<'a> {
         let runner = match self.language {
-            Language::Rust => sh.cmd(programs.join("microbench")),
+            Language::Rust => sh.cmd(binaries.join("microbench")),
             Language::Python => cmd!(sh, "python3 bench/run.py"),
         };
         runner.arg(&self.name)
@@ -138,7 +138,7 @@ fn print_help(sh: &Shell, benchmark: &Benchmark) -> Result<()> {
 
 /// Builds the measured code in release mode, and runs the benchmark.
 fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<()> {
-    let mut programs = crate::target_dir().join("release");
+    let mut binaries = crate::target_dir().join("release");
     let is_python = benchmark.language == Language::Python;
     if is_python {
         tools::install(sh, &TOOLS)?;
@@ -146,27 +146,27 @@ fn run_full(sh: &Shell, benchmark: &Benchmark, arguments: &[String]) -> Result<(
     if is_python || RUST_ON_NODES.contains(&benchmark.name.as_str()) {
         if sh.var_os("PHALANX_GWNODE").is_none() {
             cmd!(sh, "cargo build --release --locked --bin gwnode --bin gwctl").run()?;
-            sh.set_var("PHALANX_GWNODE", programs.join("gwnode"));
+            sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
         }
         if !is_python {
             // The nodes are measured, so the program that drives them needs no release build.
-            programs = build::programs(sh)?;
+            binaries = build::binaries(sh)?;
         }
     } else {
         cmd!(sh, "cargo build --release --locked --bin microbench").run()?;
     }
-    Ok(benchmark.command(sh, &programs).args(arguments).run()?)
+    Ok(benchmark.command(sh, &binaries).args(arguments).run()?)
 }
 
 fn run_smoke(sh: &Shell, benchmarks: &[Benchmark], arguments: &[String]) -> Result<()> {
     if benchmarks.iter().any(|benchmark| benchmark.language == Language::Python) {
         tools::install(sh, &TOOLS)?;
     }
-    let programs = build::programs(sh)?;
+    let binaries = build::binaries(sh)?;
     let mut jobs = Vec::new();
     for benchmark in benchmarks {
-        let command = benchmark.command(sh, &programs).arg("--smoke").args(arguments);
-        let command = command.env("PHALANX_GWNODE", programs.join("gwnode"));
+        let command = benchmark.command(sh, &binaries).arg("--smoke").args(arguments);
+        let command = command.env("PHALANX_GWNODE", binaries.join("gwnode"));
         jobs.push((benchmark.name.as_str(), Command::from(command)));
     }
     let queue = Mutex::new(jobs.into_iter());

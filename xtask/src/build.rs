@@ -15,7 +15,7 @@ pub(crate) fn debug(sh: &Shell) -> Result<PathBuf> {
 }
 
 /// Builds all binaries. Returns their folder.
-pub(crate) fn programs(sh: &Shell) -> Result<PathBuf> {
+pub(crate) fn binaries(sh: &Shell) -> Result<PathBuf> {
     // One test among the targets switches on the features of the dev-dependencies.
     build(sh, &["--test", "clusters"])
 }

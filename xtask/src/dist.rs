@@ -17,9 +17,9 @@ use crate::tools::{self, Tool};
 /// The image that `docker-compose.cluster.yml` starts by default.
 const DEFAULT_TAG: &str = "phalanx:dev";
 
-/// Build and test a release: programs, packages and the container image
+/// Build and test a release: binaries, packages and the container image
 ///
-/// Without a command, this builds everything into target/dist: static programs with profile-guided
+/// Without a command, this builds everything into target/dist: static binaries with profile-guided
 /// optimization (PGO), a .deb, an .rpm, an archive, the image, and their checksums. It also tags
 /// the image as phalanx:dev and phalanx:VERSION. It runs `dist chart` first and `dist test` last.
 /// This needs Docker, Helm or micromamba, and root or sudo.
@@ -40,7 +40,7 @@ enum Step {
         /// Build once, without a profile, in less than half the time
         #[arg(long)]
         no_pgo: bool,
-        /// Put the programs into this folder [default: target/dist/programs]
+        /// Put the binaries into this folder [default: target/dist/programs]
         #[arg(long, value_name = "FOLDER")]
         output: Option<PathBuf>,
     },
@@ -102,16 +102,16 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
             let output = absolute(output.clone().unwrap_or_else(|| dist.join("programs")))?;
             let built = if *no_pgo { programs::build(sh)? } else { programs::build_with_pgo(sh)? };
             programs::copy(sh, &built, &output)?;
-            println!("The programs are in {}.", output.display());
+            println!("The binaries are in {}.", output.display());
             Ok(())
         }
         Some(Step::Packages { programs: folder }) => {
-            packages::build(sh, &find_or_build_programs(sh, folder.as_deref())?, &dist)?;
+            packages::build(sh, &find_or_build_binaries(sh, folder.as_deref())?, &dist)?;
             write_checksums(sh, &dist)
         }
-        Some(Step::Image { tag, debug: true, .. }) => debug_image(sh, &crate::build::programs(sh)?, tag),
+        Some(Step::Image { tag, debug: true, .. }) => debug_image(sh, &crate::build::binaries(sh)?, tag),
         Some(Step::Image { tag, programs: folder, debug: false }) => {
-            image::release_image(sh, &find_or_build_programs(sh, folder.as_deref())?, tag)
+            image::release_image(sh, &find_or_build_binaries(sh, folder.as_deref())?, tag)
         }
         Some(Step::Chart) => check_chart(sh),
         Some(Step::Test { suites, image: tag }) => {
@@ -122,7 +122,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
 }
 
 /// Returns the folder that the user has named, or else the folder of a new build without PGO.
-fn find_or_build_programs(sh: &Shell, folder: Option<&Path>) -> Result<PathBuf> {
+fn find_or_build_binaries(sh: &Shell, folder: Option<&Path>) -> Result<PathBuf> {
     match folder {
         Some(folder) => Ok(absolute(folder)?),
         None => programs::build(sh),

@@ -68,15 +68,15 @@ pub(crate) fn check(sh: &Shell) -> Result<()> {
 }
 
 fn generate(sh: &Shell) -> Result<Vec<Generated>> {
-    let programs = crate::build::programs(sh)?;
-    let description = describe(sh, &programs.join("gwnode"))?;
+    let binaries = crate::build::binaries(sh)?;
+    let description = describe(sh, &binaries.join("gwnode"))?;
     let schema = format!("{:#}\n", description["schema"]);
     let mut files = vec![Generated { path: "ctl/config.schema.json".into(), text: schema }];
     let types = typescript::types(&description["openapi"]);
     files.push(Generated { path: "node/console/types.d.ts".into(), text: types });
     files.extend(tables::fill_pages(sh, &description)?);
     // gwctl contains the old schema until its next build, but `gwctl import` does not use it.
-    files.extend(import_cases(sh, &programs.join("gwctl"))?);
+    files.extend(import_cases(sh, &binaries.join("gwctl"))?);
     Ok(files)
 }
 

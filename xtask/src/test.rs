@@ -56,8 +56,8 @@ pub(crate) struct Args {
 
 pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     tools::install(sh, &TOOLS)?;
-    let programs = build::debug(sh)?;
-    sh.set_var("PHALANX_GWNODE", programs.join("gwnode"));
+    let binaries = build::debug(sh)?;
+    sh.set_var("PHALANX_GWNODE", binaries.join("gwnode"));
 
     let no_containers = why_no_containers(sh, args);
     let no_iptables = no_containers.is_none().then(|| why_no_iptables(sh)).flatten();
@@ -81,7 +81,7 @@ pub(crate) fn run(sh: &Shell, args: &Args) -> Result<()> {
     // Containers come last and alone: Chromium aborts its requests when a network is added.
     if has_containers {
         let _image =
-            sh.var_os("PHALANX_IMAGE").is_none().then(|| DebugImage::build(sh, &programs)).transpose()?;
+            sh.var_os("PHALANX_IMAGE").is_none().then(|| DebugImage::build(sh, &binaries)).transpose()?;
         results.push(nextest(&in_containers).run());
     }
 
@@ -149,9 +149,9 @@ struct DebugImage<'a> {
 }
 
 impl<'a> DebugImage<'a> {
-    fn build(sh: &'a Shell, programs: &Path) -> Result<Self> {
+    fn build(sh: &'a Shell, binaries: &Path) -> Result<Self> {
         let tag = format!("phalanx:test-{}", std::process::id());
-        crate::dist::debug_image(sh, programs, &tag)?;
+        crate::dist::debug_image(sh, binaries, &tag)?;
         sh.set_var("PHALANX_IMAGE", &tag);
         Ok(Self { sh, tag })
     }

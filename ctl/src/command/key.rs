@@ -58,7 +58,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: Wait,
     },
-    /// Replace a key with a new one. The old key expires after the overlap.
+    /// Rotate a key: issue a new one. The old key expires after the overlap.
     #[command(before_help = "\
 Examples:
   gwctl key rotate k0d8f62a1c0b7e3f5 --overlap 7d")]

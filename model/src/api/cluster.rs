@@ -204,7 +204,7 @@ pub struct CaCertificate {
     pub pem: String,
 }
 
-/// The response after the cluster has replaced its own secrets.
+/// The response after the cluster has rotated its own secrets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RotateSecretsResult {
     /// The certificate of the new CA in PEM format. Clients of the admin API must trust it from now
@@ -213,11 +213,11 @@ pub struct RotateSecretsResult {
     /// The members that still use a certificate of the old CA. They renew it when they become
     /// reachable.
     pub waiting: Vec<NodeId>,
-    /// The peer address of each member, including nodes that were removed during the replacement.
+    /// The peer address of each member, including nodes that were removed during the rotation.
     /// All members get the new secrets, so check for nodes that a thief has added.
     #[serde(default)]
     pub members: BTreeMap<NodeId, String>,
-    /// True if a node was removed during the replacement. It may know the new secrets.
+    /// True if a node was removed during the rotation. It may know the new secrets.
     #[serde(default)]
     pub was_node_removed: bool,
     /// The secrets that an operator must replace.

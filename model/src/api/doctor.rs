@@ -34,11 +34,11 @@ problems! {
     NoQuorum "No majority of the nodes answers.";
     NodeDown "A member has not been heard for a minute.";
     ConfigStuck "A node does not use the newest config.";
-    TargetsOut "Targets of an upstream are out of use.";
+    TargetsOut "Targets of an upstream are ejected or unhealthy.";
     ErrorsUp "The errors or times of a route have risen.";
     LimitsCutOff "The rate limits of another node do not arrive.";
     SinkBehind "A sink does not take its data, or not fast enough.";
-    CertificateEnds "A certificate ends soon.";
+    CertificateEnds "A certificate expires soon.";
     DiskFull "Little space is left on a disk.";
     DiskSlow "Writes to a disk take long.";
     FewFiles "The system allows fewer open files than the connections need.";

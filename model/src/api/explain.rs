@@ -111,7 +111,7 @@ pub enum PolicyResult {
     Refuses,
     /// The policy would refuse the request, but is in shadow mode.
     WouldRefuse,
-    /// The policy answers the request itself, for example a question of a web browser.
+    /// The policy answers the request itself, for example a CORS preflight request.
     Answers,
     /// The policy needs more than the head of a request, or would count the request.
     NotChecked,

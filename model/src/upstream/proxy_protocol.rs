@@ -1,4 +1,4 @@
-//! The PROXY protocol, which tells a target the address of the client.
+//! The PROXY protocol, which sends the address of the client to a target.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

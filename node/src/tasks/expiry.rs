@@ -76,7 +76,7 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
 fn removals(config: &Config, now_s: u64) -> Vec<Op> {
     let old = config.keys.iter().filter(|key| key.is_expired(now_s.saturating_sub(KEPT_S)));
     let old = old.map(|key| Op::Delete { kind: Kind::Key, name: key.name() });
-    let ended = config.revocations.iter().filter(|(_, revocation)| revocation.spec.has_ended(now_s));
+    let ended = config.revocations.iter().filter(|(_, revocation)| revocation.spec.has_expired(now_s));
     let ended = ended.map(|(name, _)| Op::Delete { kind: Kind::Revocation, name: name.clone() });
     old.chain(ended).take(REMOVALS_MAX).collect()
 }

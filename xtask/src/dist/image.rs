@@ -1,4 +1,4 @@
-//! The container image, built from programs on this machine, so that no registry is needed.
+//! The container image, built from binaries on this machine, so that no registry is needed.
 
 use std::path::Path;
 
@@ -10,14 +10,14 @@ use super::programs;
 /// The paths of the CA certificates on Debian and Alpine, and on Fedora.
 const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
-/// Builds the image from the static programs in `folder`.
+/// Builds the image from the static binaries in `folder`.
 pub(super) fn release_image(sh: &Shell, folder: &Path, tag: &str) -> Result<()> {
     let context = sh.create_temp_dir()?;
     programs::copy(sh, folder, context.path())?;
     build(sh, context.path(), "", tag)
 }
 
-/// Builds the image from the dynamically linked debug programs in `folder`, and adds their shared
+/// Builds the image from the dynamically linked debug binaries in `folder`, and adds their shared
 /// libraries. Compiles nothing.
 pub(crate) fn debug_image(sh: &Shell, folder: &Path, tag: &str) -> Result<()> {
     let temporary = sh.create_temp_dir()?;

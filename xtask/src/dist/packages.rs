@@ -8,7 +8,7 @@ use xshell::{Shell, cmd};
 use super::programs;
 use crate::tools::{self, Tool};
 
-/// Packages the programs in `folder`, and replaces all artifacts in `dist` with the results.
+/// Packages the binaries in `folder`, and replaces all artifacts in `dist` with the results.
 pub(super) fn build(sh: &Shell, folder: &Path, dist: &Path) -> Result<()> {
     tools::install(sh, &[Tool::CargoDeb, Tool::CargoGenerateRpm])?;
     sh.create_dir(dist)?;

@@ -21,26 +21,26 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
     let mut contexts = Contexts::load(&path)?;
     let client = global.client()?;
     let old_ca = members::trusted_ca(&client).await?;
-    let replaced = client.call(&RotateSecrets {}).await?;
+    let rotated = client.call(&RotateSecrets {}).await?;
     let mut updated = Vec::new();
     let of_cluster = |context: &Context| members::is_same_ca(&context.ca, &old_ca);
     for (name, context) in contexts.contexts.iter_mut().filter(|(_, context)| of_cluster(context)) {
-        context.ca.clone_from(&replaced.ca_certificate);
+        context.ca.clone_from(&rotated.ca_certificate);
         updated.push(name.clone());
     }
     let saved = if updated.is_empty() { Ok(()) } else { contexts.save(&path) };
     // Print the result even if the file could not be written, because the new certificate is stored
     // nowhere else.
-    output::print(global.output, &replaced, |replaced| text(replaced, &updated))?;
+    output::print(global.output, &rotated, |rotated| text(rotated, &updated))?;
     saved
 }
 
-fn text(replaced: &RotateSecretsResult, contexts: &[String]) -> String {
+fn text(rotated: &RotateSecretsResult, contexts: &[String]) -> String {
     let mut text = "The cluster has a new CA, gossip key, pepper and secret of TLS session tickets.\n\
                     Join tokens, login sessions and the access tokens of token issuers have ended.\n\
                     API keys and admin tokens are still valid.\n"
         .to_owned();
-    for id in &replaced.waiting {
+    for id in &rotated.waiting {
         let _ = writeln!(
             text,
             "Node {id} still has a certificate of the old CA. It renews it as soon as it reaches the leader.\n\
@@ -50,33 +50,33 @@ fn text(replaced: &RotateSecretsResult, contexts: &[String]) -> String {
     for context in contexts {
         let _ = writeln!(text, "Context {} now trusts the new CA.", sanitize(context));
     }
-    if !replaced.members.is_empty() {
+    if !rotated.members.is_empty() {
         text.push_str(
             "\nThese nodes get the new secrets. If one is not yours, remove it and repeat this command:\n",
         );
     }
-    for (id, address) in &replaced.members {
+    for (id, address) in &rotated.members {
         let _ = writeln!(text, "  node {id} at {}", sanitize(address));
     }
-    if replaced.was_node_removed {
+    if rotated.was_node_removed {
         text.push_str(
             "\nWARNING: A node was removed while the secrets were replaced, and may know the new ones. \
              Check `gwctl audit`, and repeat this command.\n",
         );
     }
-    if !replaced.remaining.is_empty() {
+    if !rotated.remaining.is_empty() {
         text.push_str(
             "\nIf someone may have a copy of a node's disk or of a backup, replace these yourself:\n",
         );
     }
-    for secrets in &replaced.remaining {
+    for secrets in &rotated.remaining {
         let _ = writeln!(text, "  {}", sanitize(&secrets.to_string()));
     }
     text.push_str(
         "\nOther users of gwctl, and Prometheus, need the new CA certificate. Save it as ca.pem and run there:\n  \
          gwctl context trust ca.pem\n\n",
     );
-    text.push_str(&sanitize_lines(&replaced.ca_certificate));
+    text.push_str(&sanitize_lines(&rotated.ca_certificate));
     text
 }
 
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_output_lists_the_remaining_tasks() {
-        let replaced: RotateSecretsResult = serde_json::from_value(serde_json::json!({
+        let rotated: RotateSecretsResult = serde_json::from_value(serde_json::json!({
             "ca_certificate": "-----BEGIN CERTIFICATE-----\nAA\n-----END CERTIFICATE-----\n",
             "waiting": [7],
             "was_node_removed": true,
@@ -94,7 +94,7 @@ mod tests {
             "remaining": [{"kind": "private keys of certificates", "count": 1, "names": ["shop"]}],
         }))
         .unwrap();
-        let text = text(&replaced, &["default".to_owned()]);
+        let text = text(&rotated, &["default".to_owned()]);
         for part in [
             "WARNING",
             "Node 7 still",

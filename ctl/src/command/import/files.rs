@@ -18,8 +18,8 @@ pub(super) fn read_included(config: &str, pattern: &str) -> Vec<(String, String)
         relative.map(|relative| base.join(relative))
     };
     let direct = base.join(pattern);
-    let places = [Some(direct.clone()), here(&direct)];
-    let found = places.into_iter().flatten().map(|path| read(&path, &here));
+    let locations = [Some(direct.clone()), here(&direct)];
+    let found = locations.into_iter().flatten().map(|path| read(&path, &here));
     found.into_iter().find(|files| !files.is_empty()).unwrap_or_default()
 }
 

@@ -192,7 +192,7 @@ impl Expected<'_> {
     fn admit(&mut self, edit: &Edit) -> Result<Request, Error> {
         if let Some(ConfigFreeze { reason, by, .. }) = &self.cluster.freeze
             && edit.reverts_unconfirmed.is_none()
-            && !self.only_ends_access(edit)
+            && !self.only_revokes_access(edit)
         {
             let reason = format!(
                 "the config is frozen by {by}: {reason}. To allow changes again: gwctl cluster unfreeze"
@@ -239,11 +239,11 @@ impl Expected<'_> {
 
     /// True if the edit can only take access away. A revert after a missing confirmation would give
     /// the access back.
-    fn only_ends_access(&self, edit: &Edit) -> bool {
+    fn only_revokes_access(&self, edit: &Edit) -> bool {
         let now_s = now_ms() / 1_000;
         edit.confirm_within.is_none()
             && !edit.ops.is_empty()
-            && edit.ops.iter().all(|op| self.config.only_ends_access(op, now_s))
+            && edit.ops.iter().all(|op| self.config.only_revokes_access(op, now_s))
     }
 
     fn check_unconfirmed(&self, edit: &Edit) -> Result<(), Error> {
