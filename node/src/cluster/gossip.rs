@@ -27,7 +27,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -51,7 +51,7 @@ use self::{
     content::{FACTS, FORGET_AFTER},
     directory::Directory,
     reader::Reader,
-    transport::{Heard, Members, Metrics, Sealed},
+    transport::{Members, Metrics, Port, Sealed},
 };
 pub(crate) use self::{
     confirm::Ask,
@@ -154,31 +154,19 @@ impl Gossip {
     ) -> anyhow::Result<Self> {
         let metrics = Metrics::new(registry).context("gossip metrics")?;
         let address = socket.local_addr().context("the gossip socket")?;
-        let heard = Heard::default();
         let mut directory = Directory::new(node_id, cluster_id, address, cluster);
-        let socket = Arc::new(socket);
         let started_ms = boot.boot.started_ms;
         rates.view().set_start(NodeProcess { node: node_id, at_ms: started_ms });
-        let (reader, messages) = Reader::new(
-            socket.clone(),
-            cluster_id,
-            (node_id, &boot),
-            ask,
-            removed_senders,
-            directory.members.clone(),
-            metrics.clone(),
-            heard.clone(),
-            (rates, health),
-        );
-        let transport = Sealed {
+        let port = Arc::new(Port {
             socket,
             node: node_id,
             boot,
             members: directory.members.clone(),
             metrics: metrics.clone(),
-            heard: heard.clone(),
-            messages: Mutex::new(Some(messages)),
-        };
+            contacts: Mutex::default(),
+        });
+        let (reader, messages) = Reader::new(&port, cluster_id, ask, removed_senders, (rates, health));
+        let transport = Sealed { port: port.clone(), messages: Mutex::new(Some(messages)) };
         let config = ChitchatConfig {
             chitchat_id: content::id((node_id, started_ms)),
             cluster_id: cluster_id.to_owned(),
@@ -202,7 +190,7 @@ impl Gossip {
         let (announced, announcements) = watch::channel(facts);
         let (closing, closed) = watch::channel(None);
         let (stop, stopped) = oneshot::channel();
-        let mut task = Task { node_id, handle, announcements, peers: peers.clone(), heard };
+        let mut task = Task { port, handle, announcements, peers: peers.clone() };
         let task = tokio::spawn(async move {
             let ended = task.handle.termination_watcher();
             tokio::select! {
@@ -226,11 +214,7 @@ impl Gossip {
 
     /// Announces new facts about this node. Others receive them within a few hundred milliseconds.
     pub(crate) fn announce(&self, facts: Facts) {
-        self.announced.send_if_modified(|before| {
-            let changed = *before != facts;
-            *before = facts;
-            changed
-        });
+        self.announced.send_if_modified(|announced| std::mem::replace(announced, facts) != *announced);
     }
 
     /// All other members, ordered by id. The data is up to 200 ms old.
@@ -281,25 +265,23 @@ fn started_ms(data: &Path) -> anyhow::Result<u64> {
 }
 
 struct Task {
-    node_id: NodeId,
+    port: Arc<Port>,
     handle: ChitchatHandle,
     announcements: watch::Receiver<Facts>,
     peers: Arc<ArcSwap<Vec<PeerFacts>>>,
-    heard: Heard,
 }
 
 impl Task {
     async fn run(&mut self, directory: &mut Directory) {
         let mut copy = tokio::time::interval(COPY_INTERVAL);
         copy.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let members = directory.members.clone();
         let looking_up = directory.keep();
         tokio::pin!(looking_up);
         loop {
             tokio::select! {
                 never = &mut looking_up => never,
                 _ = copy.tick() => {
-                    let peers = self.copy(&members.load()).await;
+                    let peers = self.copy(&self.port.members.load()).await;
                     self.introduce(&peers);
                     self.peers.store(Arc::new(peers));
                 }
@@ -336,8 +318,8 @@ impl Task {
             newest.insert(node, (id, state));
         }
         let live: Vec<&ChitchatId> = chitchat.live_nodes().collect();
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let others = members.addresses.keys().filter(|node| **node != self.node_id);
+        let heard = self.port.contacts();
+        let others = members.addresses.keys().filter(|node| **node != self.port.node);
         let peer = |node: &NodeId| {
             let state = newest.get(node);
             let alive = state.is_some_and(|(id, _)| live.contains(id));
@@ -348,12 +330,8 @@ impl Task {
                 (false, true) => Health::Suspect,
                 (_, false) => Health::Down,
             };
-            PeerFacts {
-                node_id: *node,
-                health,
-                last_contact,
-                facts: state.and_then(|(_, state)| read(state)),
-            }
+            let facts = state.and_then(|(_, state)| read(state));
+            PeerFacts { node_id: *node, health, last_contact, facts }
         };
         others.map(peer).collect()
     }

@@ -263,9 +263,7 @@ struct Input<'m>(&'m [u8]);
 
 impl<'m> Input<'m> {
     fn take(&mut self, count: usize) -> Option<&'m [u8]> {
-        let (taken, rest) = self.0.split_at_checked(count)?;
-        self.0 = rest;
-        Some(taken)
+        self.0.split_off(..count)
     }
 
     fn byte(&mut self) -> Option<u8> {

@@ -61,11 +61,8 @@ impl Directory {
         let names = cluster.nodes.iter().filter(|(_, node)| node.address.parse::<SocketAddr>().is_err());
         let local = self.local;
         let look_ups = names.filter(|(id, _)| **id != self.node_id).map(|(id, node)| async move {
-            let found = timeout(LOOK_UP_TIMEOUT, lookup_host(&node.address)).await.ok()?.ok()?;
-            found
-                .into_iter()
-                .find(|address| address.is_ipv4() == local.is_ipv4())
-                .map(|address| (*id, address))
+            let mut found = timeout(LOOK_UP_TIMEOUT, lookup_host(&node.address)).await.ok()?.ok()?;
+            Some((*id, found.find(|address| address.is_ipv4() == local.is_ipv4())?))
         });
         let found = futures::future::join_all(look_ups).await;
         let mut addresses = self.members.load().addresses.clone();

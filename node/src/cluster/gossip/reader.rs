@@ -2,16 +2,11 @@
 //! rate limit counters or to the health checks. Also sends the datagrams of the counters and the
 //! health checks.
 
-use std::{
-    sync::{Arc, PoisonError},
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
-use arc_swap::ArcSwap;
 use chitchat::ChitchatMessage;
 use model::NodeId;
 use tokio::{
-    net::UdpSocket,
     sync::mpsc::{self, error::TrySendError},
     time::sleep_until,
 };
@@ -21,8 +16,8 @@ use super::{
     content::Content,
     open::Opener,
     removed::RemovedSenderLog,
-    seal::{Drop, Head, Kind, LocalBoot},
-    transport::{self, Contact, DATAGRAM_BYTES_MAX, Heard, Members, Messages, Outlet, transient},
+    seal::{Drop, Head, Kind},
+    transport::{Contact, DATAGRAM_BYTES_MAX, Messages, Outlet, Port, is_transient},
 };
 use crate::cluster::{counters::Counters, health_gossip::HealthGossip};
 
@@ -35,8 +30,7 @@ const IN_A_ROW_MAX: usize = 64;
 
 /// Reads the socket.
 pub(super) struct Reader {
-    socket: Arc<UdpSocket>,
-    members: Arc<ArcSwap<Members>>,
+    port: Arc<Port>,
     /// The version of the members that the opener knows.
     version: u64,
     opener: Opener,
@@ -45,46 +39,34 @@ pub(super) struct Reader {
     content: Content,
     outlet: Outlet,
     health_outlet: Outlet,
-    metrics: transport::Metrics,
-    heard: Heard,
     messages: mpsc::Sender<std::io::Result<(NodeId, ChitchatMessage)>>,
     counters: Counters,
     health: HealthGossip,
-    node: NodeId,
     buffer: Vec<u8>,
 }
 
 impl Reader {
     /// Returns the reader of this socket, and the receiver of chitchat's messages.
-    #[expect(clippy::too_many_arguments, reason = "the parts that share the socket")]
     pub(super) fn new(
-        socket: Arc<UdpSocket>,
+        port: &Arc<Port>,
         cluster_id: &str,
-        (node, boot): (NodeId, &LocalBoot),
         ask: Ask,
         removed_senders: RemovedSenderLog,
-        members: Arc<ArcSwap<Members>>,
-        metrics: transport::Metrics,
-        heard: Heard,
         (counters, health): (Counters, HealthGossip),
     ) -> (Self, Messages) {
         let (messages, taken) = mpsc::channel(MESSAGES_MAX);
         let reader = Self {
-            outlet: Outlet::new(Kind::Counters, node, boot.clone(), socket.clone(), heard.clone()),
-            health_outlet: Outlet::new(Kind::Health, node, boot.clone(), socket.clone(), heard.clone()),
-            socket,
-            members,
+            port: port.clone(),
+            outlet: Outlet::new(Kind::Counters, port),
+            health_outlet: Outlet::new(Kind::Health, port),
             version: 0,
             opener: Opener::default(),
             confirmations: Confirmations::new(ask),
             removed_senders,
-            content: Content::new(cluster_id, (node, boot.boot.started_ms)),
-            metrics,
-            heard,
+            content: Content::new(cluster_id, (port.node, port.boot.boot.started_ms)),
             messages,
             counters,
             health,
-            node,
             buffer: vec![0; DATAGRAM_BYTES_MAX + 1],
         };
         (reader, taken)
@@ -96,14 +78,14 @@ impl Reader {
         loop {
             let at = self.send_due();
             tokio::select! {
-                received = self.socket.recv_from(&mut self.buffer) => {
+                received = self.port.socket.recv_from(&mut self.buffer) => {
                     let mut received = Some(received);
                     for _ in 0..IN_A_ROW_MAX {
                         match received.take() {
                             // Anyone can send a datagram. A panic is reported when it is dropped.
                             Some(Ok((length, from))) => drop(panics::catch(|| self.take(length, from))),
                             // An ICMP error about a datagram sent earlier. The socket still works.
-                            Some(Err(error)) if transient(&error) => {}
+                            Some(Err(error)) if is_transient(&error) => {}
                             Some(Err(error)) => {
                                 // The error ends chitchat. If chitchat has already ended, sending
                                 // fails, and that is fine.
@@ -112,7 +94,7 @@ impl Reader {
                             }
                             None => break,
                         }
-                        received = match self.socket.try_recv_from(&mut self.buffer) {
+                        received = match self.port.socket.try_recv_from(&mut self.buffer) {
                             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => None,
                             other => Some(other),
                         };
@@ -130,23 +112,23 @@ impl Reader {
     /// Handles a datagram, or counts the reason for dropping it.
     fn take(&mut self, length: usize, from: std::net::SocketAddr) {
         match self.open(length, from) {
-            Ok(()) => self.metrics.received.inc(),
+            Ok(()) => self.port.metrics.received.inc(),
             Err(reason) => {
-                self.metrics.drop(reason);
+                self.port.metrics.drop(reason);
                 tracing::debug!(%from, reason = reason.as_str(), "a gossip datagram was dropped");
             }
         }
     }
 
     fn open(&mut self, length: usize, from: std::net::SocketAddr) -> Result<(), Drop> {
-        let members = self.members.load_full();
-        let me = self.node;
+        let members = self.port.members.load_full();
+        let me = self.port.node;
         let is_member = |node| node != me && members.addresses.contains_key(&node);
         if members.version != self.version {
             self.version = members.version;
             self.opener.rekey(is_member);
             self.confirmations.retain(is_member);
-            self.heard.lock().unwrap_or_else(PoisonError::into_inner).retain(|node, _| is_member(*node));
+            self.port.contacts().retain(|node, _| is_member(*node));
         }
         let now = Instant::now();
         let datagram = &mut self.buffer[..length];
@@ -164,46 +146,28 @@ impl Reader {
         let (sender, started_ms) = (opened.from, opened.boot.started_ms);
         match opened.kind {
             Kind::Counters => {
-                let heard = self.counters.receive(sender, started_ms, opened.body, now);
-                heard.map_err(|_| Drop::Message)?;
+                self.counters.receive(sender, started_ms, opened.body, now).map_err(|_| Drop::Message)?
             }
-            Kind::Health => {
-                self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?;
-            }
+            Kind::Health => self.health.receive(sender, opened.body, now).map_err(|_| Drop::Message)?,
             Kind::Gossip => {
                 let start = (sender, started_ms);
                 let message = self.content.check(opened.body, start, members.addresses.len(), now)?;
-                match self.messages.try_send(Ok((sender, message))) {
-                    Ok(()) | Err(TrySendError::Closed(_)) => {}
-                    Err(TrySendError::Full(_)) => return Err(Drop::Busy),
+                if let Err(TrySendError::Full(_)) = self.messages.try_send(Ok((sender, message))) {
+                    return Err(Drop::Busy);
                 }
             }
         }
-        let contact = Contact { at: now, from };
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).insert(sender, contact);
+        self.port.contacts().insert(sender, Contact { at: now, from });
         Ok(())
     }
 
     /// Sends the counters and health check results that are due. Returns when to call this again.
     fn send_due(&mut self) -> Instant {
-        let members = self.members.load_full();
-        let Self { counters, health, outlet, health_outlet, node, .. } = self;
-        let now = Instant::now();
-        let counters_at =
-            counters.send_due(&members.addresses, now, |body, to| send(outlet, &members, body, to));
-        let health_at = health
-            .send_due(*node, &members.addresses, now, |body, to| send(health_outlet, &members, body, to));
-        counters_at.min(health_at)
-    }
-}
-
-/// Sends `body` to the members in `to`. A datagram that can't be sent now counts as lost: later
-/// ones replace it.
-fn send(outlet: &mut Outlet, members: &Members, body: &[u8], to: &[NodeId]) {
-    for node in to {
-        let Some((datagram, address)) = outlet.seal(members, *node, body) else { continue };
-        if let Err(error) = outlet.socket.try_send_to(&datagram, address) {
-            tracing::debug!(%node, %address, %error, "a datagram was not sent");
-        }
+        let members = self.port.members.load_full();
+        let (now, addresses) = (Instant::now(), &members.addresses);
+        let send_counters = |body: &[u8], to: &[NodeId]| self.outlet.try_send(&members, body, to);
+        let send_health = |body: &[u8], to: &[NodeId]| self.health_outlet.try_send(&members, body, to);
+        let counters_at = self.counters.send_due(addresses, now, send_counters);
+        counters_at.min(self.health.send_due(self.port.node, addresses, now, send_health))
     }
 }

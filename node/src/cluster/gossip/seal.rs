@@ -35,28 +35,20 @@ pub const HEAD_BYTES: usize = 40;
 pub const ADDED_BYTES: usize = HEAD_BYTES + 16;
 const MAGIC: [u8; 2] = *b"PG";
 
-/// The content of a datagram's body.
+/// The content of a datagram's body, with its number in the head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// A message of chitchat.
-    Gossip,
+    Gossip = 1,
     /// Counters of rate limits.
-    Counters,
+    Counters = 2,
     /// Results of health checks.
-    Health,
+    Health = 3,
 }
 
 impl Kind {
     /// Every kind.
     pub const ALL: [Self; 3] = [Self::Gossip, Self::Counters, Self::Health];
-
-    fn number(self) -> u8 {
-        match self {
-            Self::Gossip => 1,
-            Self::Counters => 2,
-            Self::Health => 3,
-        }
-    }
 
     /// Names the purpose of a derived key.
     fn label(self) -> &'static [u8] {
@@ -266,7 +258,7 @@ impl Sealer {
         receiver.counter += 1;
         let mut datagram = Vec::with_capacity(body.len() + ADDED_BYTES);
         datagram.extend(MAGIC);
-        datagram.extend([self.kind.number(), *key_id]);
+        datagram.extend([self.kind as u8, *key_id]);
         datagram.extend(keyring.cluster);
         for number in [self.node.0, boot.started_ms, boot.nonce, receiver.counter] {
             datagram.extend(number.to_be_bytes());
@@ -293,7 +285,7 @@ impl Head {
         if datagram.len() < ADDED_BYTES || datagram[..2] != MAGIC {
             return Err(Drop::Unsealed);
         }
-        let kind = Kind::ALL.into_iter().find(|kind| kind.number() == datagram[2]).ok_or(Drop::Version)?;
+        let kind = Kind::ALL.into_iter().find(|kind| *kind as u8 == datagram[2]).ok_or(Drop::Version)?;
         if datagram[4..8] != keyring.cluster {
             return Err(Drop::Cluster);
         }

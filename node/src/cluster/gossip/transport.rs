@@ -6,9 +6,9 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    io,
+    io::{self, ErrorKind},
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Instant,
 };
 
@@ -40,8 +40,22 @@ pub(super) struct Members {
     pub(super) addresses: BTreeMap<NodeId, Option<SocketAddr>>,
 }
 
-/// The last valid datagram of each member.
-pub(super) type Heard = Arc<Mutex<HashMap<NodeId, Contact>>>;
+/// The gossip socket, with the state that the reader and chitchat's transport share.
+pub(super) struct Port {
+    pub(super) socket: UdpSocket,
+    pub(super) node: NodeId,
+    pub(super) boot: LocalBoot,
+    pub(super) members: Arc<ArcSwap<Members>>,
+    pub(super) metrics: Metrics,
+    pub(super) contacts: Mutex<HashMap<NodeId, Contact>>,
+}
+
+impl Port {
+    /// The last valid datagram of each member.
+    pub(super) fn contacts(&self) -> MutexGuard<'_, HashMap<NodeId, Contact>> {
+        self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// The last valid datagram of a member.
 #[derive(Debug, Clone, Copy)]
@@ -95,12 +109,7 @@ impl Metrics {
 
 /// The transport of one node, which chitchat opens once.
 pub(super) struct Sealed {
-    pub(super) socket: Arc<UdpSocket>,
-    pub(super) node: NodeId,
-    pub(super) boot: LocalBoot,
-    pub(super) members: Arc<ArcSwap<Members>>,
-    pub(super) metrics: Metrics,
-    pub(super) heard: Heard,
+    pub(super) port: Arc<Port>,
     /// The messages from the reader. Moved out when chitchat opens the transport.
     pub(super) messages: Mutex<Option<Messages>>,
 }
@@ -112,25 +121,13 @@ pub(super) type Messages = mpsc::Receiver<io::Result<(NodeId, ChitchatMessage)>>
 impl Transport for Sealed {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner).take();
-        Ok(Box::new(SealedSocket {
-            outlet: Outlet::new(
-                Kind::Gossip,
-                self.node,
-                self.boot.clone(),
-                self.socket.clone(),
-                self.heard.clone(),
-            ),
-            members: self.members.clone(),
-            metrics: self.metrics.clone(),
-            messages: messages.context("gossip is opened once")?,
-        }))
+        let messages = messages.context("gossip is opened once")?;
+        Ok(Box::new(SealedSocket { outlet: Outlet::new(Kind::Gossip, &self.port), messages }))
     }
 }
 
 struct SealedSocket {
     outlet: Outlet,
-    members: Arc<ArcSwap<Members>>,
-    metrics: Metrics,
     messages: Messages,
 }
 
@@ -140,13 +137,13 @@ impl Socket for SealedSocket {
         let Some(node) = node_of(to) else { return Ok(()) };
         let body = message.serialize_to_vec();
         if body.len() + ADDED_BYTES > DATAGRAM_BYTES_MAX {
-            self.metrics.drop(Drop::Size);
+            self.outlet.port.metrics.drop(Drop::Size);
             return Ok(());
         }
-        let members = self.members.load_full();
+        let members = self.outlet.port.members.load_full();
         let Some((datagram, address)) = self.outlet.seal(&members, node, &body) else { return Ok(()) };
-        match self.outlet.socket.send_to(&datagram, address).await {
-            Ok(_) => self.metrics.sent.inc(),
+        match self.outlet.port.socket.send_to(&datagram, address).await {
+            Ok(_) => self.outlet.port.metrics.sent.inc(),
             // Gossip itself detects unreachable members, so this error is not reported.
             Err(error) => tracing::debug!(%node, %address, %error, "gossip was not sent"),
         }
@@ -161,58 +158,53 @@ impl Socket for SealedSocket {
 
 /// Seals bodies of one kind, and knows where to send them.
 pub(super) struct Outlet {
-    pub(super) socket: Arc<UdpSocket>,
+    port: Arc<Port>,
     sealer: Sealer,
     /// The version of the members that the sealer knows.
     version: u64,
-    heard: Heard,
 }
 
 impl Outlet {
-    pub(super) fn new(
-        kind: Kind,
-        node: NodeId,
-        boot: LocalBoot,
-        socket: Arc<UdpSocket>,
-        heard: Heard,
-    ) -> Self {
-        Self { socket, sealer: Sealer::new(kind, node, boot), version: 0, heard }
+    pub(super) fn new(kind: Kind, port: &Arc<Port>) -> Self {
+        Self { port: port.clone(), sealer: Sealer::new(kind, port.node, port.boot.clone()), version: 0 }
+    }
+
+    /// Sends `body` to the members in `to`. A datagram that can't be sent now counts as lost: later
+    /// ones replace it.
+    pub(super) fn try_send(&mut self, members: &Members, body: &[u8], to: &[NodeId]) {
+        for node in to {
+            let Some((datagram, address)) = self.seal(members, *node, body) else { continue };
+            if let Err(error) = self.port.socket.try_send_to(&datagram, address) {
+                tracing::debug!(%node, %address, %error, "a datagram was not sent");
+            }
+        }
     }
 
     /// The datagram with this body for a member, and the member's address. `None` if either is
     /// unknown: there is no gossip key, the name can't be looked up, or the node was removed, which
     /// chitchat doesn't know for some minutes.
-    pub(super) fn seal(
-        &mut self,
-        members: &Members,
-        node: NodeId,
-        body: &[u8],
-    ) -> Option<(Vec<u8>, SocketAddr)> {
+    fn seal(&mut self, members: &Members, node: NodeId, body: &[u8]) -> Option<(Vec<u8>, SocketAddr)> {
         if members.version != self.version {
             self.version = members.version;
             self.sealer.rekey();
         }
         let looked_up = *members.addresses.get(&node)?;
-        let contact = self.heard.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied();
-        let address = looked_up.or_else(|| contact.map(|contact| contact.from))?;
+        let address = looked_up.or_else(|| Some(self.port.contacts().get(&node)?.from))?;
         Some((self.sealer.seal(&members.keyring, node, body)?, address))
     }
 }
 
-pub(super) fn transient(error: &io::Error) -> bool {
-    use io::ErrorKind::{
-        ConnectionRefused, ConnectionReset, HostUnreachable, Interrupted, NetworkDown, NetworkUnreachable,
-        OutOfMemory, PermissionDenied,
-    };
+/// True if the socket still works after this error.
+pub(super) fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
-        ConnectionRefused
-            | ConnectionReset
-            | HostUnreachable
-            | Interrupted
-            | NetworkDown
-            | NetworkUnreachable
-            | OutOfMemory
-            | PermissionDenied
+        ErrorKind::ConnectionRefused
+            | ErrorKind::ConnectionReset
+            | ErrorKind::HostUnreachable
+            | ErrorKind::Interrupted
+            | ErrorKind::NetworkDown
+            | ErrorKind::NetworkUnreachable
+            | ErrorKind::OutOfMemory
+            | ErrorKind::PermissionDenied
     )
 }

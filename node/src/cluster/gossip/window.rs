@@ -1,7 +1,5 @@
 //! Detects replays: remembers which datagrams of a sender were accepted.
 
-use std::ops::RangeInclusive;
-
 use super::seal::Drop;
 
 /// How far the counter of a datagram may be behind the sender's newest counter.
@@ -9,15 +7,10 @@ pub const WINDOW: u64 = 1024;
 
 /// The newest accepted counter, and a bitmap of the accepted ones among the last [`WINDOW`]
 /// counters.
+#[derive(Default)]
 pub(super) struct Window {
     newest: u64,
     taken: [u64; (WINDOW / 64) as usize],
-}
-
-impl Default for Window {
-    fn default() -> Self {
-        Self { newest: 0, taken: [0; (WINDOW / 64) as usize] }
-    }
 }
 
 impl Window {
@@ -36,9 +29,7 @@ impl Window {
     /// Marks a counter as accepted.
     pub(super) fn take(&mut self, counter: u64) {
         if counter > self.newest {
-            let skipped: RangeInclusive<u64> =
-                counter.saturating_sub(WINDOW - 1).max(self.newest + 1)..=counter;
-            for fresh in skipped {
+            for fresh in counter.saturating_sub(WINDOW - 1).max(self.newest + 1)..=counter {
                 let (word, bit) = Self::bit_position(fresh);
                 self.taken[word] &= !bit;
             }
