@@ -79,25 +79,21 @@ impl Reader {
             let at = self.send_due();
             tokio::select! {
                 received = self.port.socket.recv_from(&mut self.buffer) => {
-                    let mut received = Some(received);
+                    let mut first = Some(received);
                     for _ in 0..IN_A_ROW_MAX {
-                        match received.take() {
+                        match first.take().unwrap_or_else(|| self.port.socket.try_recv_from(&mut self.buffer)) {
                             // Anyone can send a datagram. A panic is reported when it is dropped.
-                            Some(Ok((length, from))) => drop(panics::catch(|| self.take(length, from))),
+                            Ok((length, from)) => drop(panics::catch(|| self.take(length, from))),
+                            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => break,
                             // An ICMP error about a datagram sent earlier. The socket still works.
-                            Some(Err(error)) if is_transient(&error) => {}
-                            Some(Err(error)) => {
+                            Err(error) if is_transient(&error) => {}
+                            Err(error) => {
                                 // The error ends chitchat. If chitchat has already ended, sending
                                 // fails, and that is fine.
                                 let _ = self.messages.send(Err(error)).await;
                                 return;
                             }
-                            None => break,
                         }
-                        received = match self.port.socket.try_recv_from(&mut self.buffer) {
-                            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => None,
-                            other => Some(other),
-                        };
                     }
                 }
                 (node, session) = self.confirmations.next() => self.opener.confirm(node, session),
