@@ -206,26 +206,20 @@ impl Counters {
             self.update_at = now + UPDATE_INTERVAL;
             self.update_reachable(members, now);
         }
-        if self.poll_at.is_some_and(|at| at.max(self.not_before) <= now) {
-            self.push(members, now, &mut send);
+        let is_poll_due = self.poll_at.is_some_and(|at| at.max(self.not_before) <= now);
+        let mut bodies = if is_poll_due { self.poll(now) } else { Vec::new() };
+        if bodies.is_empty() && now >= self.sent_at + HELLO_INTERVAL {
+            bodies.push((wire::encode(&[]), 0));
         }
-        if now >= self.sent_at + HELLO_INTERVAL {
-            self.send(members, now, &wire::encode(&[]), 0, &mut send);
+        for (body, records) in bodies {
+            self.send(members, now, &body, records, &mut send);
         }
-        let poll_at = self.poll_at.map(|at| at.max(self.not_before));
-        [Some(self.update_at), Some(self.sent_at + HELLO_INTERVAL), poll_at]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or(now)
+        let next_at = self.update_at.min(self.sent_at + HELLO_INTERVAL);
+        self.poll_at.map_or(next_at, |poll_at| poll_at.max(self.not_before).min(next_at))
     }
 
-    fn push(
-        &mut self,
-        members: &BTreeMap<NodeId, Option<SocketAddr>>,
-        now: Instant,
-        send: &mut impl FnMut(&[u8], &[NodeId]),
-    ) {
+    /// Polls the pushers. Returns the bodies to send, each with its number of records.
+    fn poll(&mut self, now: Instant) -> Vec<(Vec<u8>, usize)> {
         let (mut records, mut gauges, now_us) = (Vec::new(), Vec::new(), clock::unix_us());
         let counts_next_us = self.pushers.counts.poll(now_us, |record| records.push(record));
         let in_flight_next_us = self.pushers.in_flight.poll(now_us, |record| gauges.push(record));
@@ -233,12 +227,9 @@ impl Counters {
         self.poll_at = next_us.map(|next_us| now + Duration::from_micros(next_us.saturating_sub(now_us)));
         let totals = self.pushers.counts.window_totals();
         self.metrics.set_totals(totals.admitted, totals.excess);
-        for records in records.chunks(wire::RECORDS_MAX) {
-            self.send(members, now, &wire::encode(records), records.len(), send);
-        }
-        for gauges in gauges.chunks(wire::GAUGES_MAX) {
-            self.send(members, now, &wire::encode_gauges(gauges), gauges.len(), send);
-        }
+        let records = records.chunks(wire::RECORDS_MAX).map(|chunk| (wire::encode(chunk), chunk.len()));
+        let gauges = gauges.chunks(wire::GAUGES_MAX).map(|chunk| (wire::encode_gauges(chunk), chunk.len()));
+        records.chain(gauges).collect()
     }
 
     /// Sends `body`, which holds `records` records, to all other members.

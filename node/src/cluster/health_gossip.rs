@@ -20,6 +20,7 @@ use gateway::CheckResult;
 use model::NodeId;
 
 use self::metrics::Metrics;
+use super::counters::Malformed;
 
 /// After this long without a datagram from a node, the others no longer rely on its checks.
 const HEARD_FOR: Duration = Duration::from_secs(3);
@@ -41,10 +42,6 @@ pub(crate) struct HealthGossip {
     send_at: Instant,
     hello_at: Instant,
 }
-
-/// The body of a datagram can't be decoded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Malformed;
 
 impl HealthGossip {
     /// Exchanges the results of `checks`.

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
     num::NonZeroU64,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -40,6 +40,13 @@ struct Seen {
     names: HashMap<NonZeroU64, KeyName>,
     /// For each number of the limiter, its process and whether that has sent a datagram lately.
     starts: Vec<(NodeProcess, bool)>,
+}
+
+impl Seen {
+    /// True if the key is known to belong to `policy`, or if there is no such filter.
+    fn is_of_policy(&self, key: NonZeroU64, policy: Option<&str>) -> bool {
+        policy.is_none_or(|policy| self.names.get(&key).is_some_and(|name| name.policy.as_str() == policy))
+    }
 }
 
 /// The usage of one key.
@@ -81,7 +88,7 @@ impl View {
 
     /// Sets the known processes, and takes over the key names that workers have reported.
     pub(super) fn update(&self, starts: impl Iterator<Item = (NodeProcess, bool)>) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen();
         seen.starts.clear();
         seen.starts.extend(starts);
         self.take_names(&mut seen);
@@ -99,6 +106,10 @@ impl View {
         }
     }
 
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn take_names(&self, seen: &mut Seen) {
         while let Some(name) = self.rates.next_name() {
             seen.names.insert(name.key, name);
@@ -108,12 +119,9 @@ impl View {
     /// The `count` keys that have used most of their concurrency limit, with their names. With
     /// `policy`, only keys of the policy with that name.
     pub(crate) fn in_flight(&self, count: usize, policy: Option<&str>) -> Vec<(GaugeUsage, Option<KeyName>)> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen();
         let named = self.rates.gauges().usage().map(|usage| (usage, seen.names.get(&usage.key)));
-        let is_wanted = |name: Option<&KeyName>| {
-            policy.is_none_or(|policy| name.is_some_and(|name| name.policy.as_str() == policy))
-        };
-        let mut all: Vec<_> = named.filter(|(_, name)| is_wanted(*name)).collect();
+        let mut all: Vec<_> = named.filter(|(usage, _)| seen.is_of_policy(usage.key, policy)).collect();
         let full = |usage: &GaugeUsage| {
             (f64::from(usage.in_flight) + f64::from(usage.others)) / f64::from(usage.limit.limit())
         };
@@ -128,11 +136,8 @@ impl View {
     /// with equal usage, those with more rejected requests come first. With `policy`, only keys of
     /// the policy with that name, as far as key names are known.
     pub(crate) fn most_used(&self, count: usize, policy: Option<&str>) -> (Vec<Used>, usize) {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_wanted = |usage: &Usage| match policy {
-            None => true,
-            Some(policy) => seen.names.get(&usage.key).is_some_and(|name| name.policy.as_str() == policy),
-        };
+        let seen = self.seen();
+        let is_wanted = |usage: &Usage| seen.is_of_policy(usage.key, policy);
         let limiter = self.rates.limiter();
         let mut all: Vec<Usage> = limiter.usage(clock::unix_us()).filter(is_wanted).collect();
         let keys = all.len();
@@ -162,13 +167,12 @@ impl View {
     pub(crate) fn unreported(&self, agreed: &CommittedUsage) -> Vec<QuotaUsage> {
         // This reads the whole table, so it happens before the lock that the gossip task waits for.
         let known: Vec<PeriodUsage> = self.rates.limiter().periods(clock::unix_us()).collect();
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen();
         self.take_names(&mut seen);
-        let known = known.into_iter();
         // When the replicated usage is full, the log accepts no new keys, so reporting them would
         // be repeated forever.
         let may_be = |known: &PeriodUsage| !agreed.is_full() || agreed.get(known.key.get()).is_some();
-        let known = known.filter(may_be);
+        let known = known.into_iter().filter(may_be);
         known.filter_map(|known| self.unreported_counts(&known, &seen, agreed.get(known.key.get()))).collect()
     }
 
@@ -220,10 +224,8 @@ impl View {
     /// Removes the counts of quota periods that are over.
     pub(crate) fn end_periods(&self) {
         let now_s = clock::unix_s();
-        let quotas: HashMap<_, _> = {
-            let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-            seen.names.values().filter_map(|name| Some((name.key, name.quota?))).collect()
-        };
+        let quotas: HashMap<_, _> =
+            self.seen().names.values().filter_map(|name| Some((name.key, name.quota?))).collect();
         self.rates.limiter().end_periods(|key, number| {
             let quota = quotas.get(&key);
             match quota.filter(|quota| quota.number == number) {
