@@ -13,6 +13,7 @@ use std::{
     sync::Arc,
 };
 
+use arc_swap::ArcSwap;
 use base::{clock, hex};
 use model::{
     Code, NodeId,
@@ -22,8 +23,8 @@ use raft::PublicKeys;
 
 pub(crate) use ca::{Authority, Key, csr_public_key, leaf_public_key, sha256};
 pub(crate) use csr::BYTES_MAX as CSR_BYTES_MAX;
-use tls::LiveCertificate;
-pub(crate) use tls::{chain, client_checked_by, server_for_dial_back};
+use tls::{Certificate, LiveCertificate};
+pub(crate) use tls::{ServerCheck, chain, client_checked_by, server_for_dial_back};
 
 use crate::tokens;
 
@@ -37,20 +38,10 @@ pub(crate) const LIFETIME_S: u64 = 30 * 24 * 3600;
 pub(crate) enum Error {
     /// The content of a file is damaged.
     #[error("{file} is corrupt: {reason}; restore it, or move the data directory away and join again")]
-    Corrupt {
-        /// The file.
-        file: PathBuf,
-        /// The error.
-        reason: String,
-    },
+    Corrupt { file: PathBuf, reason: String },
     /// A file can't be read or written.
     #[error("{file}: {source}")]
-    File {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        source: std::io::Error,
-    },
+    File { file: PathBuf, source: std::io::Error },
     /// A key, signing request or certificate is invalid.
     #[error("{0}")]
     Certificate(String),
@@ -59,26 +50,13 @@ pub(crate) enum Error {
     Token(#[from] tokens::BadToken),
     /// The server has another CA than the join token names. Nothing was sent to it.
     #[error("the CA at {address} is not the token's: wrong address or someone in between; nothing was sent")]
-    WrongCa {
-        /// The address of the server.
-        address: String,
-    },
+    WrongCa { address: String },
     /// The server can't be reached, or the connection broke.
     #[error("{address} can't be reached: {reason}")]
-    Unreachable {
-        /// The address of the server.
-        address: String,
-        /// The cause.
-        reason: String,
-    },
+    Unreachable { address: String, reason: String },
     /// The cluster has refused the request, and nothing was changed.
     #[error("{reason}")]
-    Refused {
-        /// The kind of the refusal.
-        code: Code,
-        /// The reason, in words.
-        reason: String,
-    },
+    Refused { code: Code, reason: String },
 }
 
 impl Error {
@@ -87,16 +65,30 @@ impl Error {
         Self::Refused { code, reason: reason.into() }
     }
 
+    /// Creates an [`Error::Unreachable`].
+    pub(crate) fn unreachable(address: &str, reason: impl ToString) -> Self {
+        Self::Unreachable { address: address.to_owned(), reason: reason.to_string() }
+    }
+
     /// The kind of the error.
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::Refused { code, .. } => *code,
-            Self::Unreachable { .. } => Code::Unavailable,
             Self::WrongCa { .. } => Code::Denied,
-            Self::Corrupt { .. } | Self::File { .. } => Code::Unavailable,
+            Self::Unreachable { .. } | Self::Corrupt { .. } | Self::File { .. } => Code::Unavailable,
             Self::Certificate(_) | Self::Token(_) => Code::Invalid,
         }
     }
+}
+
+impl From<raft::Error> for Error {
+    fn from(error: raft::Error) -> Self {
+        Self::refused(error.code(), error.to_string())
+    }
+}
+
+fn certificate_error(error: impl ToString) -> Error {
+    Error::Certificate(error.to_string())
 }
 
 /// The identity of this node. Cheap to clone; every clone sees a renewed certificate.
@@ -226,14 +218,14 @@ impl NodeIdentity {
 
     fn new(stored: store::Stored, data: &Path) -> Result<Self, Error> {
         let key = Key::from_pem(&stored.key_pem.0)?;
-        let live = LiveCertificate::new(&key, &stored.certificate_pem, &stored.ca_pem)?;
+        let certificate = Certificate::new(&key, &stored.certificate_pem, &stored.ca_pem)?;
         Ok(Self {
             node_id: stored.node_id,
             cluster_id: stored.cluster_id,
             epoch: stored.epoch,
             members: Arc::new(stored.members),
             key: Arc::new(key),
-            live: Arc::new(live),
+            live: Arc::new(LiveCertificate(ArcSwap::from_pointee(certificate))),
             file: Arc::new(data.join(FILE)),
         })
     }
@@ -264,8 +256,8 @@ impl NodeIdentity {
             cluster_id: self.cluster_id.clone(),
             epoch: self.epoch,
             key_pem: Secret(self.key.pem()),
-            certificate_pem: self.live.certificate_pem(),
-            ca_pem: self.live.ca_pem(),
+            certificate_pem: self.certificate_pem(),
+            ca_pem: self.ca_pem(),
             members: (*self.members).clone(),
         };
         store::write(&self.file, &stored)
@@ -274,8 +266,8 @@ impl NodeIdentity {
     /// Uses a renewed certificate for the same key, and the certificate of the CA that signed it.
     /// Open connections keep the old one.
     pub(crate) fn renew(&self, certificate_pem: &str, ca_pem: &str) -> Result<(), Error> {
-        let before = self.live.swap(&self.key, certificate_pem, ca_pem)?;
-        self.store().inspect_err(|_| self.live.put_back(before))
+        let before = self.live.0.swap(Arc::new(Certificate::new(&self.key, certificate_pem, ca_pem)?));
+        self.store().inspect_err(|_| self.live.0.store(before))
     }
 
     /// A signing request for this node's key.
@@ -285,7 +277,7 @@ impl NodeIdentity {
 
     /// The certificate of the CA that signed this node's certificate.
     pub(crate) fn ca_pem(&self) -> String {
-        self.live.ca_pem()
+        self.live.0.load().ca_pem.clone()
     }
 
     /// SHA-256 of that CA's certificate (DER), as join tokens carry it.
@@ -294,20 +286,19 @@ impl NodeIdentity {
     }
 
     /// The node's present certificate.
-    #[cfg(test)]
     pub(crate) fn certificate_pem(&self) -> String {
-        self.live.certificate_pem()
+        self.live.0.load().pem.clone()
     }
 
     /// When the node's certificate expires, in milliseconds since the Unix epoch.
     pub(crate) fn certificate_expires_at_ms(&self) -> u64 {
-        self.live.ends_at_ms()
+        self.live.0.load().expires_at_ms
     }
 
     /// True if the node's certificate is valid for the node's present addresses.
     pub(crate) fn has_names_of(&self, node: &Node) -> bool {
         let names = ca::names(&self.cluster_id, self.node_id, node);
-        names.into_iter().all(|name| self.live.is_valid_for(name))
+        names.into_iter().all(|name| self.live.0.load().is_valid_for(name))
     }
 
     /// The identity of this node in the Raft group. Other members reach it at `address`.
@@ -331,11 +322,6 @@ impl NodeIdentity {
 /// SHA-256 of a certificate (PEM).
 pub(crate) fn certificate_sha256(pem: &str) -> Result<[u8; 32], Error> {
     Ok(ca::sha256(&ca::certificate(pem)?))
-}
-
-/// A new CA for this cluster.
-pub(crate) fn new_authority(cluster_id: &str) -> Result<Authority, Error> {
-    Authority::generate(cluster_id)
 }
 
 /// Names a CA's certificate (PEM) in gossip: the first 16 hexadecimal digits of its SHA-256 digest.

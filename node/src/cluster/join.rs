@@ -12,7 +12,7 @@ mod service;
 mod surplus;
 
 use std::{
-    future::Future,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -23,7 +23,7 @@ use cluster_proto::peer::{JoinReply, JoinRequest, join_client::JoinClient};
 use hyper_util::rt::TokioIo;
 use model::{Code, cluster::Secret};
 use rustls::CertificateError;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{ServerName, UnixTime};
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -37,7 +37,7 @@ pub(crate) use self::{
     group::Group, invitation::keep_invitation, service::JoinService, surplus::remove_surplus,
 };
 use crate::{
-    identity::{self, Error, Key, NodeIdentity, NodeInfo},
+    identity::{self, Error, Key, NodeIdentity, NodeInfo, ServerCheck},
     tokens::{self, JoinSecret},
 };
 
@@ -145,10 +145,8 @@ pub(crate) async fn join(
 
 /// Connects to a member. With a hash, its CA must be the one with this hash.
 async fn connect_in_time(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
-    timeout(CONNECT_TIMEOUT, connect(address, ca_sha256)).await.unwrap_or_else(|_| {
-        let reason = "no answer within 5 s".to_owned();
-        Err(Error::Unreachable { address: address.to_owned(), reason })
-    })
+    let connected = timeout(CONNECT_TIMEOUT, connect(address, ca_sha256)).await;
+    connected.map_err(|_| Error::unreachable(address, "no answer within 5 s"))?
 }
 
 /// The hash of the CA that has signed the server's certificate. `None` for a node that is in no
@@ -165,60 +163,56 @@ fn not_in_cluster(address: &str) -> Error {
 }
 
 async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) -> Result<JoinReply, Error> {
-    let unreachable = |reason: &dyn ToString| Error::Unreachable {
-        address: address.to_owned(),
-        reason: reason.to_string(),
-    };
-    let channel = channel_over(stream).await.map_err(|error| unreachable(&error))?;
+    let channel = channel_over(stream).await.map_err(|error| Error::unreachable(address, error))?;
     let mut client = JoinClient::new(channel);
     let reply = timeout(JOIN_TIMEOUT, client.join(request)).await;
-    match reply.map_err(|_| unreachable(&"no answer within 15 s"))? {
+    match reply.map_err(|_| Error::unreachable(address, "no answer within 15 s"))? {
         Ok(reply) => Ok(reply.into_inner()),
         // Members never answer with these codes: the other side speaks HTTP, but not this protocol.
         Err(status) if matches!(status.code(), tonic::Code::Internal | tonic::Code::Unimplemented) => {
             Err(no_peer_port(address))
         }
-        Err(status) => {
-            let code = code_of(&status);
-            Err(Error::Refused { code, reason: status.message().to_owned() })
-        }
+        Err(status) => Err(status.into()),
     }
 }
 
 /// Connects to a server whose certificate is signed by the CA with this hash, if there is one.
 /// Nothing is sent before that is checked.
 async fn connect(address: &str, ca_sha256: Option<[u8; 32]>) -> Result<TlsStream<TcpStream>, Error> {
-    let unreachable =
-        |error: std::io::Error| Error::Unreachable { address: address.to_owned(), reason: error.to_string() };
-    let check = move |leaf: &CertificateDer<'_>, others: &[CertificateDer<'_>], now: UnixTime| {
+    let check: Box<ServerCheck> = Box::new(move |leaf, others, now| {
         let Some(ca_sha256) = ca_sha256 else { return Ok(()) };
         let wanted = others.iter().find(|other| identity::sha256(other) == ca_sha256);
         let ca = wanted.ok_or(CertificateError::ApplicationVerificationFailure)?;
         identity::chain(leaf, ca, now)
-    };
-    let config = identity::client_checked_by(check)?;
-    let stream = TcpStream::connect(address).await.map_err(unreachable)?;
-    let name = ServerName::try_from(ANY_NAME).expect("it is a DNS name");
-    TlsConnector::from(config).connect(name, stream).await.map_err(|error| {
-        let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-        match tls {
+    });
+    connect_checked(address, check).await.map_err(|error| {
+        match tls_error(&error) {
             Some(rustls::Error::InvalidCertificate(
                 expired @ (CertificateError::Expired
                 | CertificateError::ExpiredContext { .. }
                 | CertificateError::NotValidYet
                 | CertificateError::NotValidYetContext { .. }),
-            )) => {
-                let reason = format!("{expired}; is a clock wrong?");
-                Error::Unreachable { address: address.to_owned(), reason }
-            }
+            )) => Error::unreachable(address, format!("{expired}; is a clock wrong?")),
             Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) => {
                 Error::WrongCa { address: address.to_owned() }
             }
             // The server doesn't speak TLS, or rejects handshakes without one of its host names.
             Some(rustls::Error::InvalidMessage(_) | rustls::Error::AlertReceived(_)) => no_peer_port(address),
-            _ => unreachable(error),
+            _ => Error::unreachable(address, error),
         }
     })
+}
+
+/// Opens a TLS connection to a server that is only trusted if it passes `check`.
+async fn connect_checked(address: &str, check: Box<ServerCheck>) -> io::Result<TlsStream<TcpStream>> {
+    let config = identity::client_checked_by(check).map_err(io::Error::other)?;
+    let name = ServerName::try_from(ANY_NAME).expect("it is a DNS name");
+    let stream = TcpStream::connect(address).await?;
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await
+}
+
+fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
 }
 
 /// The error for an address that is not a peer port, but for example the admin API or a proxy.
@@ -232,8 +226,7 @@ async fn channel_over(stream: TlsStream<TcpStream>) -> Result<Channel, tonic::tr
     let once = Arc::new(Mutex::new(Some(stream)));
     let connector = tower::service_fn(move |_| {
         let stream = once.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let stream =
-            stream.map(TokioIo::new).ok_or_else(|| std::io::Error::other("the connection was closed"));
+        let stream = stream.map(TokioIo::new).ok_or_else(|| io::Error::other("the connection was closed"));
         std::future::ready(stream)
     });
     Endpoint::from_static("http://member.phalanx.internal").connect_with_connector(connector).await
@@ -282,12 +275,18 @@ fn answer<'a, R>(
 }
 
 /// The error code behind a gRPC status.
-pub(crate) fn code_of(status: &tonic::Status) -> Code {
+fn code_of(status: &tonic::Status) -> Code {
     use Code::{Conflict, Denied, Exhausted, Invalid, NotFound, Timeout, Unauthenticated, Unavailable};
     [Invalid, Unauthenticated, Denied, NotFound, Conflict, Exhausted, Timeout]
         .into_iter()
         .find(|code| i32::from(code.grpc_status()) == status.code() as i32)
         .unwrap_or(Unavailable)
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        Self::refused(code_of(&status), status.message())
+    }
 }
 
 /// The gRPC status of an error code.

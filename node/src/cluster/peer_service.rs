@@ -19,7 +19,7 @@ use crate::{
     auth_failures::AuthFailures,
     cluster::{
         gossip::{Boot, LocalBoot, Session},
-        join::{Group, JoinService, code_of, status},
+        join::{Group, JoinService, status},
         questions::{self, Question, Responders},
     },
     identity::{Error, NodeIdentity},
@@ -131,7 +131,7 @@ impl Peer for PeerService {
 }
 
 /// The header of a request from this node to another one.
-pub(crate) fn header(identity: &NodeIdentity, to: NodeId) -> Header {
+fn header(identity: &NodeIdentity, to: NodeId) -> Header {
     Header {
         cluster_id: identity.cluster_id.clone(),
         epoch: identity.epoch,
@@ -150,7 +150,7 @@ pub(crate) async fn await_installed<G: Group>(
     revision: Revision,
     limit: Duration,
 ) -> Result<Revision, Error> {
-    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
+    let channel = group.channel(node)?;
     let request = AwaitRequest {
         header: Some(header(identity, node)),
         revision: revision.0,
@@ -158,7 +158,7 @@ pub(crate) async fn await_installed<G: Group>(
     };
     let mut client = PeerClient::new(channel);
     let reply = timeout(limit, client.await_installed(request)).await.map_err(|_| timed_out(node, limit))?;
-    reply.map(|reply| Revision(reply.into_inner().installed)).map_err(|status| from_status(&status))
+    Ok(Revision(reply?.into_inner().installed))
 }
 
 /// Asks another member a question.
@@ -182,11 +182,11 @@ pub(crate) async fn send<G: Group>(
     question: Vec<u8>,
     limit: Duration,
 ) -> Result<Vec<u8>, Error> {
-    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
+    let channel = group.channel(node)?;
     let request = AskRequest { header: Some(header(identity, node)), question: question.into() };
     let mut client = PeerClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
     let reply = timeout(limit, client.ask(request)).await.map_err(|_| timed_out(node, limit))?;
-    Ok(reply.map_err(|status| from_status(&status))?.into_inner().answer.into())
+    Ok(reply?.into_inner().answer.into())
 }
 
 /// Asks another member for its present start, and for the secret that opens its datagrams.
@@ -196,23 +196,14 @@ pub(crate) async fn confirm_start<G: Group>(
     node: NodeId,
     boot: &LocalBoot,
 ) -> Result<Session, Error> {
-    let channel = group.channel(node).map_err(|error| from_raft(&error))?;
+    let channel = group.channel(node)?;
     let request =
         ConfirmStartRequest { header: Some(header(identity, node)), caller_nonce: boot.boot().nonce };
-    let reply =
-        PeerClient::new(channel).confirm_start(request).await.map_err(|status| from_status(&status))?;
+    let reply = PeerClient::new(channel).confirm_start(request).await?;
     let ConfirmStartReply { started_ms, nonce, secret } = reply.into_inner();
     Ok(Session { boot: Boot { started_ms, nonce }, secret: secret.to_vec() })
 }
 
 fn timed_out(node: NodeId, limit: Duration) -> Error {
-    Error::Unreachable { address: format!("node {node}"), reason: format!("no answer within {limit:?}") }
-}
-
-fn from_raft(error: &raft::Error) -> Error {
-    Error::refused(error.code(), error.to_string())
-}
-
-fn from_status(status: &Status) -> Error {
-    Error::refused(code_of(status), status.message())
+    Error::unreachable(&format!("node {node}"), format!("no answer within {limit:?}"))
 }

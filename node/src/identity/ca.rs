@@ -12,8 +12,9 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject};
+use x509_parser::certificate::X509Certificate;
 
-use super::{Error, LIFETIME_S, csr};
+use super::{Error, LIFETIME_S, certificate_error, csr};
 use crate::tokens;
 
 /// A node's certificate is valid from this long ago, so that it is accepted although the signer's
@@ -30,9 +31,9 @@ impl Key {
     }
 
     pub(crate) fn from_pem(pem: &str) -> Result<Self, Error> {
-        Ok(Self(
-            KeyPair::from_pkcs8_pem_and_sign_algo(pem, &PKCS_ECDSA_P256_SHA256).map_err(certificate_error)?,
-        ))
+        KeyPair::from_pkcs8_pem_and_sign_algo(pem, &PKCS_ECDSA_P256_SHA256)
+            .map(Self)
+            .map_err(certificate_error)
     }
 
     pub(crate) fn pem(&self) -> String {
@@ -46,11 +47,6 @@ impl Key {
     /// The SHA-256 digest of the SubjectPublicKeyInfo, as 64 hexadecimal digits.
     pub(crate) fn public_key_sha256(&self) -> String {
         tokens::sha256_hex(&self.0.subject_public_key_info())
-    }
-
-    /// The SubjectPublicKeyInfo (DER).
-    pub(super) fn public_key(&self) -> Vec<u8> {
-        self.0.subject_public_key_info()
     }
 
     /// A signing request for this key. It contains only the key, because the signer sets the names.
@@ -75,7 +71,8 @@ pub(crate) struct Authority {
 }
 
 impl Authority {
-    pub(super) fn generate(cluster_id: &str) -> Result<Self, Error> {
+    /// Creates a CA for this cluster.
+    pub(crate) fn generate(cluster_id: &str) -> Result<Self, Error> {
         let Key(key) = Key::generate()?;
         let mut params = CertificateParams::default();
         params.distinguished_name = named(&format!("Phalanx cluster {cluster_id}"));
@@ -123,8 +120,7 @@ impl Authority {
 
     fn cluster_id(&self) -> Result<String, Error> {
         let der = certificate(&self.certificate_pem)?;
-        let (_, parsed) =
-            x509_parser::parse_x509_certificate(&der).map_err(|error| certificate_error(&error))?;
+        let parsed = parse(&der)?;
         let name = parsed.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
         let id = name.and_then(|name| name.strip_prefix("Phalanx cluster "));
         id.map(str::to_owned).ok_or_else(|| certificate_error("the CA's certificate names no cluster"))
@@ -156,27 +152,26 @@ pub(crate) fn csr_public_key(csr_der: &[u8]) -> Result<String, Error> {
 
 /// The SHA-256 digest of a certificate's key (SubjectPublicKeyInfo), as 64 hexadecimal digits.
 pub(crate) fn leaf_public_key(der: &[u8]) -> Result<String, Error> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| certificate_error(&error))?;
-    Ok(tokens::sha256_hex(parsed.public_key().raw))
+    Ok(tokens::sha256_hex(parse(der)?.public_key().raw))
 }
 
-/// Milliseconds since the Unix epoch at which a certificate becomes valid and expires, and its key.
-pub(super) fn read(der: &[u8]) -> Result<(u64, Vec<u8>), Error> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(|error| certificate_error(&error))?;
-    let end = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
-    Ok((end.saturating_mul(1000), parsed.public_key().raw.to_vec()))
+/// Returns when a certificate expires, in milliseconds since the Unix epoch.
+pub(super) fn expires_at_ms(der: &[u8]) -> Result<u64, Error> {
+    Ok(u64::try_from(parse(der)?.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000))
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
+    Ok(x509_parser::parse_x509_certificate(der).map_err(certificate_error)?.1)
 }
 
 /// The first certificate of a PEM text.
 pub(super) fn certificate(pem: &str) -> Result<CertificateDer<'static>, Error> {
-    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| certificate_error(&error))
+    CertificateDer::from_pem_slice(pem.as_bytes()).map_err(certificate_error)
 }
 
 pub(crate) fn sha256(der: &[u8]) -> [u8; 32] {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, der);
-    let mut bytes = [0; 32];
-    bytes.copy_from_slice(digest.as_ref());
-    bytes
+    digest.as_ref().try_into().expect("a digest of SHA-256 has 32 bytes")
 }
 
 fn named(name: &str) -> DistinguishedName {
@@ -190,9 +185,4 @@ fn serial() -> SerialNumber {
     let mut bytes = tokens::random::<16>();
     bytes[0] = bytes[0] & 0x3f | 0x40;
     SerialNumber::from_slice(&bytes)
-}
-
-#[allow(clippy::needless_pass_by_value)] // it ends in map_err
-fn certificate_error(error: impl ToString) -> Error {
-    Error::Certificate(error.to_string())
 }

@@ -1,10 +1,11 @@
 //! TLS between nodes and for the admin API. The certificate can be replaced while it is in use.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
+    SignatureScheme, SupportedProtocolVersion, WantsVerifier,
     client::{
         ResolvesClientCert, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -19,67 +20,11 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use super::{Error, Key, ca};
-
-/// The certificate in use.
-struct Current {
-    certified: Arc<CertifiedKey>,
-    pem: String,
-    /// The certificate of the CA that signed it.
-    ca_pem: String,
-    ends_at_ms: u64,
-}
+use super::{Error, Key, ca, certificate_error};
 
 /// The certificate of this node. Renewals replace it, and new handshakes use the newest one.
-pub(crate) struct LiveCertificate(ArcSwap<Current>);
-
-/// The certificate that was in use before it was replaced.
-pub(super) struct PreviousCertificate(Arc<Current>);
-
-impl LiveCertificate {
-    pub(super) fn new(key: &Key, certificate_pem: &str, ca_pem: &str) -> Result<Self, Error> {
-        Ok(Self(ArcSwap::from_pointee(current(key, certificate_pem, ca_pem)?)))
-    }
-
-    pub(super) fn swap(
-        &self,
-        key: &Key,
-        certificate_pem: &str,
-        ca_pem: &str,
-    ) -> Result<PreviousCertificate, Error> {
-        Ok(PreviousCertificate(self.0.swap(Arc::new(current(key, certificate_pem, ca_pem)?))))
-    }
-
-    pub(super) fn put_back(&self, before: PreviousCertificate) {
-        self.0.store(before.0);
-    }
-
-    pub(super) fn certificate_pem(&self) -> String {
-        self.0.load().pem.clone()
-    }
-
-    pub(super) fn ca_pem(&self) -> String {
-        self.0.load().ca_pem.clone()
-    }
-
-    pub(super) fn ends_at_ms(&self) -> u64 {
-        self.0.load().ends_at_ms
-    }
-
-    /// True if the certificate contains this DNS name or IP address.
-    pub(super) fn is_valid_for(&self, name: String) -> bool {
-        let current = self.0.load();
-        let parsed = current.certified.cert.first().map(rustls::server::ParsedCertificate::try_from);
-        let (Some(Ok(parsed)), Ok(name)) = (parsed, ServerName::try_from(name)) else { return false };
-        rustls::client::verify_server_name(&parsed, &name).is_ok()
-    }
-}
-
-impl fmt::Debug for LiveCertificate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "LiveCertificate(ends_at_ms: {})", self.ends_at_ms())
-    }
-}
+#[derive(Debug)]
+pub(super) struct LiveCertificate(pub(super) ArcSwap<Certificate>);
 
 impl ResolvesServerCert for LiveCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
@@ -97,28 +42,46 @@ impl ResolvesClientCert for LiveCertificate {
     }
 }
 
-/// Prepares a certificate for use, after checking that it belongs to this key and that this CA
-/// signed it. An expired certificate is accepted: a node that was off for a long time still serves
-/// clients, and other members recognise it by its key.
-fn current(key: &Key, certificate_pem: &str, ca_pem: &str) -> Result<Current, Error> {
-    let leaf = ca::certificate(certificate_pem)?;
-    let root = ca::certificate(ca_pem)?;
-    let (ends_at_ms, public_key) = ca::read(&leaf)?;
-    if public_key != key.public_key() {
-        return Err(Error::Certificate("the certificate does not belong to this node's key".to_owned()));
+/// A certificate of this node that is ready for use.
+#[derive(Debug)]
+pub(super) struct Certificate {
+    certified: Arc<CertifiedKey>,
+    pub(super) pem: String,
+    /// The certificate of the CA that signed it.
+    pub(super) ca_pem: String,
+    pub(super) expires_at_ms: u64,
+}
+
+impl Certificate {
+    /// Checks that a certificate belongs to this key and that this CA signed it. An expired
+    /// certificate is accepted: a node that was off for a long time still serves clients, and other
+    /// members recognise it by its key.
+    pub(super) fn new(key: &Key, pem: &str, ca_pem: &str) -> Result<Self, Error> {
+        let (leaf, root) = (ca::certificate(pem)?, ca::certificate(ca_pem)?);
+        if ca::leaf_public_key(&leaf)? != key.public_key_sha256() {
+            return Err(certificate_error("the certificate does not belong to this node's key"));
+        }
+        let expires_at_ms = ca::expires_at_ms(&leaf)?;
+        let inside = UnixTime::since_unix_epoch(Duration::from_millis(expires_at_ms.saturating_sub(60_000)));
+        chain(&leaf, &root, inside).map_err(|error| {
+            Error::Certificate(format!("the certificate was not signed by the cluster's CA: {error}"))
+        })?;
+        // The certificate of the CA is sent too, because a node that joins only knows its hash.
+        let certified = Arc::new(certify(key, vec![leaf, root])?);
+        Ok(Self { certified, pem: pem.to_owned(), ca_pem: ca_pem.to_owned(), expires_at_ms })
     }
-    let inside =
-        UnixTime::since_unix_epoch(std::time::Duration::from_millis(ends_at_ms.saturating_sub(60_000)));
-    chain(&leaf, &root, inside).map_err(|error| {
-        Error::Certificate(format!("the certificate was not signed by the cluster's CA: {error}"))
-    })?;
-    let signer = provider()
-        .key_provider
-        .load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8()))
-        .map_err(certificate_error)?;
-    // The certificate of the CA is sent too, because a node that joins only knows its hash.
-    let certified = Arc::new(CertifiedKey::new(vec![leaf, root], signer));
-    Ok(Current { certified, pem: certificate_pem.to_owned(), ca_pem: ca_pem.to_owned(), ends_at_ms })
+
+    /// True if the certificate contains this DNS name or IP address.
+    pub(super) fn is_valid_for(&self, name: String) -> bool {
+        let parsed = self.certified.cert.first().map(rustls::server::ParsedCertificate::try_from);
+        let (Some(Ok(parsed)), Ok(name)) = (parsed, ServerName::try_from(name)) else { return false };
+        rustls::client::verify_server_name(&parsed, &name).is_ok()
+    }
+}
+
+fn certify(key: &Key, chain: Vec<CertificateDer<'static>>) -> Result<CertifiedKey, Error> {
+    let signer = provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8()));
+    Ok(CertifiedKey::new(chain, signer.map_err(certificate_error)?))
 }
 
 /// Checks that this CA signed this server certificate, and that it is valid at this time. The name
@@ -142,13 +105,19 @@ fn supported() -> WebPkiSupportedAlgorithms {
     aws_lc_rs::default_provider().signature_verification_algorithms
 }
 
+fn server(
+    versions: &[&'static SupportedProtocolVersion],
+) -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, Error> {
+    ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(versions)
+        .map_err(certificate_error)
+}
+
 /// TLS of the peer port. Every client certificate is accepted, and none is needed: the crate `raft`
 /// decides by the certificate's public key who the client is.
 pub(super) fn peer_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
-    let config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .map_err(certificate_error)?;
-    let mut config = config.with_client_cert_verifier(Arc::new(AnyClient)).with_cert_resolver(live.clone());
+    let mut config =
+        server(&[&TLS13])?.with_client_cert_verifier(Arc::new(AnyClient)).with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"h2".to_vec()];
     // Sessions are not resumed, so each connection proves its identity again.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -159,14 +128,8 @@ pub(super) fn peer_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfi
 /// TLS to other members. Every server certificate is accepted: the crate `raft` checks that its
 /// public key belongs to the member that was dialled.
 pub(super) fn peer_client(live: &Arc<LiveCertificate>) -> Result<Arc<ClientConfig>, Error> {
-    let config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .map_err(certificate_error)?;
-    let verifier = Arc::new(CheckedBy(|_: &CertificateDer<'_>, _: &[CertificateDer<'_>], _| Ok(())));
-    let config = config.dangerous().with_custom_certificate_verifier(verifier);
-    let mut config = config.with_client_cert_resolver(live.clone());
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    config.resumption = Resumption::disabled();
+    let mut config = client_checked_by(Box::new(|_, _, _| Ok(())))?;
+    config.client_auth_cert_resolver = live.clone();
     Ok(Arc::new(config))
 }
 
@@ -231,9 +194,7 @@ fn no_tls12() -> rustls::Error {
 
 /// TLS of the admin port. Callers prove their identity with a token, not with a certificate.
 pub(super) fn admin_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConfig>, Error> {
-    let config = ServerConfig::builder_with_provider(provider());
-    let config = config.with_protocol_versions(&[&TLS13, &TLS12]).map_err(certificate_error)?;
-    let mut config = config.with_no_client_auth().with_cert_resolver(live.clone());
+    let mut config = server(&[&TLS13, &TLS12])?.with_no_client_auth().with_cert_resolver(live.clone());
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
 }
@@ -241,51 +202,37 @@ pub(super) fn admin_server(live: &Arc<LiveCertificate>) -> Result<Arc<ServerConf
 /// TLS for a node that joins. Its self-signed certificate shows the leader, which connects back,
 /// that the node has the key.
 pub(crate) fn server_for_dial_back(key: &Key) -> Result<Arc<ServerConfig>, Error> {
-    let signer = provider()
-        .key_provider
-        .load_private_key(PrivateKeyDer::Pkcs8(key.pkcs8()))
-        .map_err(certificate_error)?;
-    let certified = CertifiedKey::new(vec![key.self_signed()?], signer);
-    let config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .map_err(certificate_error)?;
-    let mut config =
-        config.with_no_client_auth().with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+    let certified = SingleCertAndKey::from(certify(key, vec![key.self_signed()?])?);
+    let mut config = server(&[&TLS13])?.with_no_client_auth().with_cert_resolver(Arc::new(certified));
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))
 }
 
-/// TLS to a server whose certificates are only checked by `check`. It gets all of them, the
-/// server's own first. TLS still verifies that the server has the private key.
-pub(crate) fn client_checked_by<F>(check: F) -> Result<Arc<ClientConfig>, Error>
-where
-    F: Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error>
-        + Send
-        + Sync
-        + 'static,
-{
-    let config = ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&TLS13])
-        .map_err(certificate_error)?;
-    let verifier = Arc::new(CheckedBy(check));
-    let mut config = config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+/// Checks the certificate of a server and the further ones that it has sent, at this time.
+pub(crate) type ServerCheck =
+    dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error> + Send + Sync;
+
+/// TLS to a server whose certificates are only checked by `check`. TLS still verifies that the
+/// server has the private key.
+pub(crate) fn client_checked_by(check: Box<ServerCheck>) -> Result<ClientConfig, Error> {
+    let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+    let config = config.map_err(certificate_error)?.dangerous();
+    let mut config =
+        config.with_custom_certificate_verifier(Arc::new(CheckedBy(check))).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
-    Ok(Arc::new(config))
+    Ok(config)
 }
 
-struct CheckedBy<F>(F);
+struct CheckedBy(Box<ServerCheck>);
 
-impl<F> fmt::Debug for CheckedBy<F> {
+impl fmt::Debug for CheckedBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("CheckedBy")
     }
 }
 
-impl<F> ServerCertVerifier for CheckedBy<F>
-where
-    F: Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error> + Send + Sync,
-{
+impl ServerCertVerifier for CheckedBy {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -318,9 +265,4 @@ where
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         supported().supported_schemes()
     }
-}
-
-#[allow(clippy::needless_pass_by_value)] // it ends in map_err
-fn certificate_error(error: impl ToString) -> Error {
-    Error::Certificate(error.to_string())
 }

@@ -177,9 +177,7 @@ impl Runner {
                 Ok(_) => return Ok(token.text()),
                 // The disk may be slow, and the caller waits for the only copy of the admin token.
                 Err(_) if Instant::now() < until => {}
-                Err(error) => {
-                    return Err(Error::refused(error.code(), error.to_string()));
-                }
+                Err(error) => return Err(error.into()),
             }
         }
     }

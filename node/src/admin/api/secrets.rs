@@ -43,7 +43,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     // The CA comes last. If something fails before that, the caller still trusts the nodes and can
     // repeat the request.
     rotation::replace_all(&member.consensus, &node.catalog, &call.caller.label, &call.action).await?;
-    let (old_ca, authority) = (read_ca(member)?, identity::new_authority(&member.identity.cluster_id)?);
+    let (old_ca, authority) = (read_ca(member)?, identity::Authority::generate(&member.identity.cluster_id)?);
     let change = ClusterChange::ReplaceSecrets {
         ca_certificate: authority.certificate_pem.clone(),
         ca_key: authority.key(),

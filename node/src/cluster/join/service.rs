@@ -20,19 +20,16 @@ use model::{
     cluster::{Cluster, ClusterChange, ClusterOutcome, JoinToken, Node},
 };
 use rustls::CertificateError;
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::{
-    net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     time::timeout,
 };
-use tokio_rustls::TlsConnector;
 use tonic::{Request, Response, Status};
 
-use super::{ANY_NAME, Group, JOIN_TIMEOUT, rate::AddressRates, status};
+use super::{Group, JOIN_TIMEOUT, connect_checked, rate::AddressRates, status, tls_error};
 use crate::{
     auth_failures::{AuthFailures, PEER_PORT},
-    identity::{self, NodeIdentity},
+    identity::{self, NodeIdentity, ServerCheck},
     tokens::{self, JoinSecret},
 };
 
@@ -83,11 +80,8 @@ impl Queue {
             let reason = "too many join requests: try again in 10 s";
             return Err(status(Code::Exhausted, reason));
         }
-        self.slots
-            .clone()
-            .acquire_owned()
-            .await
-            .map_err(|_| status(Code::Unavailable, "this node is shutting down"))
+        let slot = self.slots.clone().acquire_owned().await;
+        slot.map_err(|_| status(Code::Unavailable, "this node is shutting down"))
     }
 }
 
@@ -125,7 +119,7 @@ impl<G: Group> JoinService<G> {
     ) -> Result<JoinReply, Status> {
         let nobody = || status(Code::Unavailable, "the cluster has no leader now: try again");
         let leader = self.group.leader().filter(|_| !forwarded).ok_or_else(nobody)?;
-        let channel = self.group.channel(leader).map_err(|error| refusal(&error))?;
+        let channel = self.group.channel(leader).map_err(refusal)?;
         let mut request = Request::new(request);
         request.metadata_mut().insert(FORWARDED, tonic::metadata::MetadataValue::from_static("1"));
         // The caller must not be able to cancel the call. After many cancelled calls, the leader
@@ -153,8 +147,7 @@ impl<G: Group> JoinService<G> {
         }
         let checked = cluster.check_feature_level(request.feature_level);
         checked.map_err(|reason| status(Code::Conflict, reason))?;
-        let authority =
-            identity::authority(&cluster).map_err(|error| status(error.code(), error.to_string()))?;
+        let authority = identity::authority(&cluster).map_err(refusal)?;
         dial_back(&request.advertise, &public_key).await.map_err(|reason| {
             let reason = format!(
                 "address {} can't be dialled back: {reason}; check --advertise, and the ways between the nodes",
@@ -166,7 +159,7 @@ impl<G: Group> JoinService<G> {
             // The new node answers at the member's address, so the member has lost its data. The
             // removal deletes the token, which the leader creates again (docs/adr/0066).
             let removed = self.group.propose(ClusterChange::Remove { node_id }, "join").await;
-            removed.map_err(|error| refusal(&error))?;
+            removed.map_err(refusal)?;
             tracing::warn!(node = %node_id, "removed a member, because a new node has its address");
             return Err(status(Code::Unavailable, format!("node {node_id} had this address: try again")));
         }
@@ -191,7 +184,7 @@ impl<G: Group> JoinService<G> {
             node: node.clone(),
             feature_level: request.feature_level,
         };
-        let outcome = self.group.propose(change, "join").await.map_err(|error| refusal(&error))?;
+        let outcome = self.group.propose(change, "join").await.map_err(refusal)?;
         let id = match outcome {
             ClusterOutcome::Admitted(id) => id,
             ClusterOutcome::Refused { code, reason } => return Err(status(code, reason)),
@@ -309,12 +302,8 @@ fn check_form(request: &JoinRequest) -> Result<(), Status> {
 }
 
 fn check_addresses(request: &JoinRequest) -> Result<(), Status> {
-    for (what, address) in
-        [("the advertised address", &request.advertise), ("the admin address", &request.admin)]
-    {
-        identity::check_address(what, address).map_err(|error| status(error.code(), error.to_string()))?;
-    }
-    Ok(())
+    identity::check_address("the advertised address", &request.advertise).map_err(refusal)?;
+    identity::check_address("the admin address", &request.admin).map_err(refusal)
 }
 
 /// Finds the token with this id and the SHA-256 of its secret, whether or not it still admits
@@ -352,30 +341,18 @@ fn holder(cluster: &Cluster, address: &str, public_key: &str) -> Option<NodeId> 
 /// Connects to this address, and checks that the server has the private key for `public_key`.
 async fn dial_back(address: &str, public_key: &str) -> Result<(), String> {
     let expected = public_key.to_owned();
-    let check = move |leaf: &CertificateDer<'_>, _: &[CertificateDer<'_>], _: UnixTime| {
-        match identity::leaf_public_key(leaf) {
-            Ok(found) if found == expected => Ok(()),
-            _ => Err(CertificateError::ApplicationVerificationFailure.into()),
-        }
-    };
-    let config = identity::client_checked_by(check).map_err(|error| error.to_string())?;
-    let dialling = async {
-        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-        let name = ServerName::try_from(ANY_NAME).expect("it is a DNS name");
-        TlsConnector::from(config).connect(name, stream).await.map_err(|error| {
-            let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-            match tls {
-                Some(rustls::Error::InvalidCertificate(_)) => {
-                    "another node or program answers there".to_owned()
-                }
-                _ => error.to_string(),
-            }
-        })
-    };
-    let dialled = timeout(DIAL_BACK_TIMEOUT, dialling).await;
-    dialled.unwrap_or_else(|_| Err("no answer within 3 s".to_owned())).map(drop)
+    let check: Box<ServerCheck> = Box::new(move |leaf, _, _| match identity::leaf_public_key(leaf) {
+        Ok(found) if found == expected => Ok(()),
+        _ => Err(CertificateError::ApplicationVerificationFailure.into()),
+    });
+    let dialled = timeout(DIAL_BACK_TIMEOUT, connect_checked(address, check)).await;
+    dialled.map_err(|_| "no answer within 3 s")?.map(drop).map_err(|error| match tls_error(&error) {
+        Some(rustls::Error::InvalidCertificate(_)) => "another node or program answers there".to_owned(),
+        _ => error.to_string(),
+    })
 }
 
-fn refusal(error: &raft::Error) -> Status {
+fn refusal(error: impl Into<identity::Error>) -> Status {
+    let error = error.into();
     status(error.code(), error.to_string())
 }
