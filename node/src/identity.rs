@@ -119,6 +119,14 @@ pub(crate) struct NodeInfo {
     pub(crate) admin: String,
 }
 
+impl NodeInfo {
+    /// Returns the entry of this node for the list of members.
+    pub(crate) fn entry(&self, public_key: String, joined_at_ms: u64) -> Node {
+        let Self { name, advertise: address, admin } = self.clone();
+        Node { name, address, admin, public_key, version: env!("CARGO_PKG_VERSION").to_owned(), joined_at_ms }
+    }
+}
+
 /// A new cluster.
 pub(crate) struct Founded {
     /// The identity of node 1, which is not stored yet.
@@ -132,25 +140,13 @@ pub(crate) struct Founded {
 /// Creates a cluster: its id, CA, gossip key, pepper and first admin token, and the identity of
 /// node 1. Nothing is stored before [`NodeIdentity::store`].
 pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
-    check_address("the advertised address", &info.advertise)?;
-    let now_ms = clock::unix_ms();
-    let cluster_id = hex::encode(&tokens::random::<16>());
+    let (cluster_id, node_id) = (hex::encode(&tokens::random::<16>()), NodeId(1));
     let authority = Authority::generate(&cluster_id)?;
-    let key = Key::generate()?;
-    let node_id = NodeId(1);
-    let node = Node {
-        name: info.name.clone(),
-        address: info.advertise.clone(),
-        admin: info.admin.clone(),
-        public_key: key.public_key_sha256(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        joined_at_ms: now_ms,
-    };
-    let certificate = authority.sign(&key.csr()?, node_id, &node)?;
+    let (identity, node) = first_member(data, info, &authority, (&cluster_id, 1), node_id)?;
     let admin = tokens::Admin::generate();
     let change = ClusterChange::Form {
         founding: Founding {
-            cluster_id: cluster_id.clone(),
+            cluster_id,
             epoch: 1,
             ca_certificate: authority.certificate_pem.clone(),
             ca_key: authority.key(),
@@ -163,16 +159,6 @@ pub(crate) fn found(data: &Path, info: &NodeInfo) -> Result<Founded, Error> {
         admin_token: admin.stored(Role::Admin, "first".to_owned(), None),
         gossip_key: tokens::gossip_key(1),
     };
-    let stored = store::Stored {
-        node_id,
-        cluster_id,
-        epoch: 1,
-        key_pem: Secret(key.pem()),
-        certificate_pem: certificate,
-        ca_pem: authority.certificate_pem,
-        members: PublicKeys::new(),
-    };
-    let identity = NodeIdentity::new(stored, data)?;
     Ok(Founded { identity, change, admin_token: admin.text() })
 }
 
@@ -184,24 +170,28 @@ pub(crate) fn found_again(
     cluster: &Cluster,
     node_id: NodeId,
 ) -> Result<(NodeIdentity, Node), Error> {
+    let Founding { cluster_id, epoch, .. } = founding(cluster)?;
+    first_member(data, info, &authority(cluster)?, (cluster_id, epoch + 1), node_id)
+}
+
+/// Creates the key and the certificate of the first member of a cluster in this epoch.
+fn first_member(
+    data: &Path,
+    info: &NodeInfo,
+    authority: &Authority,
+    (cluster_id, epoch): (&str, u64),
+    node_id: NodeId,
+) -> Result<(NodeIdentity, Node), Error> {
     check_address("the advertised address", &info.advertise)?;
-    let (authority, key) = (authority(cluster)?, Key::generate()?);
-    let node = Node {
-        name: info.name.clone(),
-        address: info.advertise.clone(),
-        admin: info.admin.clone(),
-        public_key: key.public_key_sha256(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        joined_at_ms: clock::unix_ms(),
-    };
-    let founding = cluster.founding.as_ref();
+    let key = Key::generate()?;
+    let node = info.entry(key.public_key_sha256(), clock::unix_ms());
     let stored = store::Stored {
         node_id,
-        cluster_id: founding.map(|founding| founding.cluster_id.clone()).unwrap_or_default(),
-        epoch: founding.map_or(1, |founding| founding.epoch + 1),
+        cluster_id: cluster_id.to_owned(),
+        epoch,
         key_pem: Secret(key.pem()),
         certificate_pem: authority.sign(&key.csr()?, node_id, &node)?,
-        ca_pem: authority.certificate_pem,
+        ca_pem: authority.certificate_pem.clone(),
         members: PublicKeys::new(),
     };
     Ok((NodeIdentity::new(stored, data)?, node))
@@ -331,10 +321,14 @@ pub(crate) fn ca_fingerprint(pem: &str) -> String {
 
 /// The CA of a formed cluster, with its key.
 pub(crate) fn authority(cluster: &Cluster) -> Result<Authority, Error> {
-    let founding = cluster.founding.as_ref();
-    let founding =
-        founding.ok_or_else(|| Error::refused(Code::Unavailable, "the cluster is not formed yet"))?;
-    Authority::load(founding)
+    Authority::load(founding(cluster)?)
+}
+
+fn founding(cluster: &Cluster) -> Result<&Founding, Error> {
+    cluster
+        .founding
+        .as_ref()
+        .ok_or_else(|| Error::refused(Code::Unavailable, "the cluster is not formed yet"))
 }
 
 /// Fails if this is not a `host:port` that others can connect to.

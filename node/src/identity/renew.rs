@@ -67,10 +67,8 @@ fn is_due(identity: &NodeIdentity, cluster: &Cluster, jitter_ms: u64) -> bool {
 /// Signs a new certificate for this node, stores it, and uses it from then on.
 pub(crate) fn renew(identity: &NodeIdentity, cluster: &Cluster) -> Result<(), Error> {
     let refused = |reason: &str| Error::refused(Code::Denied, reason);
-    let node = cluster
-        .nodes
-        .get(&identity.node_id)
-        .ok_or_else(|| refused("the node is no longer a member of the cluster"))?;
+    let node = cluster.nodes.get(&identity.node_id);
+    let node = node.ok_or_else(|| refused("the node is no longer a member of the cluster"))?;
     let csr_der = identity.csr()?;
     if identity::csr_public_key(&csr_der)? != node.public_key {
         return Err(refused("the key is not the one that the node joined with"));

@@ -66,7 +66,7 @@ impl Listing {
                 is_first = false;
             }
             if let Some(listed) = listed
-                && let entry = entry(&self.info, &listed)
+                && let entry = self.info.entry(listed.public_key.clone(), listed.joined_at_ms)
                 && entry != listed
             {
                 match self.update_or_release_address(entry, &listed.address).await {
@@ -116,16 +116,5 @@ impl Listing {
         let session = timeout(DUPLICATE_TIMEOUT, asking).await.ok()?.ok()?;
         // The old address may still lead to this process.
         (session.boot != self.boot.boot()).then(|| Duplicate { node, address: address.to_owned() })
-    }
-}
-
-/// The entry that this node should have instead of `listed`.
-fn entry(info: &NodeInfo, listed: &Node) -> Node {
-    Node {
-        name: info.name.clone(),
-        address: info.advertise.clone(),
-        admin: info.admin.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..listed.clone()
     }
 }
