@@ -84,14 +84,7 @@ pub(crate) async fn check_access(
     origin: &Origin,
     action: &Action,
 ) -> Result<Caller, Refusal> {
-    let caller = authorize(node, request, operation, origin).await.map_err(
-        |AccessError { refusal, audit_reason }| {
-            if let Some((reason, owner)) = audit_reason {
-                node.refusals.add(reason, owner.as_deref(), action.clone());
-            }
-            refusal
-        },
-    )?;
+    let caller = authorize(node, request, operation, origin, action).await?;
     check_membership(node, operation, origin).await?;
     Ok(caller)
 }
@@ -108,25 +101,13 @@ async fn check_membership(node: &Node, operation: &Declaration, origin: &Origin)
     }
 }
 
-/// A refused request, with the reason for the audit log.
-struct AccessError {
-    refusal: Refusal,
-    /// The reason for the audit log, with the owner of the token if it is known.
-    audit_reason: Option<(RefusalReason, Option<String>)>,
-}
-
-impl From<Refusal> for AccessError {
-    fn from(refusal: Refusal) -> Self {
-        Self { refusal, audit_reason: None }
-    }
-}
-
 async fn authorize(
     node: &Node,
     request: &Request<()>,
     operation: &Declaration,
     origin: &Origin,
-) -> Result<Caller, AccessError> {
+    action: &Action,
+) -> Result<Caller, Refusal> {
     let mut caller = match origin {
         Origin::Socket => Caller::new("socket", Role::Admin),
         Origin::Network { address, .. } => {
@@ -134,10 +115,10 @@ async fn authorize(
                 Declaration { is_socket_only: true, .. } => {
                     let detail =
                         "this is only possible on the node's local socket: gwctl --socket DIR/admin.sock";
-                    Err(Refusal::denied(detail).into())
+                    Err(Refusal::denied(detail))
                 }
                 Declaration { role: None, path, .. } if *path != GetSession::declaration().path => Ok(None),
-                _ => identify(node, request, *address, operation.role.is_some()).await,
+                _ => identify(node, request, *address, operation.role.is_some(), action).await,
             };
             origin.set_has_token(matches!(identified, Ok(Some(_))));
             identified?.unwrap_or_else(|| Caller::new("", Role::Viewer))
@@ -151,11 +132,8 @@ async fn authorize(
         let role = format!("{:?}", caller.role).to_lowercase();
         let needed = format!("{needed:?}").to_lowercase();
         let who = if is_read_only { "the request is limited to" } else { "the token has" };
-        let refusal = Refusal::denied(format!("this needs the role {needed}, but {who} the role {role}"));
-        return Err(AccessError {
-            refusal,
-            audit_reason: Some((RefusalReason::RoleTooLow, Some(caller.label))),
-        });
+        node.refusals.add(RefusalReason::RoleTooLow, Some(&caller.label), action.clone());
+        return Err(Refusal::denied(format!("this needs the role {needed}, but {who} the role {role}")));
     }
     Ok(caller)
 }
@@ -167,28 +145,26 @@ async fn identify(
     request: &Request<()>,
     address: IpAddr,
     requires_token: bool,
-) -> Result<Option<Caller>, AccessError> {
-    let refuse = |reason: RefusalReason, owner: Option<&str>, detail: &str| {
+    action: &Action,
+) -> Result<Option<Caller>, Refusal> {
+    let refuse = |owner: Option<&str>, detail: &str| {
         node.auth_failures.refuse(ADMIN_PORT, address, owner, detail);
-        AccessError {
-            refusal: Refusal::unauthenticated(detail),
-            audit_reason: Some((reason, owner.map(str::to_owned))),
-        }
+        node.refusals.add(RefusalReason::TokenInvalid, owner, action.clone());
+        Refusal::unauthenticated(detail)
     };
     let token = credentials::bearer(request.headers());
     let cookie = credentials::cookie(request.headers()).filter(|_| node.settings.console);
     if token.is_none() && cookie.is_none() && requires_token {
         node.auth_failures.refuse(ADMIN_PORT, address, None, "the request has no admin token");
-        let refusal = Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…");
-        return Err(AccessError { refusal, audit_reason: Some((RefusalReason::TokenMissing, None)) });
+        node.refusals.add(RefusalReason::TokenMissing, None, action.clone());
+        return Err(Refusal::unauthenticated("an admin token is needed: Authorization: Bearer gwa1.…"));
     }
     let member = &*node.member().await?;
     let (cluster, secret) =
         (member.consensus.cluster().borrow().clone(), |text: &str| Secret(text.to_owned()));
     if let Some(token) = token {
         return Credential::Token(secret(token)).verify(&cluster).map(Some).ok_or_else(|| {
-            let detail = "the admin token is unknown, expired or mistyped";
-            refuse(RefusalReason::TokenInvalid, admin_label(&cluster, token), detail)
+            refuse(admin_label(&cluster, token), "the admin token is unknown, expired or mistyped")
         });
     }
     let key = secret(credentials::key(request.headers()));
@@ -197,8 +173,8 @@ async fn identify(
         _ if !requires_token => Ok(None),
         Some(caller) => {
             let detail = "the cookie of a session is only valid in requests of the console itself";
-            Err(refuse(RefusalReason::TokenInvalid, Some(&caller.label), detail))
+            Err(refuse(Some(&caller.label), detail))
         }
-        None => Err(refuse(RefusalReason::TokenInvalid, None, "the session has ended: log in again")),
+        None => Err(refuse(None, "the session has ended: log in again")),
     }
 }
