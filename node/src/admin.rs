@@ -52,48 +52,40 @@ impl Api for Arc<Node> {
         &self.descriptors
     }
 
-    fn answer(
-        &self,
-        request: Request<Incoming>,
-        origin: &Origin,
-    ) -> impl Future<Output = Response<Body>> + Send {
-        answer(self, request, origin)
-    }
-}
-
-async fn answer(node: &Arc<Node>, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
-    let request_id = hex::encode(&crate::tokens::random::<8>());
-    let (method, path) = (request.method().clone(), request.uri().path().to_owned());
-    let stopped = async {
-        node.stopping().cancelled().await;
-        tokio::time::sleep(STOP_GRACE).await;
-    };
-    let routing = async {
-        panics::catch_future(route(node, request, origin, &request_id)).await.unwrap_or_else(|panic| {
+    async fn answer(&self, request: Request<Incoming>, origin: &Origin) -> Response<Body> {
+        let request_id = hex::encode(&crate::tokens::random::<8>());
+        let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+        let stopped = async {
+            self.stopping().cancelled().await;
+            tokio::time::sleep(STOP_GRACE).await;
+        };
+        let routing = async {
+            panics::catch_future(route(self, request, origin, &request_id)).await.unwrap_or_else(|panic| {
             let panic = panic.label("method", method.as_str()).label("path", &path);
             panic.label("request_id", &request_id).report(panics::Operation::Admin);
             let detail = "a bug has ended this call. If it was a change, check whether it was made. Please \
                           report the line with this request id in the log of the node";
             Err(Refusal::of_code(Code::Internal, detail))
         })
-    };
-    // Dropping a request releases the parts of the node that it uses, so that they can be stopped.
-    let answered = tokio::select! {
-        answered = tokio::time::timeout(REQUEST_TIMEOUT, routing) => {
-            answered.unwrap_or_else(|_| Err(Refusal::timeout("the request took longer than 90 s")))
+        };
+        // Dropping a request releases the parts of the node that it uses, so that they can be stopped.
+        let answered = tokio::select! {
+            answered = tokio::time::timeout(REQUEST_TIMEOUT, routing) => {
+                answered.unwrap_or_else(|_| Err(Refusal::of_code(Code::Timeout, "the request took longer than 90 s")))
+            }
+            () = stopped => Err(Refusal::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "unknown_outcome",
+                "the node has stopped. Repeat the request at another node with the same idempotency key",
+            )),
+        };
+        let mut response = answered.unwrap_or_else(|refusal| refusal.response(&request_id));
+        tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
+        if let Ok(id) = header::HeaderValue::from_str(&request_id) {
+            response.headers_mut().insert("x-request-id", id);
         }
-        () = stopped => Err(Refusal::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "unknown_outcome",
-            "the node has stopped. Repeat the request at another node with the same idempotency key",
-        )),
-    };
-    let mut response = answered.unwrap_or_else(|refusal| refusal.response(&request_id));
-    tracing::debug!(%method, path, status = response.status().as_u16(), request_id, "admin");
-    if let Ok(id) = header::HeaderValue::from_str(&request_id) {
-        response.headers_mut().insert("x-request-id", id);
+        response
     }
-    response
 }
 
 async fn route(
@@ -117,16 +109,12 @@ async fn route(
     });
     let Some((endpoint, operation, path_values)) = found else {
         origin.set_has_token(false);
-        return Err(match allowed.is_empty() {
-            true => Refusal::not_found(format!(
-                "there is no operation at {path}. GET /openapi.json lists all of them"
-            )),
-            false => Refusal::new(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "method_not_allowed",
-                format!("{path} takes {}", allowed.join(", ")),
-            ),
-        });
+        if allowed.is_empty() {
+            let detail = format!("there is no operation at {path}. GET /openapi.json lists all of them");
+            return Err(Refusal::not_found(detail));
+        }
+        let detail = format!("{path} takes {}", allowed.join(", "));
+        return Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail));
     };
     let mut action = describe_action(&request, origin, request_id);
     let (head, body) = request.into_parts();
@@ -151,13 +139,11 @@ async fn route(
     }
     let Parts { uri, headers, .. } = request.into_parts().0;
     let query = uri.query().filter(|_| !is_open).unwrap_or_default();
-    let known = match operation.method == Method::GET {
-        true => headers.get(header::IF_NONE_MATCH).cloned(),
-        false => None,
-    };
+    let is_get = operation.method == Method::GET;
+    let known = headers.get(header::IF_NONE_MATCH).filter(|_| is_get).cloned();
     let context = Context { caller, common: CommonParameters::default(), headers, action };
     let mut response = endpoint.handle(node.clone(), context, (path_values, query), body).await?;
-    if operation.method == Method::GET {
+    if is_get {
         add_age_headers(node, &mut response).await;
     }
     if known.is_some() && response.headers().get(header::ETAG) == known.as_ref() {

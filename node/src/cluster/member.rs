@@ -169,6 +169,15 @@ impl Member {
         self.tasks.spawn(task.map(drop));
     }
 
+    /// Returns the newest revision that this node or the leader has applied. The revisions of other
+    /// members don't count, because they could claim any.
+    pub(crate) fn newest_revision(&self) -> Revision {
+        let (leader, peers) = (self.consensus.status().leader, self.gossip.peers());
+        let leader = peers.iter().find(|peer| Some(peer.node_id) == leader);
+        let announced = leader.and_then(|leader| leader.facts.as_ref()).map(|facts| facts.applied);
+        self.consensus.config().borrow().revision.max(announced.unwrap_or_default())
+    }
+
     /// Asks all members at the same time, this node included.
     pub(crate) async fn ask<Q: Question>(&self, question: &Q) -> Answers<Q::Answer> {
         self.ask_within(question, ANSWER_TIMEOUT).await

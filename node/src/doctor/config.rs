@@ -33,12 +33,7 @@ impl Lag {
 
 /// Records which revision the node uses now. Returns the newest one if the node is too far behind.
 pub(super) fn track_lag(doctor: &Doctor, node: &Node, member: &Member) -> Option<Revision> {
-    let leader = member.consensus.status().leader;
-    let peers = member.gossip.peers();
-    let announced = peers.iter().find(|peer| Some(peer.node_id) == leader);
-    let announced = announced.and_then(|leader| leader.facts.as_ref()).map(|facts| facts.applied);
-    let newest = member.consensus.config().borrow().revision.max(announced.unwrap_or_default());
-    let installed = *node.installed.borrow();
+    let (newest, installed) = (member.newest_revision(), *node.installed.borrow());
     let mut lag = doctor.lag.lock().unwrap_or_else(PoisonError::into_inner);
     lag.update(installed, newest, Instant::now()).map(|_| newest)
 }

@@ -295,18 +295,13 @@ pub(super) fn check_reversible(ops: &[Op]) -> Result<(), Refusal> {
         let kind = op.target().0;
         !kind.is_in_documents() && !matches!(op, Op::Delete { kind: Kind::Key, .. })
     };
-    match ops.iter().find(is_lost) {
-        None => Ok(()),
-        Some(op) => {
-            let kinds: Vec<&str> =
-                Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()).map(Kind::plural).collect();
-            Err(Refusal::invalid(format!(
-                "confirm_within works only for {}: the cluster keeps no old versions of a {}",
-                kinds.join(", "),
-                op.target().0
-            )))
-        }
-    }
+    let Some(op) = ops.iter().find(is_lost) else { return Ok(()) };
+    let kinds: Vec<&str> =
+        Kind::ALL.into_iter().filter(|kind| kind.is_in_documents()).map(Kind::plural).collect();
+    let (kinds, kind) = (kinds.join(", "), op.target().0);
+    Err(Refusal::invalid(format!(
+        "confirm_within works only for {kinds}: the cluster keeps no old versions of a {kind}"
+    )))
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ async fn issue(node: Arc<Node>, call: Call<IssueKey>) -> Answer<NewKey> {
     };
     let key = new_key(&secrets, &credential, (request.consumer, request.label), ttl.map(|ttl| ttl.as_secs()));
     let id = tokens::object_id('k');
-    let ops = vec![put(&id, &key)?];
+    let ops = vec![put(&id, &key)];
     let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, Vec::new(), None).await?;
     let key = if is_imported { String::new() } else { credential };
     respond(&NewKey { id, key, warnings: warnings(&node.catalog, &config), revision, lagging })
@@ -88,7 +88,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     let ends_s = key.issued_at_s + overlap_s;
     old.expires_at_s = Some(old.expires_at_s.map_or(ends_s, |expires_s| expires_s.min(ends_s)));
     let id = tokens::object_id('k');
-    let ops = vec![put(&id, &key)?, put(&old_id, &old)?];
+    let ops = vec![put(&id, &key), put(&old_id, &old)];
     let expect = vec![Expect { kind: Kind::Key, name: old_id, changed: Some(entry.changed) }];
     let WriteResult { revision, lagging, .. } = write::change(&node, &call, ops, expect, None).await?;
     respond(&NewKey { id, key: credential, warnings: warnings(&node.catalog, &config), revision, lagging })
@@ -117,9 +117,8 @@ fn new_key(
     }
 }
 
-fn put(id: &Name, key: &model::Key) -> Result<Op, Refusal> {
-    let value = serde_json::to_value(key).map_err(|error| Refusal::invalid(error.to_string()))?;
-    Ok(Op::Put { kind: Kind::Key, name: id.clone(), doc: document::canonical(&value) })
+fn put(id: &Name, key: &model::Key) -> Op {
+    Op::Put { kind: Kind::Key, name: id.clone(), doc: document::canonical(&serde_json::json!(key)) }
 }
 
 /// The response with a new key, which nobody may store.

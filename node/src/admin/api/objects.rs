@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use model::{
-    Config, Kind, Name, Op, Revision,
+    Code, Config, Kind, Name, Op, Revision,
     api::{
         Apply, Consistency, DeleteObject, ExplainTcp, ExportConfig, ExportFormat, GetObject, ListObjects,
         Object, ObjectSpec, Objects, PutObject, TcpExplanation, WriteResult,
@@ -61,9 +61,7 @@ pub(super) async fn config(node: &Node, call: &Context) -> Result<Arc<Config>, R
     if call.common.consistency == Some(Consistency::Linearizable) {
         return newest(node, call).await;
     }
-    let member = &*node.member().await?;
-    let config = member.consensus.config().borrow().clone();
-    Ok(config)
+    Ok(node.member().await?.consensus.config().borrow().clone())
 }
 
 /// The config with every change that was committed before this call.
@@ -71,8 +69,7 @@ pub(super) async fn newest(node: &Node, call: &Context) -> Result<Arc<Config>, R
     let timeout = write::WriteOptions::read(call)?.timeout().min(BARRIER_TIMEOUT);
     let member = &*node.member().await?;
     write::catch_up(member, call, timeout).await?;
-    let config = member.consensus.config().borrow().clone();
-    Ok(config)
+    Ok(member.consensus.config().borrow().clone())
 }
 
 /// The config with which a document is compared. Objects that don't differ are left out of the
@@ -166,12 +163,8 @@ async fn put(node: Arc<Node>, call: Call<PutObject>) -> Answer<WriteResult> {
         Err(document::InvalidObject { violations: found, rest }) => {
             let objects = [((kind, name), rest)].into();
             let config = config(&node, &call).await?;
-            return Err(Refusal::violations(violations::all(
-                &node.catalog,
-                &config,
-                &Document { objects },
-                found,
-            )));
+            let all = violations::all(&node.catalog, &config, &Document { objects }, found);
+            return Err(Refusal::violations(all));
         }
     };
     let before = config(&node, &call).await?.get(kind, &name);
@@ -210,8 +203,7 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
     let Call { context: call, body: request, .. } = call;
     let text = request.document;
     let read = panics::spawn_blocking(move || Document::read_leniently(&text)).await;
-    let (document, found) =
-        read.map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string()))?;
+    let (document, found) = read.map_err(|error| Refusal::of_code(Code::Internal, error.to_string()))?;
     if !found.is_empty() {
         let config = config(&node, &call).await?;
         let all = tokio::task::block_in_place(|| violations::all(&node.catalog, &config, &document, found));
@@ -242,10 +234,16 @@ async fn apply(node: Arc<Node>, call: Call<Apply>) -> Answer<WriteResult> {
             }
             let warnings = warnings::bypasses(&node, &config, warnings::routing_ops(&change.ops));
             let reroutes = reroutes::find(&node, &config, change.ops).await;
-            let (revision, lagging) = (config.revision, Vec::new());
-            let applied =
-                WriteResult { revision, changed: false, counts, steps, lagging, warnings, reroutes };
-            return reply::json(&applied);
+            let (revision, changed, lagging) = (config.revision, false, Vec::new());
+            return reply::json(&WriteResult {
+                revision,
+                changed,
+                counts,
+                steps,
+                lagging,
+                warnings,
+                reroutes,
+            });
         }
         // With prune, objects that were created in the meantime would stay. So the config must not
         // have changed since the plan.
@@ -280,9 +278,7 @@ async fn export(node: Arc<Node>, call: Call<ExportConfig>) -> Answer<Value> {
 }
 
 async fn explain_tcp(node: Arc<Node>, call: Call<ExplainTcp>) -> Answer<TcpExplanation> {
-    let gateway = node.gateway.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    let gateway = gateway.as_ref().ok_or_else(Refusal::draining)?;
-    let explanation = gateway.explain_tcp(&call.body);
-    let revision: Revision = explanation.revision;
-    reply::tagged(&explanation, revision, revision)
+    let explanation =
+        node.with_gateway(|gateway| gateway.explain_tcp(&call.body)).map_err(|_| Refusal::draining())?;
+    reply::tagged(&explanation, explanation.revision, explanation.revision)
 }

@@ -1,6 +1,6 @@
 //! Finds recent requests of all nodes that a planned change would give to another route.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use gateway::{Gateway, MatchedNames, RecentRequest};
 use model::{Change, Config, Kind, Op, api::Reroute};
@@ -29,9 +29,8 @@ pub(super) async fn find(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<Rero
         let asked = member.ask_within(&question, ANSWER_TIMEOUT);
         asked.await.answers.into_values().flatten().collect()
     };
-    let plan = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Gateway::plan);
-    match plan {
-        Some(plan) if !requests.is_empty() => {
+    match node.with_gateway(Gateway::plan) {
+        Ok(plan) if !requests.is_empty() => {
             tokio::task::block_in_place(|| plan.reroutes(config, &after, &requests))
         }
         _ => Vec::new(),

@@ -9,6 +9,7 @@ use model::{
     api::{Created, RevokeTokens, RotateIssuer, WriteResult},
     document, revocation,
 };
+use serde_json::json;
 
 use super::{objects, write};
 use crate::{
@@ -46,8 +47,8 @@ async fn add(node: Arc<Node>, call: Call<RevokeTokens>) -> Answer<Created> {
         ends_at_s: now_s + duration_s,
     };
     let id = tokens::object_id('v');
-    let value = serde_json::to_value(&revocation).map_err(|error| Refusal::invalid(error.to_string()))?;
-    let op = Op::Put { kind: Kind::Revocation, name: id.clone(), doc: document::canonical(&value) };
+    let op =
+        Op::Put { kind: Kind::Revocation, name: id.clone(), doc: document::canonical(&json!(revocation)) };
     let WriteResult { revision, lagging, .. } =
         write::change(&node, &call, vec![op], Vec::new(), None).await?;
     reply::tagged(&Created { id, revision, lagging }, revision, revision)

@@ -7,16 +7,15 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use base::clock::millis;
 use model::{
-    NodeId, Revision,
+    NodeId,
     api::{ClusterStatus, GetCluster, MemberStatus},
-    cluster,
     feature::supported_level,
 };
 use raft::{Followers, Status};
 
 use crate::{
     admin::server::{Answer, Call, reply},
-    cluster::{gossip::Facts, member::Member},
+    cluster::member::Member,
     node::Node,
 };
 
@@ -41,10 +40,7 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
     let revision = member.consensus.config().borrow().revision;
     let cluster = member.consensus.cluster().borrow().clone();
     let peers = member.gossip.peers();
-    // The leader knows the newest revision. Another member could claim any.
-    let leader = peers.iter().find(|peer| Some(peer.node_id) == status.leader);
-    let newest = leader.and_then(|leader| leader.facts.as_ref()).map(|facts| facts.applied);
-    let newest = newest.unwrap_or_default().max(revision);
+    let newest = member.newest_revision();
     let me = member.identity.node_id;
     let mut reached = BTreeSet::new();
     let members = cluster.nodes.iter().map(|(id, listed)| {
@@ -60,8 +56,24 @@ fn describe(node: &Node, member: &Member, followers: Option<&Followers>) -> Clus
         if reach.replicates.unwrap_or(reach.gossips) {
             reached.insert(*id);
         }
-        let feature_level = member.consensus.feature_level(*id);
-        MemberStatus { feature_level, ..describe_member(*id, listed, facts, silence, reach, &status, newest) }
+        let (health, problem) = reach.verdict(&listed.address);
+        MemberStatus {
+            id: *id,
+            name: listed.name.clone(),
+            address: listed.address.clone(),
+            admin: listed.admin.clone(),
+            role: role(*id, &status).to_owned(),
+            health: health.to_owned(),
+            problem,
+            phase: facts.map(|facts| facts.phase.clone()).unwrap_or_default(),
+            last_contact_ms: silence.map(millis),
+            applied: facts.map(|facts| facts.applied),
+            installed: facts.map(|facts| facts.installed),
+            lag: facts.map(|facts| newest.0.saturating_sub(facts.installed.0)),
+            version: facts.map_or_else(|| listed.version.clone(), |facts| facts.version.clone()),
+            feature_level: member.consensus.feature_level(*id),
+            certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
+        }
     });
     let members: Vec<MemberStatus> = members.collect();
     // Once a level was used, every member supports it.
@@ -124,41 +136,14 @@ impl Reach {
     }
 }
 
-fn describe_member(
-    id: NodeId,
-    listed: &cluster::Node,
-    facts: Option<&Facts>,
-    silence: Option<Duration>,
-    reach: Reach,
-    status: &Status,
-    newest: Revision,
-) -> MemberStatus {
+fn role(id: NodeId, status: &Status) -> &'static str {
     // While the voters change, decisions need majorities of the old and of the new ones. A new one
     // counts as a voter only after that: users may stop another node as soon as they see it.
     let votes = status.voter_sets.iter().all(|voters| voters.contains(&id));
-    let role = match (status.leader == Some(id), votes) {
+    match (status.leader == Some(id), votes) {
         (true, _) => "leader",
         (false, true) => "voter",
         (false, false) => "learner",
-    };
-    let (health, problem) = reach.verdict(&listed.address);
-    let installed = facts.map(|facts| facts.installed);
-    MemberStatus {
-        id,
-        name: listed.name.clone(),
-        address: listed.address.clone(),
-        admin: listed.admin.clone(),
-        role: role.to_owned(),
-        health: health.to_owned(),
-        problem,
-        phase: facts.map(|facts| facts.phase.clone()).unwrap_or_default(),
-        last_contact_ms: silence.map(millis),
-        applied: facts.map(|facts| facts.applied),
-        installed,
-        lag: installed.map(|installed| newest.0.saturating_sub(installed.0)),
-        version: facts.map_or_else(|| listed.version.clone(), |facts| facts.version.clone()),
-        feature_level: None,
-        certificate_expires_at_ms: facts.map(|facts| facts.certificate_expires_at_ms),
     }
 }
 

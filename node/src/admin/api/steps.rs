@@ -14,18 +14,27 @@ use crate::admin::server::Caller;
 /// The maximum number of steps in a response. The counts include the others.
 const STEPS_MAX: usize = 10_000;
 
-/// Counts these operations on `config`, and describes the first of them. Deletions come first, then
-/// updates, so that potentially harmful steps are not left out.
+/// Counts all changes, and describes the first ones. Deletions come first, then updates, so that
+/// potentially harmful steps are not left out.
+fn summarize<T>(
+    changes: &[T],
+    verb: impl Fn(&T) -> Verb,
+    step: impl Fn(Verb, &T) -> Step,
+) -> (Counts, Vec<Step>) {
+    let mut all: Vec<(Verb, &T)> = changes.iter().map(|change| (verb(change), change)).collect();
+    all.sort_by_key(|(verb, _)| (*verb != Verb::Delete, *verb != Verb::Update));
+    let counts = all.iter().map(|(verb, _)| *verb).collect();
+    (counts, all.into_iter().take(STEPS_MAX).map(|(verb, change)| step(verb, change)).collect())
+}
+
+/// Summarizes these operations on `config`.
 pub(super) fn describe(caller: &Caller, config: &Config, ops: &[Op]) -> (Counts, Vec<Step>) {
     let verb = |op: &Op| match op {
         Op::Delete { .. } => Verb::Delete,
         Op::Put { kind, name, .. } if config.get(*kind, name).is_none() => Verb::Create,
         Op::Put { .. } | Op::SetCreated { .. } => Verb::Update,
     };
-    let mut all: Vec<(Verb, &Op)> = ops.iter().map(|op| (verb(op), op)).collect();
-    all.sort_by_key(|(verb, _)| place(*verb));
-    let counts = all.iter().map(|(verb, _)| *verb).collect();
-    let steps = all.into_iter().take(STEPS_MAX).map(|(verb, op)| {
+    summarize(ops, verb, |verb, op| {
         let (kind, name) = op.target();
         let after = match op {
             Op::Put { doc, .. } => serde_json::from_slice(doc).ok(),
@@ -33,38 +42,22 @@ pub(super) fn describe(caller: &Caller, config: &Config, ops: &[Op]) -> (Counts,
         };
         let before = config.get(kind, name).map(|stored| show(caller, kind, name, &stored).spec);
         Step { verb, kind, name: name.clone(), before, after }
-    });
-    (counts, steps.collect())
+    })
 }
 
-/// Deletions come first, then updates.
-fn place(verb: Verb) -> u8 {
-    match verb {
-        Verb::Delete => 0,
-        Verb::Update => 1,
-        Verb::Create => 2,
-    }
-}
-
-/// Counts the objects that differ between two revisions, and describes the first of them, in the
-/// same order as [`describe`].
+/// Summarizes the objects that differ between two revisions.
 pub(super) fn compare(caller: &Caller, differences: &[Difference]) -> (Counts, Vec<Step>) {
     let verb = |one: &Difference| match (&one.before, &one.after) {
         (None, _) => Verb::Create,
         (_, None) => Verb::Delete,
         _ => Verb::Update,
     };
-    let mut all: Vec<(Verb, &Difference)> = differences.iter().map(|one| (verb(one), one)).collect();
-    all.sort_by_key(|(verb, _)| place(*verb));
-    let counts = all.iter().map(|(verb, _)| *verb).collect();
-    let steps = all.into_iter().take(STEPS_MAX).map(|(verb, one)| {
-        let Difference { kind, name, before, after } = one;
+    summarize(differences, verb, |verb, Difference { kind, name, before, after }| {
         let spec = |stored: &Option<StoredObject>| {
             stored.as_ref().map(|stored| show(caller, *kind, name, stored).spec)
         };
         Step { verb, kind: *kind, name: name.clone(), before: spec(before), after: spec(after) }
-    });
-    (counts, steps.collect())
+    })
 }
 
 /// Adds to `applied` that one object was `before` and is `after`, if it was changed.

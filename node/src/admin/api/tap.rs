@@ -1,12 +1,7 @@
 //! Streams the requests of all nodes as they end, as one JSON object a line
 //! ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
 
-use std::{
-    collections::BTreeMap,
-    io,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use base::hex;
 use bytes::Bytes;
@@ -91,10 +86,8 @@ fn check(parameters: &StartTap) -> Result<(TapFilter, Duration), Refusal> {
 
 /// Begins the tap on this node, which checks the condition.
 async fn open_here(node: &Node, id: &str, filter: &TapFilter) -> Result<(), Refusal> {
-    let opening = {
-        let gateway = node.gateway.lock().unwrap_or_else(PoisonError::into_inner);
-        gateway.as_ref().ok_or_else(Refusal::draining)?.open_tap(id, filter)
-    };
+    let opening =
+        node.with_gateway(|gateway| gateway.open_tap(id, filter)).map_err(|_| Refusal::draining())?;
     opening.await.map_err(|error| match error {
         TapError::Stopping => Refusal::draining(),
         TapError::Invalid(_) => Refusal::invalid(error.to_string()),
@@ -145,10 +138,9 @@ impl Tap {
             }
             let room = tokio::time::timeout(LAST_TIMEOUT, parts.reserve()).await.ok()?.ok()?;
             let mut last = self.ask(true).await?;
-            last.answers
-                .values_mut()
-                .flatten()
-                .for_each(|batch| batch.skipped = batch.skipped.saturating_add(batch.waiting));
+            for batch in last.answers.values_mut().flatten() {
+                batch.skipped = batch.skipped.saturating_add(batch.waiting);
+            }
             room.send(self.part(last));
             Some(())
         };
@@ -203,11 +195,8 @@ fn lines(Answers { answers, silent }: NodeAnswers, missing: &mut BTreeMap<NodeId
         }
     }
     for (&node, reason) in now_missing.iter().filter(|(node, reason)| missing.get(*node) != Some(*reason)) {
-        notices.push(TapNotice {
-            notice: format!("requests of node {node} are missing: {reason}"),
-            node_id: node,
-            skipped: None,
-        });
+        let notice = format!("requests of node {node} are missing: {reason}");
+        notices.push(TapNotice { notice, node_id: node, skipped: None });
     }
     *missing = now_missing;
     requests.sort_by_cached_key(|request| request.line.get("timestamp").map(ToString::to_string));

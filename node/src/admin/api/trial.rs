@@ -8,9 +8,8 @@ use gateway::{
     Catalog,
     trial::{self, TrialError},
 };
-use http::StatusCode;
 use model::{
-    Config,
+    Code, Config,
     api::{Explain, Explanation, Trial, TryRequest},
     cluster::Role,
     document::Document,
@@ -32,7 +31,7 @@ static TRIALS: Semaphore = Semaphore::const_new(2);
 fn acquire_permit() -> Result<SemaphorePermit<'static>, Refusal> {
     TRIALS.try_acquire().map_err(|_| {
         let detail = "this node runs two trials already: try again in a few seconds";
-        Refusal::new(StatusCode::TOO_MANY_REQUESTS, "exhausted", detail)
+        Refusal::of_code(Code::Exhausted, detail)
     })
 }
 
@@ -57,9 +56,7 @@ async fn run(node: Arc<Node>, call: Call<TryRequest>) -> Answer<Trial> {
     let outcome =
         trial::run(settings, node.catalog.clone(), config, &request).await.map_err(|error| match error {
             TrialError::Request(_) | TrialError::Config(_) => Refusal::invalid(error.to_string()),
-            TrialError::Failed(_) => {
-                Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string())
-            }
+            TrialError::Failed(_) => Refusal::of_code(Code::Internal, error.to_string()),
         })?;
     reply::tagged(&outcome, revision, revision)
 }
@@ -80,13 +77,11 @@ async fn explain(node: Arc<Node>, call: Call<Explain>) -> Answer<Explanation> {
         let what = record::describe(&request.method, &request.url);
         config = Some(config_with(&node, &call, &what, document).await?);
     }
-    let explaining = {
-        let gateway = node.gateway.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        gateway.as_ref().ok_or_else(Refusal::draining)?.explain(request, config, call.caller.role)
-    };
+    let explaining = node.with_gateway(|gateway| gateway.explain(request, config, call.caller.role));
     let explanation = explaining
+        .map_err(|_| Refusal::draining())?
         .await
-        .map_err(|error| Refusal::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error.to_string()))?
+        .map_err(|error| Refusal::of_code(Code::Internal, error.to_string()))?
         .map_err(|error| Refusal::invalid(error.to_string()))?;
     reply::tagged(&explanation, explanation.revision, explanation.revision)
 }

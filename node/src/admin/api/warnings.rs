@@ -1,8 +1,6 @@
 //! Warnings about changes that are accepted: objects that have no effect because of the settings of
 //! this node, and rules that clients can bypass.
 
-use std::sync::PoisonError;
-
 use gateway::Gateway;
 use model::{Change, Config, Kind, Op, TcpRoute, tcp_route::PROXY_TLS};
 
@@ -19,7 +17,7 @@ pub(super) fn routing_ops(ops: &[Op]) -> Vec<Op> {
 
 /// Names the rules that clients can bypass once these valid operations are applied to `config`.
 pub(super) fn bypasses(node: &Node, config: &Config, ops: Vec<Op>) -> Vec<String> {
-    let plan = node.gateway.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(Gateway::plan);
+    let plan = node.with_gateway(Gateway::plan).ok();
     let Some(plan) = plan.filter(|_| !ops.is_empty()) else { return Vec::new() };
     // Compiling can take long, and heartbeats must be sent in the meantime.
     let mut warnings = tokio::task::block_in_place(|| {

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use http::{HeaderMap, StatusCode, header};
 use model::{
     Consumer, Kind, Name, NodeId, Op, Outcome, Revision,
@@ -120,10 +121,8 @@ pub(crate) fn expect(headers: &HeaderMap, kind: Kind, name: &Name) -> Result<Vec
 pub(crate) fn if_match(headers: &HeaderMap) -> Result<Option<Revision>, Refusal> {
     let Some(value) = headers.get(header::IF_MATCH) else { return Ok(None) };
     let revision = value.to_str().ok().and_then(|text| text.trim_matches('"').parse().ok());
-    match revision {
-        Some(revision) => Ok(Some(Revision(revision))),
-        None => Err(Refusal::invalid("If-Match must be one revision in quotes, as \"17\"")),
-    }
+    let invalid = || Refusal::invalid("If-Match must be one revision in quotes, as \"17\"");
+    Ok(Some(Revision(revision.ok_or_else(invalid)?)))
 }
 
 /// Fails if the caller's token is no longer valid, or if this node was removed.
@@ -280,30 +279,22 @@ pub(crate) async fn wait_for(
     goal: Goal,
 ) -> Vec<NodeId> {
     let me = member.identity.node_id;
-    let others = others(&member.consensus.cluster().borrow(), me);
-    let (nodes, enough) = match options.wait {
+    let all = [vec![me], others(&member.consensus.cluster().borrow(), me)].concat();
+    let (enough, nodes) = match options.wait {
         WaitFor::Nobody => return Vec::new(),
-        WaitFor::Node(id) => (vec![id], 1),
-        WaitFor::All => ([vec![me], others].concat(), usize::MAX),
-        WaitFor::Quorum => {
-            let nodes = [vec![me], others].concat();
-            let majority = nodes.len() / 2 + 1;
-            (nodes, majority)
+        WaitFor::Node(id) => (1, vec![id]),
+        WaitFor::All => (usize::MAX, all),
+        WaitFor::Quorum => (all.len() / 2 + 1, all),
+    };
+    let wait = |id: NodeId| async move {
+        match id == me {
+            true => (id, is_reached_here(node, goal, options.timeout).await),
+            false => (id, is_reached_on(member, id, goal, options.timeout).await),
         }
     };
-    let mut waiting: futures::stream::FuturesUnordered<_> = nodes
-        .iter()
-        .map(|id| async {
-            let done = if *id == me {
-                is_reached_here(node, goal, options.timeout).await
-            } else {
-                is_reached_on(member, *id, goal, options.timeout).await
-            };
-            (*id, done)
-        })
-        .collect();
+    let mut waiting: FuturesUnordered<_> = nodes.iter().copied().map(wait).collect();
     let mut done = Vec::new();
-    while let Some((id, is_reached)) = futures::StreamExt::next(&mut waiting).await {
+    while let Some((id, is_reached)) = waiting.next().await {
         if is_reached {
             done.push(id);
         }
@@ -311,7 +302,6 @@ pub(crate) async fn wait_for(
             return Vec::new();
         }
     }
-    drop(waiting);
     nodes.into_iter().filter(|id| !done.contains(id)).collect()
 }
 

@@ -29,31 +29,26 @@ pub(crate) type Share = SemaphorePermit<'static>;
 
 /// Reserves memory to receive a body of this size.
 pub(crate) async fn for_body(bytes: usize) -> Result<Share, Refusal> {
-    wait(BODIES_KIB.acquire_many(kib(bytes))).await
+    wait(&BODIES_KIB, kib(bytes)).await
 }
 
 /// Reserves memory to read and apply a document of this size. Small ones don't wait for a large
 /// one.
 pub(crate) async fn for_document(bytes: usize) -> Result<Share, Refusal> {
-    match bytes > SMALL_BYTES_MAX {
-        true => wait(LARGE.acquire()).await,
-        false => wait(SMALL_KIB.acquire_many(kib(bytes))).await,
-    }
+    if bytes > SMALL_BYTES_MAX { wait(&LARGE, 1).await } else { wait(&SMALL_KIB, kib(bytes)).await }
 }
 
 /// Reserves memory for a response with many objects.
 pub(crate) async fn for_list() -> Result<Share, Refusal> {
-    wait(LISTS.acquire()).await
+    wait(&LISTS, 1).await
 }
 
 fn kib(bytes: usize) -> u32 {
     u32::try_from(bytes / 1_024 + 1).unwrap_or(u32::MAX)
 }
 
-async fn wait(
-    turn: impl Future<Output = Result<Share, tokio::sync::AcquireError>>,
-) -> Result<Share, Refusal> {
-    match timeout(TURN_TIMEOUT, turn).await {
+async fn wait(budget: &'static Semaphore, permits: u32) -> Result<Share, Refusal> {
+    match timeout(TURN_TIMEOUT, budget.acquire_many(permits)).await {
         Ok(Ok(share)) => Ok(share),
         _ => Err(Refusal::new(
             StatusCode::SERVICE_UNAVAILABLE,

@@ -69,10 +69,6 @@ impl Refusal {
         Self::new(StatusCode::UNAUTHORIZED, "unauthenticated", detail)
     }
 
-    pub(crate) fn timeout(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::GATEWAY_TIMEOUT, "timeout", detail)
-    }
-
     pub(crate) fn not_in_cluster() -> Self {
         let detail = "this node is in no cluster yet: gwctl cluster init, or gwctl cluster join";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "not_formed", detail)
@@ -113,18 +109,15 @@ impl Refusal {
 
 impl From<raft::Error> for Refusal {
     fn from(error: raft::Error) -> Self {
+        let detail = error.to_string();
         match error {
             raft::Error::Invalid(violations) => Self::violations(violations),
-            raft::Error::NoQuorum => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", error.to_string())
-            }
-            raft::Error::TimedOut(_) => {
-                Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown_outcome", error.to_string())
-            }
-            raft::Error::Unconfirmed(reason) => Self::new(StatusCode::CONFLICT, "unconfirmed", reason),
+            raft::Error::NoQuorum => Self::new(StatusCode::SERVICE_UNAVAILABLE, "no_quorum", detail),
+            raft::Error::TimedOut(_) => Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown_outcome", detail),
+            raft::Error::Unconfirmed(_) => Self::new(StatusCode::CONFLICT, "unconfirmed", detail),
             // Status 412 is only for a failed If-Match or If-None-Match (RFC 9110, section
             // 15.5.13). The handlers know whether the request had one.
-            other => Self::of_code(other.code(), other.to_string()),
+            other => Self::of_code(other.code(), detail),
         }
     }
 }
