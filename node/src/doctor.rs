@@ -39,7 +39,6 @@ use crate::{
         questions::{Question, Responders},
     },
     node::Node,
-    traffic::Spans,
 };
 
 /// How often the node checks whether it uses the newest config.
@@ -151,7 +150,7 @@ impl Doctor {
 
     /// Runs all checks.
     async fn examine(&self, node: &Node, member: &Member) -> Examined {
-        let looking = node.traffic.work(|traffic| traffic.worse_routes(&Spans::until(clock::unix_s())));
+        let looking = node.traffic.work(|traffic| traffic.worse_routes());
         let (followers, worse) = tokio::join!(member.consensus.followers(FOLLOWERS_TIMEOUT), looking);
         let (worse, now_ms) = (worse.unwrap_or_default(), clock::unix_ms());
         let visit = Visit { doctor: self, node, member, followers, worse, now_ms };

@@ -29,14 +29,15 @@ use traffic::{Batch, Counts, Parts, Summary, Trace, find_changes};
 use self::{
     copies::Copies,
     steps::RecentSteps,
-    store::{DAY_S, MINUTE_S, Store},
+    store::{DAY_S, Store},
 };
 use crate::cluster::{member::Membership, questions::Responders};
 
-pub(crate) use report::{Received, Span, Steps, TrafficQuestion, ask, ask_except, installed_at};
+pub(crate) use report::{Received, Span, Steps, TrafficQuestion, ask, installed_at};
 pub(crate) use sharing::{hand_over_before_removal, hand_over_before_stop, keep_copies};
-pub(crate) use spans::{SPAN_S, Spans};
+pub(crate) use spans::{SPAN_S, compared_spans};
 pub(crate) use steps::STEP_S;
+pub(crate) use store::{HOUR_S, MINUTE_S};
 
 /// The maximum number of batches that wait, which take up to 16 MiB. Workers add up their own
 /// requests while there is no room.
@@ -183,12 +184,10 @@ impl Traffic {
     }
 
     /// Finds the routes that have become worse on this node. This reads files.
-    pub(crate) fn worse_routes(&self, spans: &Spans) -> Vec<Trace> {
-        let mut spans = spans.all().map(|span| self.sum(&span, Parts::ROUTES).0);
-        match (spans.next(), spans.next(), spans.next()) {
-            (Some(hour), Some(earlier), Some(last)) => find_changes(&hour, &earlier, &last),
-            _ => Vec::new(),
-        }
+    pub(crate) fn worse_routes(&self) -> Vec<Trace> {
+        let [hour, earlier, last] =
+            compared_spans(clock::unix_s()).map(|span| self.sum(&span, Parts::ROUTES).0);
+        find_changes(&hour, &earlier, &last)
     }
 
     /// Adds up the traffic of this time, in seconds since 1970. Also returns when the statistics

@@ -215,9 +215,8 @@ impl Traffic {
                 is_partial |= !is_counted || asked.sampled;
             });
             received.is_partial |= is_partial && received.sums.is_empty();
-            received
-                .sums
-                .push(first_s.map(|from_s| counts.summary(from_s, asked.times_s.end, asked.parts())));
+            let sum = first_s.map(|from_s| counts.summary(from_s, asked.times_s.end, asked.parts()));
+            received.sums.push(sum);
         }
         if let Some(steps) = question.steps.as_ref().filter(|steps| steps.length_s >= DAY_S) {
             received.steps = steps.add_up(|parts, each| self.copies.read(node, &steps.times_s, parts, each));
@@ -244,16 +243,8 @@ pub(crate) struct Received {
 
 /// Asks all members. A member whose answer can't be read counts as silent. Silent and former
 /// members get an answer from the copies of their days, if this node has any.
+/// Members that have just been `silent` are not asked again.
 pub(crate) async fn ask(
-    traffic: &Arc<Traffic>,
-    member: &Member,
-    question: TrafficQuestion,
-) -> Answers<Received> {
-    ask_except(traffic, member, question, &[]).await
-}
-
-/// Like [`ask`], but does not wait again for members that have just been `silent`.
-pub(crate) async fn ask_except(
     traffic: &Arc<Traffic>,
     member: &Member,
     question: TrafficQuestion,
@@ -297,7 +288,7 @@ pub(crate) async fn installed_at(
 ) -> (BTreeMap<u64, u64>, Vec<NodeId>) {
     let asked = Span::new(now_s.saturating_sub(INSTALLED_S)..now_s + 1, Parts::default());
     let question = TrafficQuestion { sums: vec![asked], steps: None };
-    let Answers { answers, silent } = ask(traffic, member, question).await;
+    let Answers { answers, silent } = ask(traffic, member, question, &[]).await;
     let mut counts = Counts::default();
     answers.values().flat_map(|received| received.sums.iter().flatten()).for_each(|sum| counts.add(sum));
     (counts.totals().installs.clone(), silent)

@@ -8,29 +8,9 @@ use super::store::{HOUR_S, MINUTE_S};
 /// before and the hour before these.
 pub(crate) const SPAN_S: u64 = 5 * MINUTE_S;
 
-/// The times that are compared to find out which routes have become worse.
-pub(crate) struct Spans {
-    hour: Range<u64>,
-    earlier: Range<u64>,
-    last: Range<u64>,
-}
-
-impl Spans {
-    pub(crate) fn until(now_s: u64) -> Self {
-        let last_s = (now_s / MINUTE_S * MINUTE_S).saturating_sub(SPAN_S);
-        let earlier_s = last_s.saturating_sub(SPAN_S);
-        Self {
-            hour: earlier_s.saturating_sub(HOUR_S)..earlier_s,
-            earlier: earlier_s..last_s,
-            last: last_s..now_s + 1,
-        }
-    }
-
-    pub(crate) fn all(&self) -> impl Iterator<Item = Range<u64>> {
-        [&self.hour, &self.earlier, &self.last].into_iter().cloned()
-    }
-
-    pub(crate) fn together(&self) -> Range<u64> {
-        self.hour.start..self.last.end
-    }
+/// Returns the times that are compared: the hour, the earlier 5 minutes, and the last 5 minutes.
+pub(crate) fn compared_spans(now_s: u64) -> [Range<u64>; 3] {
+    let last_s = (now_s / MINUTE_S * MINUTE_S).saturating_sub(SPAN_S);
+    let earlier_s = last_s.saturating_sub(SPAN_S);
+    [earlier_s.saturating_sub(HOUR_S)..earlier_s, earlier_s..last_s, last_s..now_s + 1]
 }

@@ -9,8 +9,8 @@ use std::{
 use journal::{Archive, Series, SystemFiles};
 use traffic::{Counts, Parts, Summary};
 
-pub(super) const MINUTE_S: u64 = 60;
-pub(super) const HOUR_S: u64 = 60 * MINUTE_S;
+pub(crate) const MINUTE_S: u64 = 60;
+pub(crate) const HOUR_S: u64 = 60 * MINUTE_S;
 pub(super) const DAY_S: u64 = 24 * HOUR_S;
 /// How many days are kept.
 pub(super) const DAYS_MAX: u64 = 400;

@@ -28,15 +28,16 @@ use crate::{
     admin::server::{Answer, Call, Refusal, reply},
     cluster::{member::Member, questions::Answers},
     node::Node,
-    traffic::{Received, SPAN_S, STEP_S, Span, Spans, Steps, TrafficQuestion, ask, ask_except, installed_at},
+    traffic::{
+        HOUR_S, MINUTE_S, Received, SPAN_S, STEP_S, Span, Steps, TrafficQuestion, ask, compared_spans,
+        installed_at,
+    },
 };
 
 endpoints!(report, compare, series, unused);
 
-const MINUTE_S: u64 = 60;
 /// The time of the report, if the caller names none.
 const LAST_S: u64 = 5 * MINUTE_S;
-const HOUR_S: u64 = 60 * MINUTE_S;
 /// A comparison needs this much time before and after the revision.
 const COMPARED_S: u64 = 10 * MINUTE_S;
 /// The maximum number of routes that a report names as worse.
@@ -76,13 +77,13 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     let (times_s, query) = (times(&call.parameters.period, now_s)?, query(&call.parameters)?);
     let member = &*node.member().await?;
     // The minutes of the sums must not overlap.
-    let spans = Spans::until(now_s);
+    let spans = compared_spans(now_s);
     let mut sums = vec![Span::new(times_s.clone(), query.parts())];
     if times_s.end > now_s {
-        sums.extend(spans.all().map(|span| Span::new(span, Parts::ROUTES)));
+        sums.extend(spans.clone().map(|span| Span::new(span, Parts::ROUTES)));
     }
     let Answers { mut answers, mut silent } =
-        ask(&node.traffic, member, TrafficQuestion { sums, steps: None }).await;
+        ask(&node.traffic, member, TrafficQuestion { sums, steps: None }, &[]).await;
     let all_silent = silent.clone();
     let cluster = member.consensus.cluster().borrow().clone();
     if let Some(only) = call.parameters.node {
@@ -100,7 +101,7 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
         }
     }
     let mut worse = if times_s.end > now_s {
-        worse_routes(&node, member, &answers, &all_silent, &spans).await
+        worse_routes(&node, member, &answers, &all_silent, spans[0].start..spans[2].end).await
     } else {
         Vec::new()
     };
@@ -129,20 +130,24 @@ async fn report(node: Arc<Node>, call: Call<GetTraffic>) -> Answer<TrafficReport
     reply::json(&report)
 }
 
-/// Finds the routes that have become worse, and since when.
+/// Adds up the sum with this index in the answers of all nodes.
+fn add_up(answers: &BTreeMap<NodeId, Received>, index: usize) -> Counts {
+    let mut counts = Counts::default();
+    for summary in answers.values().filter_map(|received| received.sums.get(index)?.as_ref()) {
+        block_in_place(|| counts.add(summary));
+    }
+    counts
+}
+
+/// Finds the routes that have become worse in `times_s`, and since when.
 async fn worse_routes(
     node: &Node,
     member: &Member,
     answers: &BTreeMap<NodeId, Received>,
     silent: &[NodeId],
-    spans: &Spans,
+    times_s: Range<u64>,
 ) -> Vec<WorseRoute> {
-    let mut counts = [Counts::default(), Counts::default(), Counts::default()];
-    for received in answers.values() {
-        for (counts, summary) in counts.iter_mut().zip(received.sums.iter().skip(1)) {
-            summary.iter().for_each(|summary| block_in_place(|| counts.add(summary)));
-        }
-    }
+    let counts = [1, 2, 3].map(|index| add_up(answers, index));
     let [hour, earlier, last] = &counts;
     let mut traces = find_changes(hour, earlier, last);
     let certain = traces.len();
@@ -155,9 +160,9 @@ async fn worse_routes(
         return Vec::new();
     }
     let routes = traces.iter().map(|trace| trace.route.clone()).collect();
-    let steps = Steps { times_s: spans.together(), length_s: MINUTE_S, routes };
+    let steps = Steps { times_s, length_s: MINUTE_S, routes };
     let question = TrafficQuestion { sums: Vec::new(), steps: Some(steps) };
-    let minutes = ask_except(&node.traffic, member, question, silent).await.answers;
+    let minutes = ask(&node.traffic, member, question, silent).await.answers;
     let mut installs = BTreeMap::new();
     for (revision, at_s) in counts.iter().flat_map(|counts| &counts.totals().installs) {
         let first_s = installs.entry(*revision).or_insert(*at_s);
@@ -271,14 +276,12 @@ pub(super) async fn of_objects(
     let member = &*node.member().await?;
     let sums = vec![Span::new(now_s.saturating_sub(last_s)..now_s + 1, query.parts())];
     let Answers { answers, silent } =
-        ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }).await;
+        ask(&node.traffic, member, TrafficQuestion { sums, ..Default::default() }, &[]).await;
     let mut sum = Sum::default();
     for (id, received) in &answers {
-        received
-            .sums
-            .iter()
-            .flatten()
-            .for_each(|summary| block_in_place(|| sum.add(&id.to_string(), summary)));
+        for summary in received.sums.iter().flatten() {
+            block_in_place(|| sum.add(&id.to_string(), summary));
+        }
     }
     let rows = |query: &Query| {
         block_in_place(|| query.answer(&sum, |_| None)).into_iter().flat_map(|found| found.rows).map(row)
@@ -327,15 +330,9 @@ async fn compare(node: Arc<Node>, call: Call<CompareTraffic>) -> Answer<TrafficC
     ];
     let sums = sides.into_iter().map(|side| Span::new(side, Parts::ROUTES)).collect();
     let question = TrafficQuestion { sums, steps: None };
-    let Answers { answers, silent } = ask_except(&node.traffic, member, question, &silent).await;
-    let mut counts = [Counts::default(), Counts::default()];
-    for received in answers.values() {
-        for (counts, summary) in counts.iter_mut().zip(&received.sums) {
-            summary.iter().for_each(|summary| block_in_place(|| counts.add(summary)));
-        }
-    }
-    let [before, after] = &counts;
-    let routes = traffic::compare(before, after).into_iter().map(compared).collect();
+    let Answers { answers, silent } = ask(&node.traffic, member, question, &silent).await;
+    let routes =
+        traffic::compare(&add_up(&answers, 0), &add_up(&answers, 1)).into_iter().map(compared).collect();
     let comparison = TrafficComparison { revision: Revision(revision), installed_s, routes, silent };
     reply::json(&comparison)
 }
@@ -363,26 +360,23 @@ async fn series(node: Arc<Node>, call: Call<GetTrafficSeries>) -> Answer<Traffic
     let member = &*node.member().await?;
     let sums = vec![Span::new(times_s.clone(), Parts::default())];
     let steps = Some(Steps { times_s: times_s.clone(), length_s, routes: routes.clone() });
-    let Answers { answers, silent } = ask(&node.traffic, member, TrafficQuestion { sums, steps }).await;
-    let (mut steps, mut sum) = (BTreeMap::<u64, Counts>::new(), Counts::default());
-    for received in answers.values() {
-        received.sums.iter().flatten().for_each(|summary| sum.add(summary));
-        for step in &received.steps {
-            steps.entry(step.from_s).or_default().add(step);
-        }
+    let Answers { answers, silent } = ask(&node.traffic, member, TrafficQuestion { sums, steps }, &[]).await;
+    let mut steps = BTreeMap::<u64, Counts>::new();
+    for step in answers.values().flat_map(|received| &received.steps) {
+        steps.entry(step.from_s).or_default().add(step);
     }
     let point = |(from_s, counts): (&u64, &Counts)| {
         let all = Some(&counts.totals().stats);
-        let figures = routes.first().map_or(all, |route| counts.route(route))?;
+        let stats = routes.first().map_or(all, |route| counts.route(route))?;
         Some(TrafficPoint {
             from_s: *from_s,
-            requests: figures.tally.requests,
-            client_errors: figures.tally.client_errors,
-            errors: figures.tally.errors,
-            ms: traffic::Quantiles::from_durations(&figures.durations).map(quantiles),
+            requests: stats.tally.requests,
+            client_errors: stats.tally.client_errors,
+            errors: stats.tally.errors,
+            ms: traffic::Quantiles::from_durations(&stats.durations).map(quantiles),
         })
     };
-    let (past, mut installs) = (member.consensus.past(), sum.totals().installs.clone());
+    let (past, mut installs) = (member.consensus.past(), add_up(&answers, 0).totals().installs.clone());
     installs.retain(|revision, at_s| is_change(&past, *revision, *at_s));
     // The first minutes of a cluster would be a thin line at the edge of a chart.
     let first_s = steps.keys().next().map_or(0, |first_s| (*first_s).min(now_s.saturating_sub(SPAN_S)));
@@ -404,7 +398,7 @@ async fn unused(node: Arc<Node>, call: Call<ListUnusedRoutes>) -> Answer<UnusedR
     let member = &*node.member().await?;
     let span = Span::new(from_s..now_s + 1, Parts::ROUTES).with_overlapping_days();
     let question = TrafficQuestion { sums: vec![span], steps: None };
-    let Answers { answers, silent } = ask(&node.traffic, member, question).await;
+    let Answers { answers, silent } = ask(&node.traffic, member, question, &[]).await;
     let (mut counts, mut first_s) = (Counts::default(), now_s);
     for summary in answers.values().flat_map(|received| received.sums.iter().flatten()) {
         block_in_place(|| counts.add(summary));
