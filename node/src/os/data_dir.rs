@@ -14,6 +14,8 @@ use tokio::net::UnixListener;
 /// The name of the admin socket in the data directory.
 pub(crate) const SOCKET_FILE: &str = "admin.sock";
 
+/// The node's files and folders with secrets. A copy may have opened them for other users.
+const OWN_FILES: [&str; 5] = ["identity.json", "forming.json", "log", "snapshots", "store"];
 /// The permission bits of all users except the owner.
 const OTHERS: u32 = 0o077;
 /// The permission bit of folders in which all users may write, such as `/tmp`.
@@ -53,16 +55,10 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
     }
     // Files are closed too, because another process may already have the folder open, or closing
     // the folder may have failed.
-    close_files(folder);
-    Ok(())
-}
-
-/// Removes the permissions of other users from the node's files, which a copy may have opened.
-fn close_files(folder: &Path) {
-    const OWN: [&str; 5] = ["identity.json", "forming.json", "log", "snapshots", "store"];
-    for name in OWN {
+    for name in OWN_FILES {
         close(&folder.join(name));
     }
+    Ok(())
 }
 
 /// Removes the permissions of other users from a file, or from a folder and its contents. Files of

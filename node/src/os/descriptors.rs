@@ -7,7 +7,7 @@
 
 use std::os::fd::RawFd;
 
-use rustix::process::{Resource, Rlimit, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors that clients and connections to targets can't use.
 const RESERVED: u64 = 200;
@@ -34,9 +34,8 @@ pub(crate) struct Descriptors {
 impl Descriptors {
     /// Raises the soft limit of open files to the hard one, and divides the descriptors.
     pub(crate) fn claim() -> Self {
-        let text = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
-        // Without /proc, the limit is unknown, so clients are not limited.
-        let Some((soft, hard)) = parse(&text) else { return Self::divide(u64::MAX) };
+        let limit = getrlimit(Resource::Nofile);
+        let (soft, hard) = (limit.current.unwrap_or(u64::MAX), limit.maximum.unwrap_or(u64::MAX));
         if soft >= hard {
             return Self::divide(soft);
         }
@@ -80,16 +79,6 @@ impl Descriptors {
     }
 }
 
-/// The soft and the hard limit of open files in `/proc/self/limits`.
-fn parse(limits: &str) -> Option<(u64, u64)> {
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    let mut numbers = line.split_whitespace().map(|word| match word {
-        "unlimited" => Some(u64::MAX),
-        number => number.parse().ok(),
-    });
-    numbers.next().flatten().zip(numbers.next().flatten())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -105,13 +94,5 @@ mod tests {
         );
         let unlimited = Descriptors::divide(u64::MAX);
         assert_eq!((unlimited.proxy_end, unlimited.clients(65_536)), (RawFd::MAX, 65_536));
-    }
-
-    #[test]
-    fn the_limits_are_read_as_linux_writes_them() {
-        let text = "Limit          Soft Limit  Hard Limit  Units\nMax open files  1024  1048576  files\n";
-        assert_eq!(parse(text), Some((1_024, 1_048_576)));
-        assert_eq!(parse("Max open files unlimited unlimited files"), Some((u64::MAX, u64::MAX)));
-        assert_eq!(parse(""), None);
     }
 }
