@@ -49,79 +49,8 @@ const LOG_LINES: usize = 10;
 /// The time limit for each step of the demo.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-const DOCUMENT: &str = r#"
-version: 1
-upstreams:
-  demo:
-    targets: [{address: "127.0.0.1:7091"}, {address: "127.0.0.1:7092"}]
-  demo-greeter: {protocol: http2, targets: [{address: "127.0.0.1:7093"}]}
-policies:
-  keys: {type: api-key, in: {header: x-api-key}}
-  demo-cache: {type: cache, ttl: {"200": 30s}}
-  demo-short: {type: transform, response: {body: "{'answered_by': body.origin, 'asked_for': body.target}"}}
-  demo-json: {type: transcode, schema: demo-greeter}
-  demo-shield: {type: waf, shadow: false}
-  demo-tokens: {type: token-issuer, host: 127.0.0.1, audience: [demo]}
-  demo-machines: {type: jwt, issuer: {policy: demo-tokens}, audience: [demo]}
-consumers:
-  alice: {}
-routes:
-  demo:
-    match: [{path: {prefix: /}}]
-    upstream: demo
-    response: {headers: {set: {x-demo: phalanx}}}
-  orders:
-    match: [{path: {template: "/orders/{id}"}, methods: [GET]}]
-    labels: {version: v2}
-    request: {headers: {add: {x-route: orders}}}
-    upstream: demo
-  # One response from several requests.
-  overview:
-    match: [{path: {template: "/overview/{id}"}, methods: [GET]}]
-    compose:
-      steps:
-        user: {upstream: demo, path: "/users/{id}", pick: [origin, target]}
-        orders: {upstream: demo, path: /orders, query: {user: "{id}"}, pick: [origin, target]}
-  # Asks a target only every 30 seconds.
-  news:
-    match: [{path: {exact: /news}}]
-    policies: [demo-cache]
-    upstream: demo
-  # A shorter response than that of the target.
-  short:
-    match: [{path: {prefix: /short}}]
-    policies: [demo-short]
-    upstream: demo
-  # A gRPC service as a JSON API.
-  greetings:
-    match: [{path: {prefix: /greetings}}]
-    policies: [demo-json]
-    upstream: demo-greeter
-  # Refuses SQL injection and cross-site scripting.
-  search:
-    match: [{path: {prefix: /search}}]
-    policies: [demo-shield]
-    upstream: demo
-  private:
-    match: [{path: {prefix: /private}}]
-    labels: {version: v1}
-    policies: [keys]
-    upstream: demo
-  # Accepts tokens that the cluster issues for API keys.
-  machines:
-    match: [{path: {prefix: /machines}}]
-    policies: [demo-machines]
-    upstream: demo
-  hello:
-    match: [{path: {exact: /hello}}]
-    respond: {status: 200, headers: {content-type: text/plain}, body: "hello from the gateway\n"}
-  maintenance:
-    match: [{path: {exact: /maintenance}}]
-    respond: {status: 503, headers: {retry-after: "60"}, body: "back soon\n"}
-  docs:
-    match: [{path: {exact: /docs}}]
-    redirect: {status: 302, path: {full: /hello}}
-"#;
+/// The config of the demo.
+const DOCUMENT: &str = include_str!("demo/config.yaml");
 
 fn localhost(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
@@ -153,14 +82,12 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
         })?;
     }
     // The folder is removed even if the demo fails, because it contains the CA's key.
-    let temporary = if dir.is_none() { Some(temporary_folder()?) } else { None };
-    let dir = match (&temporary, dir) {
-        (Some(temporary), _) => temporary.path().to_owned(),
-        (None, dir) => {
-            let dir = dir.unwrap_or_default();
+    let (dir, temporary) = match dir {
+        Some(dir) => {
             data_dir::make_private(&dir).with_context(|| format!("use {}", dir.display()))?;
-            dir
+            (dir, None)
         }
+        None => temporary_folder().map(|folder| (folder.path().to_owned(), Some(folder)))?,
     };
     let mut origins = tokio::task::JoinSet::new();
     for (n, name) in [(0, "origin-1"), (1, "origin-2")] {
@@ -203,12 +130,8 @@ fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
     let child = Command::new(std::env::current_exe().context("find this program")?)
         .arg("run")
         .args(["--name", &format!("node{number}"), "--promote-after", "1s", "--workers", "1"])
-        .args([
-            "--proxy",
-            &localhost(PROXY + number).to_string(),
-            "--admin",
-            &localhost(ADMIN + number).to_string(),
-        ])
+        .args(["--proxy", &localhost(PROXY + number).to_string()])
+        .args(["--admin", &localhost(ADMIN + number).to_string()])
         .args(["--peer", &localhost(PEER + number).to_string()])
         // The default needs more open files than many systems allow, which `gwctl doctor` would
         // report.
@@ -274,18 +197,11 @@ async fn play(nodes: &[Node], dir: &Path) -> anyhow::Result<()> {
         let formed =
             request_until_success(first, &InitCluster {}, &InitRequest { advertise: None }, &defaults)
                 .await?;
-        let context = GwctlContext {
-            addresses: admins(),
-            token: formed.admin_token.clone(),
-            ca: formed.ca_certificate,
-        };
+        let addresses = (1..=NODES).map(|number| localhost(ADMIN + number).to_string()).collect();
+        let context = GwctlContext { addresses, token: formed.admin_token, ca: formed.ca_certificate };
         Stored { context, key: None }.write(&file)?;
+        let request = JoinRequest { address: formed.join_address, token: formed.join_token, advertise: None };
         for node in others {
-            let request = JoinRequest {
-                address: formed.join_address.clone(),
-                token: formed.join_token.clone(),
-                advertise: None,
-            };
             request_until_success(node, &JoinCluster {}, &request, &defaults).await?;
         }
     }
@@ -390,11 +306,6 @@ async fn stop(mut nodes: Vec<Node>) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// The nodes' admin APIs.
-fn admins() -> Vec<String> {
-    (1..=NODES).map(|number| localhost(ADMIN + number).to_string()).collect()
 }
 
 #[cfg(test)]

@@ -13,18 +13,7 @@ use tokio::{net::TcpListener, task::JoinSet};
 /// The name of the file with the service.
 pub(super) const FILE: &str = "greeter.proto";
 /// The service.
-pub(super) const PROTO: &str = r#"syntax = "proto3";
-package demo;
-import "google/api/annotations.proto";
-
-service Greeter {
-  rpc Greet(Person) returns (Greeting) {
-    option (google.api.http) = {get: "/greetings/{name}"};
-  }
-}
-message Person { string name = 1; }
-message Greeting { string text = 1; }
-"#;
+pub(super) const PROTO: &str = include_str!("greeter.proto");
 
 /// The first byte of a message whose field 1 is a text.
 const TEXT_IN_FIELD_1: u8 = 0x0a;
