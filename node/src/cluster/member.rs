@@ -110,16 +110,10 @@ impl Member {
         let consensus = Consensus::start(storage, who, &tls, members, checks, settings).await?;
         let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
         let boot = gossip::record_start(&context.settings.data)?;
-        let (installed, auth_failures) = (context.installed.clone(), context.auth_failures.clone());
-        let (responders, secret) = (context.responders.clone(), context.settings.join_secret.clone());
-        let routes = peer_service::routes(
-            &consensus,
-            &identity,
-            boot.clone(),
-            installed,
-            responders,
-            (auth_failures, secret),
-        );
+        let joining = (context.auth_failures.clone(), context.settings.join_secret.clone());
+        let (installed, responders) = (context.installed, context.responders.clone());
+        let routes =
+            peer_service::routes(&consensus, &identity, boot.clone(), installed, responders, joining);
         let (serving, stopping) = (consensus.clone(), stop.clone());
         let auth_failures = context.auth_failures.clone();
         let on_refusal: OnRefusal =

@@ -98,16 +98,12 @@ impl Runner {
     }
 
     async fn bootstrap_join(&self) {
-        let Some(address) = self.node.settings.join.first() else { return };
+        let settings = &self.node.settings;
+        let Some(address) = settings.join.first() else { return };
         let backoff = Backoff { base: Duration::from_millis(200), max: Duration::from_secs(5) };
         for retry in 0.. {
-            let token = self
-                .node
-                .settings
-                .join_token_file
-                .as_ref()
-                .and_then(|file| std::fs::read_to_string(file).ok());
-            let joined = match (&self.node.settings.join_secret, &token) {
+            let token = settings.join_token_file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
+            let joined = match (&settings.join_secret, &token) {
                 (Some(secret), _) => self.accept(address, &Invitation::Secret(secret), None).await.map(drop),
                 (None, Some(token)) => self.join(address, token.trim(), None).await.map(drop),
                 (None, None) => {
@@ -115,11 +111,8 @@ impl Runner {
                     Err(identity::Error::refused(Code::NotFound, reason))
                 }
             };
-            let tried = joined.map_err(|error| error.to_string());
-            match tried {
-                Ok(()) => return,
-                Err(error) => tracing::info!(%error, %address, "not joined yet"),
-            }
+            let Err(error) = joined else { return };
+            tracing::info!(%error, %address, "not joined yet");
             tokio::time::sleep(backoff.jittered_delay(retry)).await;
         }
     }

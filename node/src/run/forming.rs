@@ -83,12 +83,7 @@ impl Formation for Runner {
             if same {
                 // Most likely a retry of a join that worked. But a restored cluster has the same
                 // CA.
-                let identity = &member.identity;
-                return Ok(JoinResult {
-                    cluster_id: identity.cluster_id.clone(),
-                    node_id: identity.node_id,
-                    was_member: true,
-                });
+                return Ok(join_result(&member.identity, true));
             }
             let reason = "this node is in another cluster. To move it: run `gwctl cluster leave` if that cluster has \
                           other members, stop gwnode, empty its data directory and start it again";
@@ -96,6 +91,10 @@ impl Formation for Runner {
         }
         self.accept(address, &Invitation::Token(token), advertise).await
     }
+}
+
+fn join_result(identity: &NodeIdentity, was_member: bool) -> JoinResult {
+    JoinResult { cluster_id: identity.cluster_id.clone(), node_id: identity.node_id, was_member }
 }
 
 fn unavailable(error: anyhow::Error) -> Error {
@@ -114,8 +113,7 @@ impl Runner {
 
     fn info(&self, advertise: Option<String>) -> Result<NodeInfo, Error> {
         let advertise = advertise.or_else(|| self.node.settings.advertise.clone()).ok_or_else(|| {
-            let reason = "the address at which other nodes reach this one is missing: --advertise HOST:PORT"
-                .to_owned();
+            let reason = "the address at which other nodes reach this one is missing: --advertise HOST:PORT";
             Error::refused(Code::Invalid, reason)
         })?;
         Ok(self.node.info(advertise))
@@ -212,11 +210,7 @@ impl Runner {
             };
             join::join(&self.node.settings.data, address, invitation, &info, &port.tcp).await?
         };
-        let joined = JoinResult {
-            cluster_id: identity.cluster_id.clone(),
-            node_id: identity.node_id,
-            was_member: false,
-        };
+        let joined = join_result(&identity, false);
         // A node with half of its parts running could neither serve as a member nor join again.
         let becoming = Box::pin(self.become_member(identity, None, admin, Some(info.advertise)));
         panics::abort_on_panic(becoming).await.map_err(unavailable)?;
