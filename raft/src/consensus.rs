@@ -41,7 +41,7 @@ pub use self::{
     settings::Settings,
     status::{Role, Status},
 };
-use self::{incoming::Incoming, levels::Levels, network::Network, proposer::Proposer, service::Service};
+use self::{incoming::Incoming, levels::Levels, proposer::Proposer, service::Service};
 use crate::{
     Error,
     peer::{
@@ -121,9 +121,8 @@ impl Consensus {
         let identity = Arc::new(identity);
         let config = Arc::new(settings.openraft(&identity.cluster_id)?);
         let peers = Peers::new(identity.clone(), dial);
-        let network = Network { peers: peers.clone() };
         let state_machine = storage.state_machine.clone();
-        let raft = Raft::new(identity.node_id.0, config, network, storage.log, storage.state_machine)
+        let raft = Raft::new(identity.node_id.0, config, peers.clone(), storage.log, storage.state_machine)
             .await
             .map_err(|error| Error::Fatal(error.to_string()))?;
         let stop = CancellationToken::new();
@@ -233,15 +232,13 @@ impl Consensus {
     }
 
     fn is_formed(&self) -> bool {
-        let cluster = self.inner.state_machine.cluster();
-        let cluster = cluster.borrow();
+        let cluster = self.cluster().borrow().clone();
         cluster.founding.as_ref().is_some_and(|founding| founding.cluster_id == self.identity().cluster_id)
     }
 
     /// The channel to a member. It connects with the first call, and both sides prove who they are.
     pub fn channel(&self, node: NodeId) -> Result<Channel, Error> {
-        let cluster = self.inner.state_machine.cluster();
-        let address = cluster.borrow().nodes.get(&node).map(|node| node.address.clone());
+        let address = self.cluster().borrow().nodes.get(&node).map(|node| node.address.clone());
         let address = address.or_else(|| {
             let metrics = self.inner.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -295,8 +292,7 @@ impl Consensus {
     /// The change of the config that must be confirmed, and the time that is left.
     pub fn unconfirmed(&self) -> Option<(Unconfirmed, Duration)> {
         let waiting = self.inner.state_machine.waiting();
-        let waiting = waiting.borrow();
-        waiting.as_ref().map(|waiting| (waiting.change.clone(), waiting.left()))
+        waiting.borrow().as_ref().map(|waiting| (waiting.change.clone(), waiting.left()))
     }
 
     /// Writes a backup of the state that is applied on this node.
@@ -335,8 +331,7 @@ impl Consensus {
     /// The members in the applied state, with their public keys and the addresses at which this
     /// node reaches them.
     pub fn known_members(&self) -> Vec<cluster_proto::common::KnownMember> {
-        let cluster = self.inner.state_machine.cluster();
-        let cluster = cluster.borrow();
+        let cluster = self.cluster().borrow().clone();
         let member = |(id, node): (&NodeId, &model::cluster::Node)| cluster_proto::common::KnownMember {
             node_id: id.0,
             public_key: node.public_key.clone(),

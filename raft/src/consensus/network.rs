@@ -43,11 +43,6 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Maximum number of chunks that are read from the disk before the network has sent them.
 const CHUNKS_AHEAD: usize = 4;
 
-/// Creates a [`Link`] for each member.
-pub(crate) struct Network {
-    pub(crate) peers: Peers,
-}
-
 /// Sends messages to one member.
 pub(crate) struct Link {
     peers: Peers,
@@ -55,11 +50,11 @@ pub(crate) struct Link {
     address: String,
 }
 
-impl RaftNetworkFactory<Types> for Network {
+impl RaftNetworkFactory<Types> for Peers {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &PeerNode) -> Link {
-        Link { peers: self.peers.clone(), to: NodeId(target), address: node.address.clone() }
+        Link { peers: self.clone(), to: NodeId(target), address: node.address.clone() }
     }
 }
 

@@ -46,8 +46,7 @@ fn report_silent(consensus: &Consensus, watched: &mut BTreeMap<NodeId, Watched>)
     // Only the leader has followers. On other nodes, this clears the watched members.
     let followers = consensus.own_followers().unwrap_or_default();
     watched.retain(|node, _| followers.contains_key(node));
-    let cluster = consensus.cluster();
-    let cluster = cluster.borrow();
+    let cluster = consensus.cluster().borrow().clone();
     for (node, silence) in followers {
         let watched =
             watched.entry(node).or_insert_with(|| Watched { since: Instant::now(), is_reported: false });

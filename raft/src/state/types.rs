@@ -68,12 +68,6 @@ pub struct PeerNode {
     pub address: String,
 }
 
-impl fmt::Display for PeerNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.address.fmt(f)
-    }
-}
-
 /// The content of a log entry.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Request {
@@ -177,12 +171,6 @@ pub enum Response {
     Change(Outcome),
     /// The result of a [`Command::Cluster`] or a [`Command::Usage`].
     Cluster(ClusterOutcome),
-}
-
-impl fmt::Display for Response {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self:?}")
-    }
 }
 
 impl From<&Request> for command::Request {

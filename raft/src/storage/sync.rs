@@ -56,49 +56,43 @@ pub struct SyncCounts {
     pub slow: u64,
 }
 
+/// The values that the [`Worker`] writes and its handles read.
 #[derive(Default)]
-struct Counters {
-    all: AtomicU64,
-    slow: AtomicU64,
+struct Shared {
+    syncs: AtomicU64,
+    slow_syncs: AtomicU64,
+    /// See [`Mark::vote_reserved_to`].
+    vote_reserved_to: AtomicU64,
 }
 
 /// A handle to the [`Worker`], which ends when the last handle is dropped and its queue is empty.
 #[derive(Clone)]
 pub(crate) struct Syncer {
     jobs: mpsc::UnboundedSender<(Raise, Done)>,
-    /// See [`Mark::vote_reserved_to`].
-    vote_reserved_to: Arc<AtomicU64>,
-    counters: Arc<Counters>,
+    shared: Arc<Shared>,
 }
 
 impl Syncer {
     /// Returns how many syncs there were.
     pub(crate) fn counts(&self) -> SyncCounts {
-        let Counters { all, slow } = &*self.counters;
-        SyncCounts { slow: slow.load(Ordering::Relaxed), all: all.load(Ordering::Relaxed) }
+        let Shared { syncs, slow_syncs, .. } = &*self.shared;
+        SyncCounts { slow: slow_syncs.load(Ordering::Relaxed), all: syncs.load(Ordering::Relaxed) }
     }
 
     /// Creates a handle and its worker.
     pub(crate) fn new(journal: Arc<Journal>, high_water: HighWater) -> (Self, Worker) {
         let (jobs, queue) = mpsc::unbounded_channel();
-        let vote_reserved_to = Arc::new(AtomicU64::new(high_water.mark().vote_reserved_to));
-        let counters = Arc::<Counters>::default();
-        let worker = Worker {
-            counters: counters.clone(),
-            journal,
-            high_water,
-            queue,
-            failed: None,
-            vote_reserved_to: vote_reserved_to.clone(),
-            is_slow: false,
-        };
-        (Self { jobs, vote_reserved_to, counters }, worker)
+        let vote_reserved_to = AtomicU64::new(high_water.mark().vote_reserved_to);
+        let shared = Arc::new(Shared { vote_reserved_to, ..Shared::default() });
+        let worker =
+            Worker { shared: shared.clone(), journal, high_water, queue, failed: None, is_slow: false };
+        (Self { jobs, shared }, worker)
     }
 
     /// Returns when this vote, which is already in the journal, may be sent to the candidate: at
     /// once if its term is reserved, and otherwise when the vote is durable.
     pub(crate) async fn vote(&self, vote: VoteRecord) -> Result<(), Error> {
-        if vote.term <= self.vote_reserved_to.load(Ordering::SeqCst) {
+        if vote.term <= self.shared.vote_reserved_to.load(Ordering::SeqCst) {
             // If this sync fails, all later ones do, and the node stops.
             self.submit(Raise::Vote(vote), drop);
             return Ok(());
@@ -124,15 +118,13 @@ impl Syncer {
 
 /// Makes writes durable for all its [`Syncer`]s.
 pub(crate) struct Worker {
-    counters: Arc<Counters>,
+    shared: Arc<Shared>,
     journal: Arc<Journal>,
     high_water: HighWater,
     queue: mpsc::UnboundedReceiver<(Raise, Done)>,
     /// The error of the first sync that failed. What the disk has lost then is unknown, so nothing
     /// is acknowledged any more.
     failed: Option<Error>,
-    /// Shared with the [`Syncer`]s.
-    vote_reserved_to: Arc<AtomicU64>,
     /// True if the last sync took longer than [`SLOW_SYNC`].
     is_slow: bool,
 }
@@ -192,20 +184,20 @@ impl Worker {
         if !self.is_slow {
             // This must happen before the sync, which must cover every vote that was given in a
             // reserved term.
-            self.vote_reserved_to.store(0, Ordering::SeqCst);
+            self.shared.vote_reserved_to.store(0, Ordering::SeqCst);
             mark.vote_reserved_to = 0;
         }
         self.journal.barrier()?;
         self.is_slow = started.elapsed() > SLOW_SYNC;
-        self.counters.all.fetch_add(1, Ordering::Relaxed);
-        self.counters.slow.fetch_add(u64::from(self.is_slow), Ordering::Relaxed);
+        self.shared.syncs.fetch_add(1, Ordering::Relaxed);
+        self.shared.slow_syncs.fetch_add(u64::from(self.is_slow), Ordering::Relaxed);
         let term = mark.vote.as_ref().map_or(0, |vote| vote.term);
         if self.is_slow && mark.vote_reserved_to < term.saturating_add(RESERVED_TERMS / 2) {
             mark.vote_reserved_to = term.saturating_add(RESERVED_TERMS);
         }
         let vote_reserved_to = mark.vote_reserved_to;
         self.high_water.write(mark)?;
-        self.vote_reserved_to.store(vote_reserved_to, Ordering::SeqCst);
+        self.shared.vote_reserved_to.store(vote_reserved_to, Ordering::SeqCst);
         Ok(())
     }
 }
