@@ -1,15 +1,15 @@
 //! A small origin server for trying the gateway. It answers with its name and a description of the
 //! request.
 
-use std::{convert::Infallible, net::SocketAddr};
+use std::{convert::Infallible, future::ready, net::SocketAddr, time::Duration};
 
 use anyhow::Context;
 use http::{Request, Response, header};
 use http_body_util::Full;
-use hyper::{body::Incoming, service::service_fn};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Map, Value, json};
-use tokio::{net::TcpListener, task::JoinSet};
+use tokio::net::{TcpListener, TcpStream};
 
 /// Binds the address for [`serve`].
 pub(crate) async fn bind(listen: SocketAddr) -> anyhow::Result<TcpListener> {
@@ -18,25 +18,21 @@ pub(crate) async fn bind(listen: SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// Answers all requests on this listener. Never returns.
 pub(crate) async fn serve(name: String, listener: TcpListener) {
-    let mut connections = JoinSet::new();
     loop {
-        tokio::select! {
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept() => {
-                let Ok((stream, _)) = accepted else {
-                    // Most likely there are no file descriptors left.
-                    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-                    continue;
-                };
-                let name = name.clone();
-                connections.spawn(async move {
-                    let answering = service_fn(|request| std::future::ready(Ok::<_, Infallible>(answer(&name, &request))));
-                    let mut server = hyper::server::conn::http1::Builder::new();
-                    server.timer(TokioTimer::new());
-                    // Errors only mean that the client closed the connection.
-                    let _ = server.serve_connection(TokioIo::new(stream), answering).await;
-                });
-            }
+        let (stream, name) = (accept(&listener).await, name.clone());
+        let service = service_fn(move |request| ready(Ok::<_, Infallible>(answer(&name, &request))));
+        // Errors only mean that the client closed the connection.
+        tokio::spawn(http1::Builder::new().timer(TokioTimer::new()).serve_connection(stream, service));
+    }
+}
+
+/// Waits for the next connection.
+pub(super) async fn accept(listener: &TcpListener) -> TokioIo<TcpStream> {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => return TokioIo::new(stream),
+            // Most likely there are no file descriptors left.
+            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
 }

@@ -12,13 +12,12 @@ use panics::{Operation, contain};
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::{TcpListener, TcpStream, UnixListener, UnixStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
-    task::JoinSet,
+    net::{TcpListener, TcpStream, UnixListener},
+    sync::Semaphore,
     time::timeout,
 };
 use tokio_rustls::TlsAcceptor;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{Origin, STOP_GRACE, connections::Connections, reply::Body};
 use crate::os::descriptors::Descriptors;
@@ -53,34 +52,21 @@ pub(crate) trait Api: Clone + Send + Sync + 'static {
 
 /// Serves the local socket until `stop` is cancelled.
 pub(crate) async fn serve_socket(api: impl Api, listener: UnixListener, stop: CancellationToken) {
-    let slots = Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX));
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => break,
-            Some(_) = connections.join_next() => {}
-            accepted = accept(&listener, &slots) => match accepted {
-                Ok((stream, slot)) => {
-                    let (api, stop) = (api.clone(), stop.clone());
-                    connections.spawn(contain(Operation::Connection, async move {
-                        serve(api, stream, Origin::Socket, stop).await;
-                        drop(slot);
-                    }));
-                }
-                Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
-            },
-        }
+    let (slots, connections) = (Arc::new(Semaphore::new(SOCKET_CONNECTIONS_MAX)), TaskTracker::new());
+    while let Some(Ok(slot)) = stop.run_until_cancelled(slots.clone().acquire_owned()).await
+        && let Some(accepted) = stop.run_until_cancelled(listener.accept()).await
+    {
+        let Ok((stream, _)) = accepted else {
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        let (api, stop) = (api.clone(), stop.clone());
+        connections.spawn(contain(Operation::Connection, async move {
+            serve(api, stream, Origin::Socket, stop).await;
+            drop(slot);
+        }));
     }
     finish(connections).await;
-}
-
-/// Waits until a connection is allowed, and then for the connection.
-async fn accept(
-    listener: &UnixListener,
-    slots: &Arc<Semaphore>,
-) -> io::Result<(UnixStream, OwnedSemaphorePermit)> {
-    let slot = slots.clone().acquire_owned().await.map_err(io::Error::other)?;
-    listener.accept().await.map(|(stream, _)| (stream, slot))
 }
 
 /// Serves the TLS listener until `stop` is cancelled.
@@ -91,44 +77,40 @@ pub(crate) async fn serve_tls(
     stop: CancellationToken,
 ) {
     let (acceptor, limiter) = (TlsAcceptor::from(tls), Arc::new(Connections::new()));
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            // Ended tasks come first. Otherwise they would pile up in a flood.
-            biased;
-            () = stop.cancelled() => break,
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept() => match accepted {
-                // The last descriptors are for storage and for other nodes.
-                Ok((stream, _)) if stream.as_raw_fd() >= api.descriptors().peer_end => {}
-                Ok((stream, from)) => {
-                    if let Err(error) = limit_unsent(&stream) {
-                        tracing::debug!(%from, %error, "the options of an admin connection can't be set");
-                    }
-                    let (api, acceptor, stop) = (api.clone(), acceptor.clone(), stop.clone());
-                    let is_full = stream.as_raw_fd() >= api.descriptors().admin_end;
-                    let permit = Arc::new(limiter.admit(from.ip(), is_full));
-                    connections.spawn(contain(Operation::Connection, async move {
-                        let serving = async {
-                            let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
-                            match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                                Ok(Ok(stream)) => {
-                                    let origin = Origin::Network { address: from.ip(), permit: permit.clone() };
-                                    serve(api, stream, origin, stop).await;
-                                }
-                                Ok(Err(error)) => tracing::debug!(%from, %error, "a TLS handshake on the admin port failed"),
-                                Err(_) => tracing::debug!(%from, "a TLS handshake on the admin port took too long"),
-                            }
-                        };
-                        tokio::select! {
-                            () = serving => {}
-                            () = permit.evicted() => tracing::debug!(%from, "closed an admin connection for a newer one"),
-                        }
-                    }));
-                }
-                Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
-            },
+    let connections = TaskTracker::new();
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+        let Ok((stream, from)) = accepted else {
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
+        // The last descriptors are for storage and for other nodes.
+        if stream.as_raw_fd() >= api.descriptors().peer_end {
+            continue;
         }
+        if let Err(error) = limit_unsent(&stream) {
+            tracing::debug!(%from, %error, "the options of an admin connection can't be set");
+        }
+        let (api, acceptor, stop) = (api.clone(), acceptor.clone(), stop.clone());
+        let is_full = stream.as_raw_fd() >= api.descriptors().admin_end;
+        let permit = Arc::new(limiter.admit(from.ip(), is_full));
+        connections.spawn(contain(Operation::Connection, async move {
+            let serving = async {
+                let handshake =
+                    acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(BUFFER_BYTES_MAX)));
+                let origin = Origin::Network { address: from.ip(), permit: permit.clone() };
+                match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+                    Ok(Ok(stream)) => serve(api, stream, origin, stop).await,
+                    Ok(Err(error)) => {
+                        tracing::debug!(%from, %error, "a TLS handshake on the admin port failed")
+                    }
+                    Err(_) => tracing::debug!(%from, "a TLS handshake on the admin port took too long"),
+                }
+            };
+            tokio::select! {
+                () = serving => {}
+                () = permit.evicted() => tracing::debug!(%from, "closed an admin connection for a newer one"),
+            }
+        }));
     }
     finish(connections).await;
 }
@@ -142,8 +124,9 @@ fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
 }
 
 /// Waits for the connections to end. They have seen the stop signal too, and have a time limit.
-async fn finish(mut connections: JoinSet<()>) {
-    while connections.join_next().await.is_some() {}
+async fn finish(connections: TaskTracker) {
+    connections.close();
+    connections.wait().await;
 }
 
 async fn serve<S>(api: impl Api, stream: S, origin: Origin, stop: CancellationToken)

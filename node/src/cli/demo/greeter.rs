@@ -7,8 +7,10 @@ use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody, combinators::BoxBody};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::{net::TcpListener, task::JoinSet};
+use hyper_util::rt::TokioExecutor;
+use tokio::net::TcpListener;
+
+use crate::cli::origin;
 
 /// The name of the file with the service.
 pub(super) const FILE: &str = "greeter.proto";
@@ -24,17 +26,10 @@ const NAME_BYTES_MAX: usize = 100;
 
 /// Serves the calls on this listener. Never returns.
 pub(super) async fn serve(listener: TcpListener) {
-    let mut connections = JoinSet::new();
     loop {
-        tokio::select! {
-            Some(_) = connections.join_next() => {}
-            Ok((stream, _)) = listener.accept() => {
-                let connection = http2::Builder::new(TokioExecutor::new())
-                    .serve_connection(TokioIo::new(stream), service_fn(greet));
-                // Errors only mean that the gateway closed the connection.
-                connections.spawn(async { drop(connection.await) });
-            }
-        }
+        let stream = origin::accept(&listener).await;
+        // Errors only mean that the gateway closed the connection.
+        tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service_fn(greet)));
     }
 }
 
@@ -51,10 +46,8 @@ async fn greet(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, Inf
     let length = |length: usize| u8::try_from(length).unwrap_or(u8::MAX);
     let head = [0, 0, 0, 0, length(text.len() + 2), TEXT_IN_FIELD_1, length(text.len())];
     let message = [&head[..], text.as_bytes()].concat();
-    let status = HeaderMap::from_iter([(
-        header::HeaderName::from_static("grpc-status"),
-        HeaderValue::from_static("0"),
-    )]);
+    let mut status = HeaderMap::new();
+    status.insert("grpc-status", HeaderValue::from_static("0"));
     let frames = [Frame::data(Bytes::from(message)), Frame::trailers(status)];
     let mut response = Response::new(StreamBody::new(futures::stream::iter(frames.map(Ok))).boxed());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
