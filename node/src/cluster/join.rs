@@ -83,7 +83,7 @@ pub(crate) async fn join(
     info: &NodeInfo,
     listener: &TcpListener,
 ) -> Result<NodeIdentity, Error> {
-    let token = match invitation {
+    let parsed = match invitation {
         Invitation::Token(text) => Some(tokens::Join::parse(text)?),
         Invitation::Secret(_) => None,
     };
@@ -99,8 +99,6 @@ pub(crate) async fn join(
         }
     };
     let request = JoinRequest {
-        token_id: String::new(),
-        token_secret: String::new(),
         csr_der: key.csr()?.into(),
         name: info.name.clone(),
         advertise: info.advertise.clone(),
@@ -109,20 +107,20 @@ pub(crate) async fn join(
         protocol_min: cluster_proto::PROTOCOL_MIN,
         protocol_max: cluster_proto::PROTOCOL,
         feature_level: model::feature::supported_level(),
+        ..JoinRequest::default()
     };
     let answering = answer(listener, &key)?;
     let asking = async {
-        let stream = connect_in_time(address, token.as_ref().map(|token| token.ca_sha256)).await?;
-        let token = match (invitation, token) {
-            (Invitation::Secret(secret), _) => {
-                secret.token(ca_of(&stream).ok_or_else(|| not_in_cluster(address))?)
-            }
-            (Invitation::Token(_), Some(token)) => token,
-            (Invitation::Token(_), None) => return Err(not_in_cluster(address)),
+        let stream = connect_in_time(address, parsed.as_ref().map(|token| token.ca_sha256)).await?;
+        let token = match invitation {
+            Invitation::Token(_) => parsed,
+            Invitation::Secret(secret) => ca_of(&stream).map(|ca_sha256| secret.token(ca_sha256)),
         };
+        let token =
+            token.ok_or_else(|| Error::refused(Code::NotFound, format!("{address} is in no cluster yet")))?;
         let (token_id, token_secret) = (token.id.clone(), token.secret.clone());
         let reply = ask(address, stream, JoinRequest { token_id, token_secret, ..request }).await?;
-        Ok((reply, token))
+        Ok::<_, Error>((reply, token))
     };
     let (reply, token) = tokio::select! {
         answered = asking => answered?,
@@ -155,11 +153,6 @@ fn ca_of(stream: &TlsStream<TcpStream>) -> Option<[u8; 32]> {
     let (leaf, others) = stream.get_ref().1.peer_certificates()?.split_first()?;
     let now = UnixTime::now();
     others.iter().find(|other| identity::chain(leaf, other, now).is_ok()).map(|ca| identity::sha256(ca))
-}
-
-/// The error for a node that is in no cluster yet.
-fn not_in_cluster(address: &str) -> Error {
-    Error::refused(Code::NotFound, format!("{address} is in no cluster yet"))
 }
 
 async fn ask(address: &str, stream: TlsStream<TcpStream>, request: JoinRequest) -> Result<JoinReply, Error> {

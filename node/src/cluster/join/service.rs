@@ -77,8 +77,7 @@ impl Queue {
 
     async fn enter(&self, address: IpAddr) -> Result<OwnedSemaphorePermit, Status> {
         if !self.rates.admit(address, Instant::now()) {
-            let reason = "too many join requests: try again in 10 s";
-            return Err(status(Code::Exhausted, reason));
+            return Err(status(Code::Exhausted, "too many join requests: try again in 10 s"));
         }
         let slot = self.slots.clone().acquire_owned().await;
         slot.map_err(|_| status(Code::Unavailable, "this node is shutting down"))
@@ -149,11 +148,8 @@ impl<G: Group> JoinService<G> {
         checked.map_err(|reason| status(Code::Conflict, reason))?;
         let authority = identity::authority(&cluster).map_err(refusal)?;
         dial_back(&request.advertise, &public_key).await.map_err(|reason| {
-            let reason = format!(
-                "address {} can't be dialled back: {reason}; check --advertise, and the ways between the nodes",
-                request.advertise
-            );
-            status(Code::Invalid, reason)
+            let (address, advice) = (&request.advertise, "check --advertise, and the ways between the nodes");
+            status(Code::Invalid, format!("address {address} can't be dialled back: {reason}; {advice}"))
         })?;
         if let Some(node_id) = replaced {
             // The new node answers at the member's address, so the member has lost its data. The
@@ -204,33 +200,7 @@ impl<G: Group> JoinService<G> {
             secret_proof: String::new(),
         })
     }
-}
 
-#[tonic::async_trait]
-impl<G: Group> Join for JoinService<G> {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        let connection = request.extensions().get::<raft::PeerConnection>();
-        let address = connection.map_or(Ipv4Addr::UNSPECIFIED.into(), |connection| connection.address.ip());
-        let forwarded = request.metadata().contains_key(FORWARDED)
-            && connection.is_some_and(|connection| self.is_member(connection));
-        let reply = self.answer(request.into_inner(), address, forwarded).await;
-        // If a member has forwarded the request, that member logs the rejection, because it knows
-        // the caller's address.
-        if let Err(refused) = &reply
-            && refused.code() == tonic::Code::Unauthenticated
-            && !forwarded
-        {
-            self.auth_failures.refuse(PEER_PORT, address, None, refused.message());
-        }
-        reply.map(|reply| {
-            let proof = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
-            let secret_proof = proof.map(|(secret, ca_sha256)| secret.proof(&ca_sha256)).unwrap_or_default();
-            Response::new(JoinReply { secret_proof, ..reply })
-        })
-    }
-}
-
-impl<G: Group> JoinService<G> {
     /// True for the join token that belongs to the join secret.
     fn is_of_secret(&self, token_id: &str) -> bool {
         let secret = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
@@ -267,6 +237,30 @@ impl<G: Group> JoinService<G> {
     }
 }
 
+#[tonic::async_trait]
+impl<G: Group> Join for JoinService<G> {
+    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        let connection = request.extensions().get::<raft::PeerConnection>();
+        let address = connection.map_or(Ipv4Addr::UNSPECIFIED.into(), |connection| connection.address.ip());
+        let forwarded = request.metadata().contains_key(FORWARDED)
+            && connection.is_some_and(|connection| self.is_member(connection));
+        let reply = self.answer(request.into_inner(), address, forwarded).await;
+        // If a member has forwarded the request, that member logs the rejection, because it knows
+        // the caller's address.
+        if let Err(refused) = &reply
+            && refused.code() == tonic::Code::Unauthenticated
+            && !forwarded
+        {
+            self.auth_failures.refuse(PEER_PORT, address, None, refused.message());
+        }
+        reply.map(|reply| {
+            let proof = self.secret.as_ref().zip(self.identity.ca_sha256().ok());
+            let secret_proof = proof.map(|(secret, ca_sha256)| secret.proof(&ca_sha256)).unwrap_or_default();
+            Response::new(JoinReply { secret_proof, ..reply })
+        })
+    }
+}
+
 /// Checks the protocol version and the size of every field. This comes first, because anyone can
 /// send a request.
 fn check_form(request: &JoinRequest) -> Result<(), Status> {
@@ -284,14 +278,8 @@ fn check_form(request: &JoinRequest) -> Result<(), Status> {
     if request.csr_der.len() > identity::CSR_BYTES_MAX {
         return Err(status(Code::Invalid, "the signing request is larger than 1 KiB"));
     }
-    let texts = [
-        &request.name,
-        &request.advertise,
-        &request.admin,
-        &request.version,
-        &request.token_id,
-        &request.token_secret,
-    ];
+    let JoinRequest { name, advertise, admin, version, token_id, token_secret, .. } = request;
+    let texts = [name, advertise, admin, version, token_id, token_secret];
     if texts.iter().any(|text| text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control)) {
         return Err(status(
             Code::Invalid,

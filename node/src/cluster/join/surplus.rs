@@ -36,17 +36,12 @@ pub(crate) async fn remove_surplus(consensus: Consensus, size: usize, remove_aft
             let known_for = first_seen.entry(id).or_insert_with(Instant::now).elapsed();
             (id, silence.unwrap_or(known_for))
         });
-        let chosen = choose(silences.collect(), cluster.nodes.len(), size, remove_after);
-        if let Some(node_id) = chosen {
-            let change = ClusterChange::Remove { node_id };
-            match consensus.cluster_change(change, AUTHOR, None, TIMEOUT).await {
-                Ok(_) => {
-                    tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`")
-                }
-                Err(error) => {
-                    tracing::debug!(node = %node_id, %error, "a silent member is not removed yet")
-                }
-            }
+        let Some(node_id) = choose(silences.collect(), cluster.nodes.len(), size, remove_after) else {
+            continue;
+        };
+        match consensus.cluster_change(ClusterChange::Remove { node_id }, AUTHOR, None, TIMEOUT).await {
+            Ok(_) => tracing::warn!(node = %node_id, size, "removed a silent member above `cluster_size`"),
+            Err(error) => tracing::debug!(node = %node_id, %error, "a silent member is not removed yet"),
         }
     }
 }
