@@ -10,12 +10,14 @@ use base::clock;
 use gateway::Registry;
 use model::{api::RefusedAttempt, event::Action};
 use prometheus::{IntCounterVec, Opts};
+use strum::VariantArray;
 
 /// The maximum number of attempts that are kept with known tokens, and also without.
 const KEPT_MAX: usize = 1_000;
 
-/// Why an attempt was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Why an attempt was refused. Metrics and the admin API show the name of the variant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::AsRefStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum RefusalReason {
     /// The request has no admin token.
     TokenMissing,
@@ -23,19 +25,6 @@ pub(crate) enum RefusalReason {
     TokenInvalid,
     /// The role of the token does not allow the request.
     RoleTooLow,
-}
-
-impl RefusalReason {
-    const ALL: [Self; 3] = [Self::TokenMissing, Self::TokenInvalid, Self::RoleTooLow];
-
-    /// The name in metrics and in the admin API.
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::TokenMissing => "token_missing",
-            Self::TokenInvalid => "token_invalid",
-            Self::RoleTooLow => "role_too_low",
-        }
-    }
 }
 
 /// Counts refused attempts, and keeps the last ones.
@@ -88,18 +77,18 @@ impl Refusals {
         let total = IntCounterVec::new(Opts::new("phalanx_admin_refusals_total", help), &["reason"])?;
         registry.register(Box::new(total.clone()))?;
         // A counter that begins at 0 shows the first refusal too.
-        for reason in RefusalReason::ALL {
-            total.with_label_values(&[reason.as_str()]);
+        for reason in RefusalReason::VARIANTS {
+            total.with_label_values(&[reason]);
         }
         Ok(Self { total, with_token: Mutex::default(), without_token: Mutex::default() })
     }
 
     /// Adds an attempt. `owner` is the label of the token, if it is known.
     pub(crate) fn add(&self, reason: RefusalReason, owner: Option<&str>, action: Action) {
-        self.total.with_label_values(&[reason.as_str()]).inc();
+        self.total.with_label_values(&[reason]).inc();
         let attempt = RefusedAttempt {
             at_ms: clock::unix_ms(),
-            reason: reason.as_str().to_owned(),
+            reason: reason.as_ref().to_owned(),
             author: owner.unwrap_or_default().to_owned(),
             node_id: None,
             action,

@@ -111,7 +111,7 @@ impl Reader {
             Ok(()) => self.port.metrics.received.inc(),
             Err(reason) => {
                 self.port.metrics.drop(reason);
-                tracing::debug!(%from, reason = reason.as_str(), "a gossip datagram was dropped");
+                tracing::debug!(%from, reason = reason.as_ref(), "a gossip datagram was dropped");
             }
         }
     }

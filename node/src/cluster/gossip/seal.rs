@@ -60,8 +60,9 @@ impl Kind {
     }
 }
 
-/// Why a datagram was dropped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+/// Why a datagram was dropped. The name of a variant is its label in metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, strum::AsRefStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum Drop {
     /// It is not a datagram of a node, or it is incomplete.
     Unsealed,
@@ -70,6 +71,7 @@ pub enum Drop {
     /// It belongs to another cluster.
     Cluster,
     /// The sender is not a member.
+    #[strum(serialize = "stranger")]
     NotMember,
     /// It is sealed with a key that is not in use here.
     Key,
@@ -87,42 +89,6 @@ pub enum Drop {
     Size,
     /// The sender, or all members together, exceed the rate that this node accepts.
     Busy,
-}
-
-impl Drop {
-    /// Every reason.
-    pub(crate) const ALL: [Self; 12] = [
-        Self::Unsealed,
-        Self::Version,
-        Self::Cluster,
-        Self::NotMember,
-        Self::Key,
-        Self::Forged,
-        Self::Boot,
-        Self::Replay,
-        Self::Old,
-        Self::Message,
-        Self::Size,
-        Self::Busy,
-    ];
-
-    /// The reason in metrics.
-    pub(crate) fn as_str(self) -> &'static str {
-        match self {
-            Self::Unsealed => "unsealed",
-            Self::Version => "version",
-            Self::Cluster => "cluster",
-            Self::NotMember => "stranger",
-            Self::Key => "key",
-            Self::Forged => "forged",
-            Self::Boot => "boot",
-            Self::Replay => "replay",
-            Self::Old => "old",
-            Self::Message => "message",
-            Self::Size => "size",
-            Self::Busy => "busy",
-        }
-    }
 }
 
 /// A start of a node.

@@ -22,6 +22,7 @@ use chitchat::{
 use gateway::Registry;
 use model::NodeId;
 use prometheus::{IntCounter, IntCounterVec, Opts};
+use strum::VariantArray;
 use tokio::{net::UdpSocket, sync::mpsc};
 
 use super::{
@@ -91,19 +92,19 @@ impl Metrics {
         registry.register(Box::new(metrics.sent.clone()))?;
         registry.register(Box::new(metrics.received.clone()))?;
         registry.register(Box::new(metrics.dropped.clone()))?;
-        for reason in Drop::ALL {
-            metrics.dropped.with_label_values(&[reason.as_str()]);
+        for reason in Drop::VARIANTS {
+            metrics.dropped.with_label_values(&[reason]);
         }
         Ok(metrics)
     }
 
     pub(super) fn dropped(&self) -> Vec<(&'static str, u64)> {
-        let count = |drop: Drop| (drop.as_str(), self.dropped.with_label_values(&[drop.as_str()]).get());
-        Drop::ALL.map(count).to_vec()
+        let count = |reason: &Drop| self.dropped.with_label_values(&[reason]).get();
+        Drop::VARIANTS.iter().map(|reason| (reason.as_ref(), count(reason))).collect()
     }
 
     pub(super) fn drop(&self, reason: Drop) {
-        self.dropped.with_label_values(&[reason.as_str()]).inc();
+        self.dropped.with_label_values(&[reason]).inc();
     }
 }
 
