@@ -71,7 +71,6 @@ pub enum Drop {
     /// It belongs to another cluster.
     Cluster,
     /// The sender is not a member.
-    #[strum(serialize = "stranger")]
     NotMember,
     /// It is sealed with a key that is not in use here.
     Key,

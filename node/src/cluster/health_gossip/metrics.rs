@@ -13,11 +13,11 @@ impl Metrics {
     pub(super) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let metrics = Self {
             sent: IntCounter::new(
-                "phalanx_check_findings_sent_total",
+                "phalanx_check_results_sent_total",
                 "Results of health checks sent to other nodes, counted once for each receiver.",
             )?,
             received: IntCounter::new(
-                "phalanx_check_findings_received_total",
+                "phalanx_check_results_received_total",
                 "Results of health checks received from other nodes.",
             )?,
             nodes: IntGauge::new(
