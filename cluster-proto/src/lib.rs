@@ -29,11 +29,11 @@ pub mod raft {
     tonic::include_proto!("phalanx.raft");
 }
 
-/// The protocol version of this program.
+/// The protocol version of this binary.
 pub const PROTOCOL: u32 = 1;
-/// The oldest protocol version that this program accepts.
+/// The oldest protocol version that this binary accepts.
 pub const PROTOCOL_MIN: u32 = 1;
-/// The newest protocol version that this program accepts. During a rolling upgrade, newer nodes
+/// The newest protocol version that this binary accepts. During a rolling upgrade, newer nodes
 /// only use features that the previous version supports.
 pub const PROTOCOL_MAX: u32 = PROTOCOL + 1;
 /// The maximum size of a message in bytes. It is enough for a log entry with about 100,000 routes.

@@ -68,7 +68,7 @@ impl Api for Arc<Node> {
             Err(Refusal::of_code(Code::Internal, detail))
         })
         };
-        // Dropping a request releases the parts of the node that it uses, so that they can be stopped.
+        // Dropping a request releases the parts of the node that it uses, so that they can stop.
         let answered = tokio::select! {
             answered = tokio::time::timeout(REQUEST_TIMEOUT, routing) => {
                 answered.unwrap_or_else(|_| Err(Refusal::of_code(Code::Timeout, "the request took longer than 90 s")))

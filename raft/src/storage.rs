@@ -72,7 +72,7 @@ impl Storage {
         Err(Error::damaged(log, "the whole folder", "it is missing, but this node is a member of a cluster"))
     }
 
-    /// Opens the storage in this folder, or creates it. Only one process may use the folder at a
+    /// Opens the storage in this directory, or creates it. Only one process may use it at a
     /// time.
     ///
     /// # Errors
@@ -96,8 +96,8 @@ impl Storage {
         Ok(storage)
     }
 
-    /// Reads the state that results from the snapshot and the whole log in this folder, committed
-    /// or not. This is for clusters that have permanently lost their quorum. Writes nothing.
+    /// Reads the state that results from the snapshot and the whole log in `dir`, committed or not.
+    /// This is for clusters that have permanently lost their quorum. Writes nothing.
     ///
     /// # Errors
     /// The same as for [`Storage::open`].
@@ -113,8 +113,8 @@ impl Storage {
         Self::read(dir, |_, mark| mark.applied).map(|state| state.config)
     }
 
-    /// Reads the state that results from the snapshot and the log in this folder, up to the entry
-    /// that `upto` returns.
+    /// Reads the state that results from the snapshot and the log in `dir`, up to the entry that
+    /// `upto` returns.
     fn read(dir: &Path, upto: impl Fn(&Journal, &Mark) -> Option<u64>) -> Result<State, Error> {
         Self::must_be_there(dir)?;
         let files: Arc<dyn Files> = Arc::new(SystemFiles);

@@ -23,7 +23,7 @@ use crate::{
 /// The time limit for starting the node.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Prints the description. Creates the folder `data` for a temporary node.
+/// Prints the description. Creates the directory `data` for a temporary node.
 pub(crate) async fn run(data: PathBuf, catalog: Catalog) -> anyhow::Result<()> {
     let metrics = list_metrics(&data, catalog.clone()).await?;
     let schema = model::schema::document(&catalog.schemas());
@@ -50,7 +50,7 @@ fn list_settings() -> Vec<Value> {
 
 /// Each part of a node registers its metrics when it starts, so this runs a cluster of one node.
 async fn list_metrics(data: &Path, catalog: Catalog) -> anyhow::Result<Vec<Value>> {
-    // This fails for the folder of a real node.
+    // This fails for the directory of a real node.
     std::fs::create_dir(data).with_context(|| format!("create {}", data.display()))?;
     let mut settings = RawSettings::default().check()?;
     let any_port = SocketAddr::from(([127, 0, 0, 1], 0));

@@ -69,7 +69,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
     // Members of the old cluster know its gossip keys, so the new cluster needs a new one.
     let newest = cluster.gossip_keys.first().map_or(0, |key| key.id);
     let revision = remains.found(&data, node, tokens::gossip_key(newest.wrapping_add(1))).await?;
-    // This comes last, because it makes the folder the data directory of a member.
+    // This comes last, because it makes the data directory belong to a member.
     identity.store()?;
     let socket = data.join(crate::os::data_dir::SOCKET_FILE).display().to_string();
     let _ = writeln!(
@@ -79,7 +79,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
          2. Start this node: gwnode run --data {} ...\n\
          3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
          4. Replace the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
-         5. Let the other nodes join with empty data directorys: gwctl --socket {socket} cluster token create --uses 16\n\n\
+         5. Let the other nodes join with empty data directories: gwctl --socket {socket} cluster token create --uses 16\n\n\
          All changes since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
          revoke them once more.",
         data.display(),

@@ -13,18 +13,18 @@ const NAMED_MAX: usize = 20;
 
 pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
     let config = visit.member.consensus.config().borrow().clone();
-    let ending = certificates::expiring(&config, visit.now_ms / 1_000);
+    let expiring = certificates::expiring(&config, visit.now_ms / 1_000);
     let failed = visit.node.failed_orders.list();
     let orders = failed.iter().filter_map(|(name, error)| {
         let leaf = CertificateInfo::from_chain(&config.certificates.get(name)?.spec.chain).ok()?;
         let is_valid = !acme::is_provisional(&leaf) && leaf.not_after_s > visit.now_ms / 1_000;
         Some(describe_order(name, error, is_valid))
     });
-    let ending = ending.into_iter().filter(|(name, _)| !failed.contains_key(name));
-    let ending = ending.map(|(name, days_left)| describe(name.as_str(), days_left));
-    let mut found: Vec<Finding> = orders.chain(ending).take(NAMED_MAX).collect();
-    let ends_ms = visit.member.identity.certificate_expires_at_ms();
-    if ends_ms < visit.now_ms + NODE_SOON_MS {
+    let expiring = expiring.into_iter().filter(|(name, _)| !failed.contains_key(name));
+    let expiring = expiring.map(|(name, days_left)| describe(name.as_str(), days_left));
+    let mut found: Vec<Finding> = orders.chain(expiring).take(NAMED_MAX).collect();
+    let expires_ms = visit.member.identity.certificate_expires_at_ms();
+    if expires_ms < visit.now_ms + NODE_SOON_MS {
         found.push(Finding::new(
             ProblemKind::CertificateEnds,
             "",

@@ -208,7 +208,7 @@ pub(crate) fn server_for_dial_back(key: &Key) -> Result<Arc<ServerConfig>, Error
     Ok(Arc::new(config))
 }
 
-/// Checks the certificate of a server and the further ones that it has sent, at this time.
+/// Checks the certificate of a server and the rest of its chain, at this time.
 pub(crate) type ServerCheck =
     dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], UnixTime) -> Result<(), rustls::Error> + Send + Sync;
 

@@ -2,7 +2,7 @@
 //! node.
 //!
 //! A new descriptor always gets the lowest free number (POSIX, `open`). So a descriptor with the
-//! number `n` shows that `n` others are open. A part of the program that closes its new descriptors
+//! number `n` shows that `n` others are open. A part of the node that closes its new descriptors
 //! above a certain number leaves the rest for others.
 
 use std::os::fd::RawFd;

@@ -151,7 +151,7 @@ impl Runner {
         }
     }
 
-    /// Waits, and tells the nodes that ask for a cluster that this one is in none.
+    /// Waits, and meanwhile shows other nodes that this node is in no cluster.
     async fn wait_to_join(&self, time: Duration) {
         let parts = self.member_parts.lock().await;
         let waiting = tokio::time::sleep(time);

@@ -8,7 +8,7 @@ use prometheus::{GaugeVec, Opts};
 use raft::ClockOffsets;
 use tokio::sync::watch;
 
-/// The largest difference that is not reported, in milliseconds. Most rate limits count for a
+/// The maximum difference that is not reported, in milliseconds. Most rate limits count for a
 /// second or longer.
 pub(crate) const OFFSET_MAX_MS: u64 = 1_000;
 

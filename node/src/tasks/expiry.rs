@@ -76,16 +76,16 @@ async fn remove_tokens(consensus: &Consensus, now_s: u64) {
 fn removals(config: &Config, now_s: u64) -> Vec<Op> {
     let old = config.keys.iter().filter(|key| key.is_expired(now_s.saturating_sub(KEPT_S)));
     let old = old.map(|key| Op::Delete { kind: Kind::Key, name: key.name() });
-    let ended = config.revocations.iter().filter(|(_, revocation)| revocation.spec.has_expired(now_s));
-    let ended = ended.map(|(name, _)| Op::Delete { kind: Kind::Revocation, name: name.clone() });
-    old.chain(ended).take(REMOVALS_MAX).collect()
+    let expired = config.revocations.iter().filter(|(_, revocation)| revocation.spec.has_expired(now_s));
+    let expired = expired.map(|(name, _)| Op::Delete { kind: Kind::Revocation, name: name.clone() });
+    old.chain(expired).take(REMOVALS_MAX).collect()
 }
 
 /// The ids of the admin tokens that expired more than [`KEPT_S`] before `now_s`.
 fn expired_tokens(cluster: &Cluster, now_s: u64) -> Vec<String> {
-    let ends_ms = now_s.saturating_sub(KEPT_S) * 1_000;
+    let cutoff_ms = now_s.saturating_sub(KEPT_S) * 1_000;
     let old =
-        cluster.admin_tokens.iter().filter(|(_, token)| token.expires_at_ms.is_some_and(|at| at < ends_ms));
+        cluster.admin_tokens.iter().filter(|(_, token)| token.expires_at_ms.is_some_and(|at| at < cutoff_ms));
     old.map(|(id, _)| id.clone()).collect()
 }
 

@@ -34,7 +34,7 @@ pub(crate) async fn keep(consensus: Consensus, catalog: Catalog, me: NodeId) {
     loop {
         let config = configs.borrow_and_update().clone();
         if consensus.status().leader == Some(me) {
-            replace_due(&consensus, &catalog, &config).await;
+            rotate_due(&consensus, &catalog, &config).await;
         }
         let policies_changed = async {
             let is_changed = configs.wait_for(|now| !now.policies.ptr_eq(&config.policies));
@@ -50,7 +50,7 @@ pub(crate) async fn keep(consensus: Consensus, catalog: Catalog, me: NodeId) {
     }
 }
 
-async fn replace_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
+async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
     let now_s = clock::unix_s();
     let mut due = rotation::due(config, now_s, catalog);
     let is_alone = consensus.cluster().borrow().nodes.len() == 1;
@@ -78,15 +78,15 @@ async fn replace_due(consensus: &Consensus, catalog: &Catalog, config: &Config) 
 ///
 /// # Errors
 /// If the change can't be committed.
-pub(crate) async fn replace_all(
+pub(crate) async fn rotate_all(
     consensus: &Consensus,
     catalog: &Catalog,
     author: &str,
     action: &Action,
 ) -> Result<(), raft::Error> {
     let (catalog, config) = (catalog.clone(), consensus.config().borrow().clone());
-    let replacing = panics::spawn_blocking(move || replace(&catalog, &config, |_| true, true));
-    let ops = replacing.await.unwrap_or_default();
+    let rotating = panics::spawn_blocking(move || rotate(&catalog, &config, |_| true, true));
+    let ops = rotating.await.unwrap_or_default();
     if !ops.is_empty() {
         let edit = Edit { author: author.to_owned(), action: Some(action.clone()), ops, ..Edit::default() };
         consensus.change(edit, TIMEOUT).await?;
@@ -96,7 +96,7 @@ pub(crate) async fn replace_all(
 
 /// Returns the operations that rotate the keys of these policies. With `now`, the new keys are used
 /// at once, and the old ones are deleted. This takes some 100 ms for each RSA key.
-pub(crate) fn replace(
+pub(crate) fn rotate(
     catalog: &Catalog,
     config: &Config,
     is_selected: impl Fn(&Name) -> bool,
@@ -157,16 +157,16 @@ mod tests {
         let name = Name::new("tokens").unwrap();
         let op = Op::Put { kind: Kind::Policy, name, doc: policy.as_bytes().into() };
         config.apply(&Change { base: config.revision, ops: vec![op] });
-        let replace_all = |config: &mut Config, now| {
-            let ops = replace(&policies::standard(), config, |_| true, now);
+        let rotate_all = |config: &mut Config, now| {
+            let ops = rotate(&policies::standard(), config, |_| true, now);
             config.apply(&Change { base: config.revision, ops });
             assert!(config.unreadable.is_empty());
             config.rotating_keys.values().map(|key| key.spec.clone()).collect::<Vec<_>>()
         };
-        let first = replace_all(&mut config, true);
+        let first = rotate_all(&mut config, true);
         assert!(first[0].bytes().unwrap().len() > 100);
-        assert_eq!(replace_all(&mut config, false).len(), 2);
-        let last = replace_all(&mut config, true);
+        assert_eq!(rotate_all(&mut config, false).len(), 2);
+        let last = rotate_all(&mut config, true);
         assert!(last.len() == 1 && last[0].value != first[0].value);
     }
 }

@@ -77,7 +77,7 @@ fn next_step(consensus: &Consensus, healthy_since: &mut HashMap<u64, Instant>) -
         healthy_since.clear();
         return None;
     }
-    note_health(&metrics, healthy_since);
+    track_health(&metrics, healthy_since);
     // Raft allows one membership change at a time, so the last one must be committed first.
     if metrics.membership_config != metrics.committed_membership_config {
         return None;
@@ -146,7 +146,7 @@ fn matched_index(metrics: &Metrics, id: u64) -> Option<u64> {
 }
 
 /// Updates the time since which each learner has been up to date without interruption.
-fn note_health(metrics: &Metrics, healthy_since: &mut HashMap<u64, Instant>) {
+fn track_health(metrics: &Metrics, healthy_since: &mut HashMap<u64, Instant>) {
     let last = metrics.last_log_index.unwrap_or_default();
     let learners: BTreeSet<u64> = metrics.membership_config.membership().learner_ids().collect();
     healthy_since.retain(|id, _| learners.contains(id));

@@ -264,7 +264,7 @@ impl Worker {
                 drop(job.answer.send(answer));
             }
         };
-        // Each caller has its own deadline. Jobs without an answer drop their channel, which tells
+        // Each caller has its own deadline. Jobs without an answer drop their channel, which shows
         // the caller that the outcome is unknown.
         if tokio::time::timeout_at(until, committing).await.is_err() {
             // Raft handles this call after the proposal. An error means that Raft has stopped.

@@ -54,7 +54,7 @@ pub(crate) struct Outcomes {
 }
 
 impl Outcomes {
-    /// Returns the outcome of the request with this key, if it is find. Returns an error if the
+    /// Returns the outcome of the request with this key, if it is stored. Returns an error if the
     /// key was used for a different request.
     pub(crate) fn find(&self, key: &str, fingerprint: u32) -> Option<Result<Response, Error>> {
         let kept = self.kept.get(self.index.get(key)?)?;

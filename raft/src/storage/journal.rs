@@ -1,6 +1,6 @@
 //! Stores the Raft log and the vote in a [`Chain`] of segment files.
 //!
-//! The journal itself can't know whether records are missing at its end: the high-water mark tells
+//! The journal itself can't know whether records are missing at its end: the high-water mark does
 //! (`high_water.rs`).
 //!
 //! The log is not in sled, which does not survive writes that reach the disk out of order

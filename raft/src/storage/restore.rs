@@ -55,7 +55,7 @@ impl Remains {
         Self::new(file, snapshot::read_backup(file, input)?)
     }
 
-    /// Reads the data directory of a member, which must not run. The folder is not changed.
+    /// Reads the data directory of a member, which must not run. It is not changed.
     ///
     /// The result includes log entries that the member stored but doesn't know to be committed: the
     /// cluster may have acknowledged them, and nothing acknowledged may be lost.
@@ -103,13 +103,13 @@ impl Remains {
         NodeId(self.index)
     }
 
-    /// Writes the state of the new cluster to the folder `dir`, durably. The new cluster has the
+    /// Writes the state of the new cluster to `dir`, durably. The new cluster has the
     /// config, CA and admin tokens of the old one, the next epoch, a higher revision, `node` as its
     /// only member, and a gossip key that the old members don't know. Join tokens are not kept.
     /// Returns the revision.
     ///
     /// # Errors
-    /// [`Error::Io`] if the folder can't be written.
+    /// [`Error::Io`] if the directory can't be written.
     pub async fn found(self, dir: &Path, node: Node, gossip_key: GossipKey) -> Result<Revision, Error> {
         let (me, Self { mut state, index, term }) = (self.index, self);
         state.applied = Some(types::log_id(term, index));

@@ -30,9 +30,9 @@ use crate::{
 
 const MAGIC: &[u8; 8] = b"PHXSNAP1";
 const TRAILER: &[u8] = b"end";
-/// The largest frame, in bytes. No record is larger than the message in which it arrived.
+/// The maximum size of a frame, in bytes. No record is larger than the message in which it arrived.
 const FRAME_BYTES_MAX: usize = cluster_proto::MESSAGE_BYTES_MAX;
-/// The largest frame in a backup, in bytes. Objects have at most 64 KiB. Snapshots have a much
+/// The same limit for a backup, in bytes. Objects have at most 64 KiB. Snapshots have a much
 /// higher limit, because only members send them. A backup may come from anywhere, and a frame can
 /// need many times its size in memory.
 const BACKUP_FRAME_BYTES_MAX: usize = 1 << 20;

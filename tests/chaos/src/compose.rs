@@ -1,7 +1,7 @@
 //! Runs the cluster of `docker-compose.cluster.yml` in containers, with three or more nodes, and
 //! injects faults.
 //!
-//! Nodes have indexes from 0: `node1` has the index 0. Their data directorys and admin sockets are
+//! Nodes have indexes from 0: `node1` has the index 0. Their data directories and admin sockets are
 //! on this machine. Everything is removed when the [`Compose`] is dropped or its process ends for
 //! any reason.
 

@@ -85,8 +85,8 @@ async fn rotate(node: Arc<Node>, call: Call<RotateKey>) -> Answer<NewKey> {
     // The new key is valid for as long as the old one was.
     let ttl_s = old.expires_at_s.map(|expires_s| expires_s.saturating_sub(old.issued_at_s));
     let key = new_key(&secrets, &credential, (old.consumer.clone(), old.label.to_string()), ttl_s);
-    let ends_s = key.issued_at_s + overlap_s;
-    old.expires_at_s = Some(old.expires_at_s.map_or(ends_s, |expires_s| expires_s.min(ends_s)));
+    let overlap_end_s = key.issued_at_s + overlap_s;
+    old.expires_at_s = Some(old.expires_at_s.map_or(overlap_end_s, |expires_s| expires_s.min(overlap_end_s)));
     let id = tokens::object_id('k');
     let ops = vec![put(&id, &key), put(&old_id, &old)];
     let expect = vec![Expect { kind: Kind::Key, name: old_id, changed: Some(entry.changed) }];

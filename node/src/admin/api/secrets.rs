@@ -42,7 +42,7 @@ async fn rotate(node: Arc<Node>, call: Call<RotateSecrets>) -> Answer<RotateSecr
     write::catch_up(member, &call, APPLY_TIMEOUT).await?;
     // The CA comes last. If something fails before that, the caller still trusts the nodes and can
     // repeat the request.
-    rotation::replace_all(&member.consensus, &node.catalog, &call.caller.label, &call.action).await?;
+    rotation::rotate_all(&member.consensus, &node.catalog, &call.caller.label, &call.action).await?;
     let (old_ca, authority) = (read_ca(member)?, identity::Authority::generate(&member.identity.cluster_id)?);
     let change = ClusterChange::ReplaceSecrets {
         ca_certificate: authority.certificate_pem.clone(),

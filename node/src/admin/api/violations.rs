@@ -21,11 +21,11 @@ pub(super) fn all(
     after.apply(&change);
     let unreadable = after.unreadable.keys().map(|(kind, name)| format!("there is no {kind} {name}"));
     let unreadable: BTreeSet<String> = unreadable.collect();
-    let places: BTreeSet<String> = found.iter().map(|violation| violation.path.clone()).collect();
+    let paths: BTreeSet<String> = found.iter().map(|violation| violation.path.clone()).collect();
     // An object with an unknown field may lack the field that was meant, which may cause a
     // violation of the whole object.
     let has_found_within = |path: &str| {
-        let mut inner = places.range(path.to_owned()..).map_while(|place| place.strip_prefix(path));
+        let mut inner = paths.range(path.to_owned()..).map_while(|other| other.strip_prefix(path));
         inner.any(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
     let more = admission::violations(catalog, config, &change).into_iter();

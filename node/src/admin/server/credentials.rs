@@ -59,11 +59,11 @@ pub fn key(headers: &HeaderMap) -> &str {
 }
 
 /// Returns a session for the admin token with this text. `None` if the cluster is not formed.
-pub fn issue(cluster: &Cluster, token: &str, ends_s: u64) -> Option<Issued> {
-    let (key, ends_s, mut sealed) = (tokens::secret().0, ends_s.to_string(), token.as_bytes().to_vec());
+pub fn issue(cluster: &Cluster, token: &str, expires_s: u64) -> Option<Issued> {
+    let (key, expires_s, mut sealed) = (tokens::secret().0, expires_s.to_string(), token.as_bytes().to_vec());
     let nonce = Nonce::assume_unique_for_key(NONCE);
-    derive_cipher(cluster, &key)?.seal_in_place_append_tag(nonce, Aad::from(&ends_s), &mut sealed).ok()?;
-    Some(Issued { cookie: format!("{ends_s}.{}", hex::encode(&sealed)), key })
+    derive_cipher(cluster, &key)?.seal_in_place_append_tag(nonce, Aad::from(&expires_s), &mut sealed).ok()?;
+    Some(Issued { cookie: format!("{expires_s}.{}", hex::encode(&sealed)), key })
 }
 
 /// Returns the session's token with its id, or `None` if the session is invalid at `now_ms`.
@@ -73,11 +73,11 @@ pub fn verify<'c>(
     key: &str,
     now_ms: u64,
 ) -> Option<(&'c str, &'c AdminToken)> {
-    let (ends_s, digits) = cookie.split_once('.')?;
-    ends_s.parse::<u64>().ok().filter(|ends_s| now_ms / 1_000 < *ends_s)?;
+    let (expires_s, digits) = cookie.split_once('.')?;
+    expires_s.parse::<u64>().ok().filter(|expires_s| now_ms / 1_000 < *expires_s)?;
     let mut sealed = hex::decode(digits).filter(|sealed| hex::encode(sealed) == digits)?;
     let nonce = Nonce::assume_unique_for_key(NONCE);
-    let token = derive_cipher(cluster, key)?.open_in_place(nonce, Aad::from(ends_s), &mut sealed).ok()?;
+    let token = derive_cipher(cluster, key)?.open_in_place(nonce, Aad::from(expires_s), &mut sealed).ok()?;
     tokens::verify_admin(cluster, std::str::from_utf8(token).ok()?, now_ms)
 }
 
@@ -118,7 +118,7 @@ mod tests {
             verify(cluster, &session.cookie, &session.key, now_ms).map(|(_, token)| token.role)
         };
         let (mut cluster, token) = cluster();
-        let [short, long] = [5, 50].map(|ends_s| issue(&cluster, &token.text(), ends_s).unwrap());
+        let [short, long] = [5, 50].map(|expires_s| issue(&cluster, &token.text(), expires_s).unwrap());
         assert_eq!([4_999, 5_000].map(|now_ms| role(&cluster, &short, now_ms)), [Some(Role::Viewer), None]);
         assert_eq!([8_999, 9_000].map(|now_ms| role(&cluster, &long, now_ms)), [Some(Role::Viewer), None]);
         let mut rotated = cluster.clone();

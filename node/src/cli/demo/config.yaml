@@ -35,7 +35,7 @@ routes:
     match: [{path: {exact: /news}}]
     policies: [demo-cache]
     upstream: demo
-  # A shorter response than that of the target.
+  # A shorter response than the target sends.
   short:
     match: [{path: {prefix: /short}}]
     policies: [demo-short]

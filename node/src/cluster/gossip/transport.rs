@@ -30,7 +30,7 @@ use super::{
     seal::{ADDED_BYTES, Drop, Keyring, Kind, LocalBoot, Sealer},
 };
 
-/// The largest UDP datagram over IPv4.
+/// The maximum size of a UDP datagram over IPv4.
 pub(super) const DATAGRAM_BYTES_MAX: usize = 65_507;
 
 /// The members, their addresses and the gossip keys. Replaced as a whole after each change.

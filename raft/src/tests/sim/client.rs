@@ -131,7 +131,7 @@ impl Simulation {
                 Answer::Unknown
             }
         };
-        self.group.note(format!("{write:?}: {result:?}"));
+        self.group.log(format!("{write:?}: {result:?}"));
         let to_ms = self.group.now();
         if let (Ok(Outcome::Applied(revision)), true) = (&answer, waits) {
             self.confirm(*revision).await;
@@ -146,7 +146,7 @@ impl Simulation {
         if let Some(consensus) = self.random_node().filter(|_| percent(60)) {
             let confirm = ClusterChange::Confirm { revision };
             let confirmed = consensus.cluster_change(confirm, "sim", None, ms(500, 8_000)).await;
-            self.group.note(format!("confirm {revision}: {confirmed:?}"));
+            self.group.log(format!("confirm {revision}: {confirmed:?}"));
         }
     }
 
@@ -166,7 +166,7 @@ impl Simulation {
             }
             Err(_) => Answer::Refused,
         };
-        self.group.note(format!("read: {result:?}"));
+        self.group.log(format!("read: {result:?}"));
         ClientRequest { from_ms, to_ms: self.group.now(), write: None, answer: result }
     }
 }

@@ -41,38 +41,38 @@ impl Simulation {
             0 => self.group.end(one, self.group.random_end()),
             1..=4 => {
                 let fuse = random_fuse();
-                self.group.note(format!("node {one} has a fuse: {fuse:?}"));
+                self.group.log(format!("node {one} has a fuse: {fuse:?}"));
                 self.group.members.borrow()[&one].disk.set_fuse(fuse);
             }
             5 => {
-                self.group.note("all power fails");
+                self.group.log("all power fails");
                 ids.iter().for_each(|id| self.group.end(*id, End::Power));
             }
             6 => self.fill(one),
             7 | 8 => self.partition(&ids),
             9 | 10 => {
-                self.group.note("the network heals");
+                self.group.log("the network heals");
                 self.group.net.heal();
             }
             11 => {
                 let quality = Quality { loss: below(15), delay_ms: 1 + below(200) };
-                self.group.note(format!("{quality:?}"));
+                self.group.log(format!("{quality:?}"));
                 self.group.net.set_quality(quality);
             }
             12 | 13 => {
                 self.group.net.set_quality(Quality::default());
                 if let Some(consensus) = self.random_node() {
                     let moved = consensus.transfer(None, Duration::from_secs(5)).await;
-                    self.group.note(format!("leadership moves: {moved:?}"));
+                    self.group.log(format!("leadership moves: {moved:?}"));
                 }
             }
             16 => {
                 let sync_ms = below(2_000);
-                self.group.note(format!("a sync takes up to {sync_ms} ms on every disk"));
+                self.group.log(format!("a sync takes up to {sync_ms} ms on every disk"));
                 self.set_sync_ms(sync_ms);
             }
             17 => {
-                self.group.note("all disks are fast");
+                self.group.log("all disks are fast");
                 self.set_sync_ms(0);
             }
             14 if ids.len() < 5 => {
@@ -98,25 +98,25 @@ impl Simulation {
         let members = self.group.members.borrow();
         let full = !members[&id].disk.is_full();
         members[&id].disk.set_full(full);
-        self.group.note(format!("the disk of node {id} is {}", if full { "full" } else { "no longer full" }));
+        self.group.log(format!("the disk of node {id} is {}", if full { "full" } else { "no longer full" }));
     }
 
     fn partition(&self, ids: &[NodeId]) {
         let (some, others): (Vec<NodeId>, Vec<NodeId>) = ids.iter().partition(|_| percent(50));
         match below(3) {
             0 => {
-                self.group.note(format!("messages from {some:?} to {others:?} are lost"));
+                self.group.log(format!("messages from {some:?} to {others:?} are lost"));
                 self.group.net.cut(&some, &others);
             }
             1 => {
-                self.group.note(format!("{some:?} and {others:?} are separated"));
+                self.group.log(format!("{some:?} and {others:?} are separated"));
                 self.group.net.cut(&some, &others);
                 self.group.net.cut(&others, &some);
             }
             // Two nodes can't reach each other, but all others reach both.
             _ => {
                 let (Some(a), Some(b)) = (some.first(), others.first()) else { return };
-                self.group.note(format!("{a} and {b} are separated"));
+                self.group.log(format!("{a} and {b} are separated"));
                 self.group.net.cut(&[*a], &[*b]);
                 self.group.net.cut(&[*b], &[*a]);
             }

@@ -85,13 +85,13 @@ impl Group {
     }
 
     /// Adds an event to the trace.
-    pub(crate) fn note(&self, what: impl Into<String>) {
+    pub(crate) fn log(&self, what: impl Into<String>) {
         self.trace.borrow_mut().push(format!("{:>7} {}", self.now(), what.into()));
     }
 
     /// Records a broken guarantee.
     pub(crate) fn violate(&self, what: String) {
-        self.note(format!("VIOLATION {what}"));
+        self.log(format!("VIOLATION {what}"));
         self.violations.borrow_mut().insert(what);
     }
 
@@ -148,7 +148,7 @@ impl Group {
             Ok(consensus) => {
                 let services = consensus.services(tonic::service::Routes::default(), Arc::new(|_, _| {}));
                 self.net.listen(&address, id, alive.clone(), services);
-                self.note(format!("node {id} starts"));
+                self.log(format!("node {id} starts"));
                 if let Some(member) = self.members.borrow_mut().get_mut(&id) {
                     member.process = Some(Process { consensus, alive, mount });
                 }
@@ -157,12 +157,12 @@ impl Group {
             Err(_) if !alive.load(Ordering::SeqCst) => {
                 let end = self.random_end();
                 disk.lose(end);
-                self.note(format!("node {id} ends while it starts: {end:?}"));
+                self.log(format!("node {id} ends while it starts: {end:?}"));
             }
             // In production, the supervisor restarts the process.
             Err(Error::Io { .. } | Error::Fatal(_)) if mount.has_refused() => {
                 disk.lose(End::Kill);
-                self.note(format!("node {id} finds its disk full as it starts"));
+                self.log(format!("node {id} finds its disk full as it starts"));
             }
             Err(error) => self.violate(format!("node {id} refuses to start: {error}")),
         }
@@ -209,7 +209,7 @@ impl Group {
         }
         member.disk.lose(end);
         drop(members);
-        self.note(format!("node {id} ends: {end:?}"));
+        self.log(format!("node {id} ends: {end:?}"));
     }
 
     /// Ends the process of a node if it has failed, and starts a new one if `start` is set.

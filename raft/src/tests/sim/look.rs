@@ -37,7 +37,7 @@ impl Simulation {
             let status = process.consensus.status();
             if status.role == Role::Leader {
                 let leader = *self.leaders.borrow_mut().entry(status.term).or_insert_with(|| {
-                    self.group.note(format!("node {id} leads term {}", status.term));
+                    self.group.log(format!("node {id} leads term {}", status.term));
                     id
                 });
                 if leader != id {
@@ -138,6 +138,6 @@ impl Simulation {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         self.check_nodes();
-        self.group.note("all agree");
+        self.group.log("all agree");
     }
 }

@@ -60,7 +60,7 @@ impl Group {
             gossip_key: GossipKey { id: 1, secret: Secret("cd".repeat(32)) },
         };
         while let Err(why) = self.form_once(id, &address, change.clone()).await {
-            self.note(format!("the cluster is not formed yet: {why}"));
+            self.log(format!("the cluster is not formed yet: {why}"));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -100,13 +100,13 @@ impl Group {
         };
         match through.cluster_change(admit, "sim", None, CHANGE_TIMEOUT).await {
             Ok(ClusterOutcome::Admitted(id)) => {
-                self.note(format!("node {id} is admitted at {address}"));
+                self.log(format!("node {id} is admitted at {address}"));
                 self.add_new(id, address);
                 self.start(id).await;
                 Some(id)
             }
             other => {
-                self.note(format!("a node is not admitted: {other:?}"));
+                self.log(format!("a node is not admitted: {other:?}"));
                 None
             }
         }
@@ -127,12 +127,12 @@ impl Group {
             if member.removed || is_in || Some(id.0) > applied {
                 continue;
             }
-            self.note(format!("node {id} turns out to be removed"));
+            self.log(format!("node {id} turns out to be removed"));
             member.removed = true;
         }
         for (id, node) in nodes {
             if !self.members.borrow().contains_key(&id) {
-                self.note(format!("node {id} turns out to be admitted"));
+                self.log(format!("node {id} turns out to be admitted"));
                 self.add_new(id, node.address);
                 self.start(id).await;
             }
@@ -144,7 +144,7 @@ impl Group {
         for (id, member) in &mut *self.members.borrow_mut() {
             if let Some(process) = member.process.take_if(|_| member.removed) {
                 process.alive.store(false, Ordering::SeqCst);
-                self.note(format!("node {id} is removed"));
+                self.log(format!("node {id} is removed"));
                 tokio::spawn(async move { process.consensus.abandon().await });
             }
         }
@@ -172,7 +172,7 @@ impl Group {
     /// Removes a node from the cluster.
     pub(crate) async fn remove(&self, through: &Consensus, id: NodeId) {
         let removed = through.remove(id, "sim", None, None, CHANGE_TIMEOUT).await;
-        self.note(format!("node {id} is to go: {removed:?}"));
+        self.log(format!("node {id} is to go: {removed:?}"));
         if matches!(removed, Ok(ClusterOutcome::Done))
             && let Some(member) = self.members.borrow_mut().get_mut(&id)
         {

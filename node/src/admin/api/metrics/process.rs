@@ -11,7 +11,7 @@ use super::Computed;
 
 /// Ticks per second in `/proc/self/stat`: `USER_HZ`, which is 100 on all common platforms.
 const TICKS_PER_S: f64 = 100.0;
-/// The position of the start time in `/proc/self/stat`, counted from the field after the program's
+/// The position of the start time in `/proc/self/stat`, counted from the field after the binary's
 /// name (proc(5)).
 const START_TIME: usize = 19;
 
