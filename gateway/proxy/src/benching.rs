@@ -18,8 +18,8 @@ use gateway_core::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode, Version};
 use upstream::{
-    balance::{Affinity, Choice},
-    compiled::CompiledUpstream,
+    balance::Choice,
+    compiled::{CompiledUpstream, affinity::Affinity},
 };
 
 /// Reads request heads like a client connection.

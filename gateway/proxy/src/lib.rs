@@ -42,7 +42,7 @@ pub use gateway_core::{
     tls::{CertificateInfo, ChallengeAnswer, Challenges, ClientCertificate},
 };
 pub use policy::Catalog;
-pub use upstream::checks::{CheckResult, Checks};
+pub use upstream::health::checks::{CheckResult, Checks};
 
 pub use gateway::{Gateway, Installed, trial};
 pub use plan::{Plan, check::check};

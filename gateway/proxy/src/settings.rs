@@ -19,7 +19,7 @@ use gateway_core::{
 };
 use model::{Name, event::Event};
 use tokio::sync::watch;
-use upstream::checks::Checks;
+use upstream::health::checks::Checks;
 
 pub use self::options::Options;
 

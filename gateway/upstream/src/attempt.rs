@@ -1,5 +1,8 @@
 //! One attempt: sends a request to one target and waits for the head of the response.
 
+mod extended_connect;
+pub mod response;
+
 use std::{
     rc::Rc,
     task::{Poll, ready},
@@ -20,23 +23,26 @@ use gateway_core::{
 };
 use http::{Request, Response, StatusCode};
 
-use super::{
-    TargetResponse, Timeouts, breaker,
-    caller::Caller,
-    connect::{self, ConnectError},
-    http2::{self, NotProcessed},
-    http2_pool::{self, StreamSlot},
-    pool::{Lease, Pool, TargetConnection},
-    raw_body::RawBody,
-    retry::{self, FailureKind, SavedBody},
-    switch::open_websocket,
-};
+use self::{extended_connect::open_websocket, response::TargetResponse};
 use crate::{
-    Client,
+    client::{
+        Client,
+        caller::Caller,
+        connect::{self, ConnectError},
+    },
     compiled::CompiledUpstream,
+    connection::{
+        breaker,
+        http1::{Exchange, ExchangeError, ResponseBytes},
+        http2::{self, NotProcessed},
+        http2_pool::{self, StreamSlot},
+        pool::{Lease, Pool, TargetConnection},
+        raw_body::RawBody,
+        transport::Protocols,
+    },
     endpoint::Endpoint,
-    http1::{Exchange, ExchangeError, ResponseBytes},
-    transport::Protocols,
+    forward::Timeouts,
+    retry::{self, FailureKind, SavedBody},
 };
 
 /// How many bytes of a request body are saved in case an HTTP/2 target refuses the request without
@@ -45,42 +51,42 @@ const SAVED_BYTES_MAX: usize = 64 * 1024;
 
 /// The destination of an attempt.
 #[derive(Clone, Copy)]
-pub(super) struct Destination<'a> {
-    pub(super) client: &'a Rc<Client>,
-    pub(super) upstream: &'a CompiledUpstream,
-    pub(super) target: &'a Endpoint,
+pub(crate) struct Destination<'a> {
+    pub(crate) client: &'a Rc<Client>,
+    pub(crate) upstream: &'a CompiledUpstream,
+    pub(crate) target: &'a Endpoint,
 }
 
 /// A failed attempt.
-pub(super) struct FailedAttempt {
-    pub(super) error: ErrorResponse,
+pub(crate) struct FailedAttempt {
+    pub(crate) error: ErrorResponse,
     /// The request, if it may be sent again. Its body is missing unless `unsent` is true.
-    pub(super) request: Option<Box<Request<RequestBody>>>,
+    pub(crate) request: Option<Box<Request<RequestBody>>>,
     /// True if nothing of the request was sent, so that the request is complete.
-    pub(super) unsent: bool,
+    pub(crate) unsent: bool,
     /// The kind of failure.
-    pub(super) why: FailureKind,
+    pub(crate) why: FailureKind,
     /// True if the attempt broke on a connection that was idle before. The target may have closed
     /// it at that moment.
-    pub(super) reused: bool,
+    pub(crate) reused: bool,
     /// True if the target processes this request only over HTTP/1.1.
     needs_http1: bool,
 }
 
 impl FailedAttempt {
     /// A failure after which the request must not be sent again.
-    pub(super) fn final_failure(error: ErrorResponse, why: FailureKind) -> Self {
+    pub(crate) fn final_failure(error: ErrorResponse, why: FailureKind) -> Self {
         Self { error, request: None, unsent: false, why, reused: false, needs_http1: false }
     }
 
     /// The target's response is invalid and can't be forwarded.
-    pub(super) fn invalid_response() -> Self {
+    pub(crate) fn invalid_response() -> Self {
         Self::final_failure(ErrorResponse::from_target(Reason::InvalidResponse), FailureKind::InvalidResponse)
     }
 
     /// A failure after which the request may be sent again, if `unsent` is true or its body was
     /// saved.
-    pub(super) fn resendable(
+    pub(crate) fn resendable(
         reason: Reason,
         why: FailureKind,
         request: Box<Request<RequestBody>>,
@@ -103,7 +109,7 @@ impl FailedAttempt {
 }
 
 /// Sends the request to this target. With `fresh`, it never uses an idle connection.
-pub(super) async fn attempt(
+pub(crate) async fn attempt(
     to: Destination<'_>,
     caller: &Caller<'_>,
     times: Timeouts,
@@ -313,7 +319,7 @@ async fn send_on_http2(
 }
 
 /// Wraps the response on this stream. Fails if its framing is invalid.
-pub(super) fn response_on_stream(
+pub(crate) fn response_on_stream(
     upstream: &CompiledUpstream,
     slot: StreamSlot,
     mut response: Response<RawBody>,
@@ -369,7 +375,7 @@ fn timeout_reason(end_ms: Option<u64>) -> Reason {
 }
 
 /// When to check the time limits again: after `wait`, or at the end of the attempt.
-pub(super) fn next_check_ms(wait: Duration, end_ms: Option<u64>) -> u64 {
+pub(crate) fn next_check_ms(wait: Duration, end_ms: Option<u64>) -> u64 {
     let at_ms = timer::now_ms().saturating_add(timer::millis(wait));
     end_ms.map_or(at_ms, |end_ms| at_ms.min(end_ms))
 }

@@ -2,12 +2,7 @@
 //! takes precedence. Otherwise the upstream's strategy chooses. Endpoints that are unavailable or
 //! were tried before are skipped.
 
-mod affinity;
-mod draw;
-mod latency;
-mod levels;
 mod load;
-mod maglev;
 mod slow_start;
 
 use base::random;
@@ -16,18 +11,11 @@ use http::{HeaderValue, Request, Response, header};
 use model::upstream::Balance;
 use smallvec::SmallVec;
 
-use self::levels::LevelHealth;
-use super::health;
 use crate::{
-    compiled::CompiledUpstream,
-    endpoint::{Endpoint, Level},
+    compiled::{CompiledUpstream, affinity::Affinity},
+    endpoint::{Endpoint, Level, health, levels::LevelHealth, maglev},
 };
-pub use affinity::{Affinity, AffinityRules};
-pub(crate) use draw::WeightedChoice;
-pub(crate) use latency::Latency;
-pub(crate) use levels::LevelShares;
 pub(crate) use load::Load;
-pub(crate) use maglev::Table;
 
 /// After this many choices of unavailable endpoints, the next available one is taken, whatever its
 /// weight.

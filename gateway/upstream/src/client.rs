@@ -1,5 +1,9 @@
 //! The HTTP client of a worker thread for requests to upstreams.
 
+pub mod caller;
+pub(crate) mod connect;
+pub mod metrics;
+
 use std::{
     net::Ipv4Addr,
     os::fd::AsRawFd,
@@ -19,11 +23,13 @@ use gateway_core::{
 use http::{Request, Response};
 use model::route::RouteTimeout;
 
-use super::{
-    TargetResponse, Timeouts, body_timeout::BodyTimeout, caller::Caller, forward, metrics::ClientCounts,
-    mirror, pool::Pools, response_body::TargetBody,
+use self::{caller::Caller, metrics::ClientCounts};
+use crate::{
+    attempt::response::TargetResponse,
+    compiled::CompiledUpstream,
+    connection::pool::Pools,
+    forward::{Timeouts, body_timeout::BodyTimeout, forward, mirror, response_body::TargetBody},
 };
-use crate::compiled::CompiledUpstream;
 
 /// Sends requests to upstreams from one worker thread: for clients, and for the gateway
 /// itself.
@@ -105,7 +111,7 @@ impl Client {
         request: Box<Request<RequestBody>>,
         record: &mut ExchangeRecord,
     ) -> Result<Response<TargetBody>, ErrorResponse> {
-        let in_flight = super::admit(self, upstream)?;
+        let in_flight = crate::admit(self, upstream)?;
         let answer = forward(self, upstream, times, caller, request, record).await?;
         let TargetResponse { response, lease, .. } = answer;
         let timeout = BodyTimeout::new(self.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);

@@ -1,22 +1,28 @@
 //! Compiles upstreams: parses their targets, and connects them to the state that is kept when the
 //! config changes.
 
+pub mod affinity;
+mod gather;
+pub(crate) mod state;
+pub mod stats;
+pub mod token;
+
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
 use model::{Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
-use super::{
-    endpoint::{self, Endpoints, Gathered},
-    token::{self, Token, TokenSource},
-    transport::Transport,
+use self::{
+    affinity::AffinityRules,
+    gather::Gathered,
+    state::UpstreamState,
+    token::{Token, TokenSource},
 };
 use crate::{
-    balance::AffinityRules,
-    breaker::Connections,
+    connection::{breaker::Connections, transport::Transport},
+    endpoint::Endpoints,
     names::{Names, WatchedName},
     retry::{FailureConditions, RetryRule},
-    state::UpstreamState,
 };
 
 /// The failures that count against a target's health by default.
@@ -98,7 +104,7 @@ impl CompiledUpstream {
         certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
     ) -> Result<Self, Vec<Violation>> {
         let (gathered, mut violations) =
-            match endpoint::gather(name, spec, old.map(|old| &old.endpoints), context) {
+            match gather::gather(name, spec, old.map(|old| &old.endpoints), context) {
                 Ok(gathered) => (Some(gathered), Vec::new()),
                 Err(violations) => (None, violations),
             };

@@ -1,14 +1,15 @@
 //! Endpoints: the addresses that requests of an upstream are balanced over.
 
-mod gather;
+pub(crate) mod draw;
+pub mod health;
+pub(crate) mod latency;
+pub(crate) mod levels;
+pub(crate) mod maglev;
 
 use std::{net::SocketAddr, sync::Arc};
 
-use crate::{
-    balance::{LevelShares, Table, WeightedChoice},
-    state::TargetState,
-};
-pub(crate) use gather::{Gathered, gather};
+use self::{draw::WeightedChoice, levels::LevelShares, maglev::Table};
+use crate::compiled::state::TargetState;
 
 /// One address of a target, to which requests can be sent.
 #[derive(Debug)]

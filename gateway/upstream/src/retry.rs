@@ -1,6 +1,9 @@
 //! The rules for retries: which failures and methods qualify, the backoff, and the saved request
 //! body.
 
+pub(crate) mod budget;
+pub(crate) mod histogram;
+
 use std::{
     rc::Rc,
     time::{Duration, SystemTime},

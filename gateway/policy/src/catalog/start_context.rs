@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc};
 use gateway_core::{observe::metrics::Registry, support::limits::Limits};
 use model::Name;
 use tokio::sync::watch;
-use upstream::token::TokenSource;
+use upstream::compiled::token::TokenSource;
 
 use crate::{StateMap, stats::PolicyStats};
 

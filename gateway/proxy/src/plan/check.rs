@@ -9,7 +9,10 @@ use gateway_core::{
 };
 use model::{Change, Config, Kind, Name, Op, PolicyCatalog, Violation};
 use policy::{self, BuildContext, Catalog};
-use upstream::{compiled::TargetHost, token, transport};
+use upstream::{
+    compiled::{TargetHost, token},
+    connection::transport,
+};
 
 use crate::plan::{install, own_routes::OwnRoutes, sinks::Sinks};
 

@@ -13,7 +13,7 @@ use gateway_core::{
 };
 use imbl::OrdMap;
 use model::{Name, Revision, tcp_route::PROXY_TLS};
-use upstream::stats::ByWorker;
+use upstream::compiled::stats::ByWorker;
 
 use super::route::Weighted;
 

@@ -23,8 +23,10 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version, 
 use http_body::Body;
 use model::{Code, route::Scheme};
 use upstream::{
-    self, TargetResponse, Timeouts, body_timeout::BodyTimeout, caller::Caller, mirror::Copies, pool::Lease,
-    raw_body::RawBody, response_body::TargetBody,
+    self, TargetResponse, Timeouts,
+    client::caller::Caller,
+    connection::{pool::Lease, raw_body::RawBody},
+    forward::{body_timeout::BodyTimeout, mirror::Copies, response_body::TargetBody},
 };
 
 use super::{

@@ -26,7 +26,7 @@ use policy::{
     exchange::Environment,
     hooks::{ResponseFacts, ResponseHook},
 };
-use upstream::{self, compiled::CompiledUpstream, metrics::ClientCounts};
+use upstream::{self, client::metrics::ClientCounts, compiled::CompiledUpstream};
 
 use crate::{
     plan::Plan,

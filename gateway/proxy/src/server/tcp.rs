@@ -17,7 +17,7 @@ use model::{Name, tcp_route::PROXY_TLS};
 use rustls::server::Accepted;
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_rustls::server::StartHandshake;
-use upstream::{self, stream};
+use upstream::{self, forward::stream};
 
 use crate::{
     plan::tcp::{self, CompiledTcpRoute, ConnectionSlot},

@@ -8,7 +8,7 @@ use std::{
 use gateway_core::support::timer;
 use model::upstream::Balance;
 
-use crate::{endpoint::Endpoint, state::TargetState};
+use crate::{compiled::state::TargetState, endpoint::Endpoint};
 
 /// The assumed response time of an endpoint whose first response is still missing (as in Finagle's
 /// `PeakEwma`).

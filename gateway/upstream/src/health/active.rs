@@ -11,8 +11,8 @@ use std::{
 
 use gateway_core::support::timer;
 
-use super::{checked_target::CheckedTarget, probe};
-use crate::{Client, checks::Checks, compiled::CompiledUpstream};
+use super::{checked_target::CheckedTarget, checks::Checks, probe};
+use crate::{client::Client, compiled::CompiledUpstream};
 
 /// How often due checks are started.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -111,7 +111,7 @@ async fn check(client: &Rc<Client>, checked: &CheckedTarget) -> Option<Result<()
     let result = probe::run(client, &client.own_connection, &upstream, target, active).await;
     timer::refresh();
     let result = result?;
-    let stats = super::super::stats(client, &upstream);
+    let stats = crate::forward::stats(client, &upstream);
     stats.checks.add(1);
     if result.is_err() {
         stats.checks_failed.add(1);

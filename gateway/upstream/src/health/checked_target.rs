@@ -13,13 +13,10 @@ use siphasher::sip128::SipHasher13;
 
 use super::{
     check_history::{CheckHistory, NodeResult, OtherNodes, valid_ms},
+    checks::{CheckResult, CheckingNodes, Checks},
     probe::CheckFailure,
 };
-use crate::{
-    checks::{CheckResult, CheckingNodes, Checks},
-    compiled::CompiledUpstream,
-    endpoint::Endpoint,
-};
+use crate::{compiled::CompiledUpstream, endpoint::Endpoint};
 
 /// The keys of the hash function for digests: digits of e. They must never change, because all
 /// nodes must compute the same digests.

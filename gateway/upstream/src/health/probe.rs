@@ -8,15 +8,19 @@ use http::{HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use model::upstream::{Active, GrpcCheck, HttpCheck};
 
-use super::super::{
-    Timeouts,
-    attempt::attempt,
-    caller::Caller,
-    connect::{Offer, connect},
-    raw_body::RawBody,
+use crate::{
+    attempt::{Destination, attempt},
+    client::{
+        Client,
+        caller::Caller,
+        connect::{Offer, connect},
+    },
+    compiled::CompiledUpstream,
+    connection::raw_body::RawBody,
+    endpoint::Endpoint,
+    forward::Timeouts,
     retry::FailureKind,
 };
-use crate::{Client, attempt::Destination, compiled::CompiledUpstream, endpoint::Endpoint};
 
 const USER_AGENT: HeaderValue = HeaderValue::from_static("phalanx-health-check");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");

@@ -8,8 +8,14 @@ use model::{
     api::{TargetCheckResult, TargetHealth, TargetHealthReport},
 };
 
-use super::{check_history::valid_ms, is_ejected, is_unavailable};
-use crate::{compiled::CompiledUpstream, endpoint::Endpoint};
+use super::check_history::valid_ms;
+use crate::{
+    compiled::CompiledUpstream,
+    endpoint::{
+        Endpoint,
+        health::{is_ejected, is_unavailable},
+    },
+};
 
 /// The maximum number of targets in one response. Unavailable targets come first.
 const TARGETS_MAX: usize = 1_000;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use tokio::sync::watch;
-use upstream::token::{TokenRequest, TokenSource};
+use upstream::compiled::token::{TokenRequest, TokenSource};
 
 use super::{KeySource, Provider, ProviderRequest, Providers, client::Credentials};
 

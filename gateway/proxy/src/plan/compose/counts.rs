@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gateway_core::observe::metrics::{Count, responses::BOUNDS_US};
-use upstream::stats::ByWorker;
+use upstream::compiled::stats::ByWorker;
 
 /// The counts of a composition.
 #[derive(Debug)]

@@ -12,9 +12,11 @@ use gateway_core::{
 };
 use prometheus::proto::{Metric, MetricType};
 use upstream::{
-    compiled::CompiledUpstream,
-    health,
-    stats::{REASONS, UpstreamStats},
+    compiled::{
+        CompiledUpstream,
+        stats::{REASONS, UpstreamStats},
+    },
+    endpoint::health,
 };
 
 use crate::plan::Plan;

@@ -12,7 +12,9 @@ use gateway_core::{
 use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::Body;
 use model::route::RouteTimeout;
-use upstream::{Timeouts, caller::Caller, compiled::CompiledUpstream, response_body::TargetBody};
+use upstream::{
+    Timeouts, client::caller::Caller, compiled::CompiledUpstream, forward::response_body::TargetBody,
+};
 
 use super::{
     budget::Budget,

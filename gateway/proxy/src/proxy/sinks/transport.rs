@@ -21,7 +21,7 @@ use model::sink::SinkType;
 use policy::outbound::Outbound;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use traffic::otlp::Rejected;
-use upstream::stream::open_for_gateway;
+use upstream::forward::stream::open_for_gateway;
 
 use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 

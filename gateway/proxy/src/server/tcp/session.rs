@@ -4,7 +4,7 @@ use std::{rc::Rc, sync::Arc, time::Instant};
 
 use gateway_core::{client::connection::Connection, observe::metrics::End};
 use model::Name;
-use upstream::stream::ConnectionRecord;
+use upstream::forward::stream::ConnectionRecord;
 
 use super::relay::RelayEnd;
 use crate::{

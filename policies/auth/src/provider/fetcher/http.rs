@@ -26,8 +26,8 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use upstream::{
+    connection::transport::server_name,
     names::{DnsQuery, Resolution, resolver::Resolver},
-    transport::server_name,
 };
 
 use crate::{

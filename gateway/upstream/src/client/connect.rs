@@ -21,21 +21,21 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{
-    breaker::ConnectionPermit,
-    http2,
-    http2_pool::Http2Connection,
-    peer_settings::{PeerSettings, SettingsListener},
-    pool::{Pool, Reservation, TargetConnection},
-    proxy_header,
-};
+use super::Client;
 use crate::{
-    Client,
     attempt::Destination,
     compiled::CompiledUpstream,
+    connection::{
+        breaker::ConnectionPermit,
+        http1::Http1Connection,
+        http2,
+        http2_pool::Http2Connection,
+        peer_settings::{PeerSettings, SettingsListener},
+        pool::{Pool, Reservation, TargetConnection},
+        proxy_header,
+        transport::{self, Protocols, Sni, Tls},
+    },
     endpoint::Endpoint,
-    http1::Http1Connection,
-    transport::{self, Protocols, Sni, Tls},
 };
 
 /// Why a connection to a target could not be opened or used.
@@ -91,7 +91,7 @@ fn hint(error: &CertificateError) -> &'static str {
 
 /// The protocols that are offered to a target by ALPN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Offer {
+pub(crate) enum Offer {
     /// All that the upstream permits.
     All,
     /// Only HTTP/1.1, for features that HTTP/2 lacks.
@@ -125,7 +125,7 @@ impl ConnectError {
 
     /// The error for a target that answers in another protocol than HTTP/1.1, if the upstream can
     /// be configured to use that protocol.
-    pub(super) fn from_response(error: h1::ParseError) -> Option<Self> {
+    pub(crate) fn from_response(error: h1::ParseError) -> Option<Self> {
         match error {
             h1::ParseError::Http2 => Some(Self::NoHttp1),
             h1::ParseError::Tls => Some(Self::ExpectsTls),
@@ -139,7 +139,7 @@ impl ConnectError {
     }
 
     /// True if an operator must act on this node or its config.
-    pub(super) fn needs_operator(&self) -> bool {
+    pub(crate) fn needs_operator(&self) -> bool {
         !matches!(self, Self::Refused(_) | Self::Timeout)
     }
 
@@ -156,7 +156,7 @@ impl ConnectError {
 
 /// Opens a connection to this target within `timeout.connect`, for requests with this reservation.
 /// The connection holds `permit` until it is closed. Failures are logged and counted here.
-pub(super) async fn connect(
+pub(crate) async fn connect(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
@@ -180,7 +180,7 @@ pub(super) async fn connect(
 
 /// Opens a TCP connection to this target within `timeout.connect`, and sends nothing on it.
 /// Failures are logged and counted here.
-pub(super) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpStream, Reason> {
+pub(crate) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpStream, Reason> {
     let Destination { client, upstream, target } = to;
     let limit = upstream.spec.timeout.connect;
     let error = match client.deadlines.within(limit, Box::pin(open(client, target.address))).await {
@@ -196,7 +196,7 @@ pub(super) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpS
 }
 
 /// Like [`connect_tcp`], but also does the TLS handshake if the upstream uses TLS.
-pub(super) async fn connect_raw(to: Destination<'_>, pool: &Pool) -> Result<Io, Reason> {
+pub(crate) async fn connect_raw(to: Destination<'_>, pool: &Pool) -> Result<Io, Reason> {
     let Destination { client, upstream, target } = to;
     let connecting = async {
         let stream = open(client, target.address).await.map_err(ConnectError::from_open)?;
@@ -220,7 +220,7 @@ pub(super) async fn connect_raw(to: Destination<'_>, pool: &Pool) -> Result<Io, 
 
 /// Counts and logs an error. If an operator must act, it is logged as a warning, but not more often
 /// than [`Pool::may_warn`] permits.
-pub(super) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
+pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     let Destination { client, upstream, target } = to;
     client.counts.connect_failed(error);
     let (upstream, target) = (&upstream.name, &target.label);

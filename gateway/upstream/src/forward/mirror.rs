@@ -17,8 +17,12 @@ use model::{
 use panics::Operation;
 use smallvec::SmallVec;
 
-use super::{Timeouts, admit, caller::Caller, forward, retry, stats};
-use crate::{Client, compiled::CompiledUpstream};
+use super::{Timeouts, admit, forward, stats};
+use crate::{
+    client::{Client, caller::Caller},
+    compiled::CompiledUpstream,
+    retry,
+};
 
 /// The maximum size of a body that is mirrored, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;

@@ -16,7 +16,7 @@ use http::{HeaderValue, Request, header};
 use model::{Name, Violation, cluster::Secret, upstream::ClientMethod};
 use tokio::sync::watch;
 
-use super::compiled::{CompileContext, CompiledUpstream};
+use super::{CompileContext, CompiledUpstream};
 
 /// How long a request waits for the first token.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub struct Token {
 }
 
 /// Compiles the token of an upstream. It is kept as long as its config and its secret stay the same.
-pub(super) fn compile(
+pub(crate) fn compile(
     name: &Name,
     spec: &model::Upstream,
     old: Option<&CompiledUpstream>,
@@ -107,7 +107,7 @@ pub fn check(name: &Name, token: &model::upstream::UpstreamToken, violations: &m
 ///
 /// # Errors
 /// If the provider has not issued one yet.
-pub(super) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<(), ErrorResponse> {
+pub(crate) async fn add<B>(token: &Token, request: &mut Request<B>) -> Result<(), ErrorResponse> {
     let current = token.header.borrow().clone();
     let value = match current {
         Some(value) => value,

@@ -13,7 +13,7 @@ const TCP4: u8 = 0x11;
 const TCP6: u8 = 0x21;
 
 /// Encodes the header for a client connection from address `from` to address `to`.
-pub(super) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
+pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
     let (from_host, to_host) = (from.ip().to_canonical(), to.ip().to_canonical());
     match version {
         ProxyProtocol::V1 => match (from_host, to_host) {

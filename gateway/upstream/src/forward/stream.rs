@@ -15,14 +15,19 @@ use http::HeaderMap;
 use model::Name;
 use tokio::net::TcpStream;
 
-use super::{
-    balance::{Affinity, Choice, Load},
-    breaker::{self, ConnectionPermit},
-    connect, count_failed_attempt, count_target_failure, health, proxy_header,
+use super::{count_failed_attempt, count_target_failure, stats};
+use crate::{
+    attempt::Destination,
+    balance::{Choice, Load},
+    client::{Client, connect},
+    compiled::{CompiledUpstream, affinity::Affinity},
+    connection::{
+        breaker::{self, ConnectionPermit},
+        proxy_header,
+    },
+    endpoint::{Endpoint, health},
     retry::{self, FailureKind},
-    stats,
 };
-use crate::{Client, attempt::Destination, compiled::CompiledUpstream, endpoint::Endpoint};
 
 /// The upstream, the target and the attempts of a connection, for the access log.
 #[derive(Debug, Default)]

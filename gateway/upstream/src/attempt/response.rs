@@ -8,7 +8,7 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use panics::Operation;
 
-use super::{pool::Lease, raw_body::RawBody};
+use crate::connection::{pool::Lease, raw_body::RawBody};
 
 /// A discarded response is read to its end only up to this size and time, so that its connection
 /// can be used again.
@@ -22,7 +22,7 @@ pub struct TargetResponse {
     /// The id of the target.
     pub target: u64,
     /// The request, if the upstream retries requests with the response's status.
-    pub(super) request: Option<Box<Request<RequestBody>>>,
+    pub(crate) request: Option<Box<Request<RequestBody>>>,
 }
 
 impl TargetResponse {

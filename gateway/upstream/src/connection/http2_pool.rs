@@ -17,11 +17,13 @@ use tokio::sync::Notify;
 
 use super::{
     breaker,
-    connect::{Offer, connect},
     peer_settings::PeerSettings,
     pool::{Pool, Reservation, TargetConnection},
 };
-use crate::attempt::Destination;
+use crate::{
+    attempt::Destination,
+    client::connect::{Offer, connect},
+};
 
 /// The assumed number of concurrent streams that a target permits, until it has announced one.
 const STREAMS_ASSUMED: usize = 128;
@@ -51,7 +53,7 @@ pub(crate) struct Http2Connection {
 impl Http2Connection {
     /// `sender` sends the requests, and `settings` has the target's settings. Only requests with
     /// this reservation may use the connection. `keep_alive` limits how long it may be idle.
-    pub(super) fn new(
+    pub(crate) fn new(
         sender: SendRequest<RequestBody>,
         settings: Rc<PeerSettings>,
         reservation: Option<Box<Reservation>>,
@@ -90,7 +92,7 @@ impl Http2Connection {
     }
 
     /// Reserves a stream for one request.
-    pub(super) fn slot(self: &Rc<Self>) -> StreamSlot {
+    pub(crate) fn slot(self: &Rc<Self>) -> StreamSlot {
         self.streams.set(self.streams.get() + 1);
         StreamSlot { connection: self.clone(), since_ms: timer::now_ms() }
     }
@@ -105,7 +107,7 @@ pub(crate) struct StreamSlot {
 
 impl StreamSlot {
     /// Sends the request.
-    pub(super) fn send(
+    pub(crate) fn send(
         &self,
         request: Request<RequestBody>,
     ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<Request<RequestBody>>>> + use<> {
@@ -114,23 +116,23 @@ impl StreamSlot {
 
     /// True if the target accepts WebSockets on this connection. Waits for its settings. Returns
     /// `None` if the connection ends before that.
-    pub(super) async fn takes_websockets(&self) -> Option<bool> {
+    pub(crate) async fn takes_websockets(&self) -> Option<bool> {
         self.connection.settings.websockets().await
     }
 
     /// Sends no more requests on the connection.
-    pub(super) fn retire(&self) {
+    pub(crate) fn retire(&self) {
         self.connection.retired.set(true);
     }
 
     /// Records that the target has answered.
-    pub(super) fn record_response(&self) {
+    pub(crate) fn record_response(&self) {
         self.connection.answered_at_ms.set(timer::now_ms());
     }
 
     /// Records that the response did not arrive in time. If the target has answered nothing else
     /// since the request was sent, the connection may be dead and gets no more requests.
-    pub(super) fn timed_out(&self) {
+    pub(crate) fn timed_out(&self) {
         if self.connection.answered_at_ms.get() <= self.since_ms {
             self.retire();
         }
@@ -150,7 +152,7 @@ pub(crate) struct Http2Connections {
     connections: RefCell<Vec<Rc<Http2Connection>>>,
     openings: RefCell<Vec<Rc<Opening>>>,
     /// The number of concurrent streams that the target permits on a connection, as last announced.
-    pub(super) streams_max: Rc<Cell<usize>>,
+    pub(crate) streams_max: Rc<Cell<usize>>,
     /// True if the target chose HTTP/1.1 for the last connection.
     speaks_http1: Cell<bool>,
 }
@@ -187,13 +189,13 @@ impl Default for Http2Connections {
 }
 
 impl Http2Connections {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.connections.borrow().is_empty()
     }
 
     /// Removes connections that were closed. Closes connections without requests if they have been
     /// idle for too long or no request can use them.
-    pub(super) fn sweep(&self) {
+    pub(crate) fn sweep(&self) {
         self.connections.borrow_mut().retain(|connection| {
             let is_over = connection.reservation.as_ref().is_some_and(|reservation| reservation.is_over());
             connection.is_good() && !(connection.is_idle() && is_over)
@@ -202,7 +204,7 @@ impl Http2Connections {
 
     /// Closes a connection without requests whose reservation `may_close` accepts. Returns `false`
     /// if there is none.
-    pub(super) fn close_idle(&self, may_close: impl Fn(Option<&Reservation>) -> bool) -> bool {
+    pub(crate) fn close_idle(&self, may_close: impl Fn(Option<&Reservation>) -> bool) -> bool {
         let mut connections = self.connections.borrow_mut();
         let at = connections
             .iter()
@@ -269,7 +271,7 @@ impl Opening {
 /// order: a stream on an open connection, an idle HTTP/1.1 connection unless `fresh`, a connection
 /// that is being opened, or a new one. If the upstream limits connections, waits for a permit until
 /// `end_ms`.
-pub(super) async fn obtain(
+pub(crate) async fn obtain(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,

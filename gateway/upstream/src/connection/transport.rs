@@ -29,7 +29,7 @@ use rustls::{
 };
 use rustls_pki_types::ServerName;
 
-use crate::pool::Reservation;
+use super::pool::Reservation;
 
 /// The error if this system has no trusted certificates.
 const NO_TRUSTED_CERTIFICATES: &str = "is missing, and this node's system trusts no certificates: set the PEM of the authority that signs the targets' certificates";

@@ -7,19 +7,19 @@ use gateway_core::{
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
-use super::{
-    TargetResponse,
-    attempt::{FailedAttempt, next_check_ms, response_on_stream},
-    http2::{self, NotProcessed},
-    http2_pool::StreamSlot,
-    raw_body::RawBody,
+use super::{Destination, FailedAttempt, next_check_ms, response::TargetResponse, response_on_stream};
+use crate::{
+    connection::{
+        http2::{self, NotProcessed},
+        http2_pool::StreamSlot,
+        raw_body::RawBody,
+    },
     retry::{self, FailureKind},
 };
-use crate::attempt::Destination;
 
 /// Asks the target to open a WebSocket. On success the response becomes the `101 Switching
 /// Protocols` that an HTTP/1.1 client expects. `proof` is its `Sec-WebSocket-Accept`.
-pub(super) async fn open_websocket(
+pub(crate) async fn open_websocket(
     to: Destination<'_>,
     end_ms: Option<u64>,
     slot: StreamSlot,

@@ -14,11 +14,11 @@ use gateway_core::{
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::{
-    balance::Load,
+    http1::Http1Connection,
     http2_pool::{Http2Connections, StreamSlot},
     idle_limit::IdleLimit,
 };
-use crate::http1::Http1Connection;
+use crate::balance::Load;
 
 /// How often a worker warns that it can't connect to a target, in milliseconds.
 const WARNING_INTERVAL_MS: u64 = 10_000;
@@ -59,7 +59,7 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     /// True if no request can ever use the connection again.
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.login.as_ref().is_some_and(LoginOwner::is_gone)
     }
 
@@ -83,7 +83,7 @@ pub(crate) struct Pool {
     idle: RefCell<Vec<Idle>>,
     idle_max: usize,
     idle_limit: IdleLimit,
-    pub(super) http2: Http2Connections,
+    pub(crate) http2: Http2Connections,
     /// When the last warning was logged.
     warned_at_ms: Cell<u64>,
     /// How many requests of this worker wait for a connection to this target.
@@ -178,7 +178,7 @@ impl Pool {
     }
 
     /// Takes the reserved connection that has been idle for longest, to make room for another one.
-    pub(super) fn take_oldest_reserved(&self) -> Option<Http1Connection> {
+    pub(crate) fn take_oldest_reserved(&self) -> Option<Http1Connection> {
         let now = timer::now_ms();
         let mut idle = self.idle.borrow_mut();
         let can_go = |idle: &Idle| idle.connection.reservation.is_some() && idle.can_be_closed(now);
@@ -187,7 +187,7 @@ impl Pool {
     }
 
     /// Closes all idle connections but those on which a client is logged in.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.idle.borrow_mut().retain(|idle| idle.connection.has_login());
     }
 
@@ -277,7 +277,7 @@ impl Pool {
 pub struct Lease {
     /// The stream of an HTTP/2 connection.
     #[expect(dead_code, reason = "released when dropped")]
-    pub(super) stream: Option<StreamSlot>,
+    pub(crate) stream: Option<StreamSlot>,
     /// The request's part of the target's load.
     pub(crate) load: Load,
 }

@@ -14,10 +14,17 @@ use gateway_core::{message::reason::Reason, support::timer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    connect::{Offer, connect},
+    http1::Http1Connection,
     pool::{Pool, Reservation, TargetConnection},
 };
-use crate::{Client, attempt::Destination, compiled::CompiledUpstream, http1::Http1Connection};
+use crate::{
+    attempt::Destination,
+    client::{
+        Client,
+        connect::{Offer, connect},
+    },
+    compiled::CompiledUpstream,
+};
 
 /// The connections to an upstream that limits them.
 #[derive(Debug)]
@@ -105,7 +112,7 @@ impl Drop for Waiting<'_> {
 /// Returns an HTTP/1.1 connection to this target for requests with this reservation, and `true` if
 /// it was idle before. If the upstream's limit is reached, waits until `end_ms` for a permit or an
 /// idle connection. With `fresh`, it never uses an idle connection.
-pub(super) async fn obtain(
+pub(crate) async fn obtain(
     to: Destination<'_>,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
@@ -128,7 +135,7 @@ pub(super) async fn obtain(
 }
 
 /// Returns a permit for a new connection, if the upstream limits them. Waits for it until `end_ms`.
-pub(super) async fn acquire_permit(
+pub(crate) async fn acquire_permit(
     client: &Rc<Client>,
     upstream: &CompiledUpstream,
     pool: &Pool,

@@ -42,7 +42,7 @@ where
 
 /// Returns the settings for connections of this upstream. The connection's window is as large as
 /// the windows of all its streams together, so that clients that read slowly do not block others.
-pub(super) fn builder(limits: &Limits, spec: &Http2) -> client::Builder<Local> {
+pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder<Local> {
     // h2 panics if a value is out of range, and the config may come from a node with other checks.
     let within =
         |bytes: u64, (least, most): (u32, u32)| u32::try_from(bytes).unwrap_or(most).clamp(least, most);
@@ -64,7 +64,7 @@ pub(super) fn builder(limits: &Limits, spec: &Http2) -> client::Builder<Local> {
 /// Converts a request from HTTP/1.1 to HTTP/2 (RFC 9113, sections 8.2.2 and 8.3.1): the `Host`
 /// header becomes the authority, and `Connection` is removed. A request without a `Host` gets this
 /// authority of the target.
-pub(super) fn to_http2(request: &mut Request<RequestBody>, target: &str, secure: bool) {
+pub(crate) fn to_http2(request: &mut Request<RequestBody>, target: &str, secure: bool) {
     let headers = request.headers_mut();
     headers.remove(header::CONNECTION);
     let host = headers.remove(header::HOST);
@@ -81,7 +81,7 @@ pub(super) fn to_http2(request: &mut Request<RequestBody>, target: &str, secure:
 }
 
 /// Reverts [`to_http2`] for a request that was not sent.
-pub(super) fn to_http1(request: &mut Request<RequestBody>) {
+pub(crate) fn to_http1(request: &mut Request<RequestBody>) {
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
     let host = parts.authority.take().and_then(|authority| HeaderValue::try_from(authority.as_str()).ok());
     parts.scheme = None;
@@ -96,7 +96,7 @@ pub(super) fn to_http1(request: &mut Request<RequestBody>) {
 
 /// Why a target has not processed a request (RFC 9113, section 8.7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NotProcessed {
+pub(crate) enum NotProcessed {
     /// The target is closing the connection, and the request came too late (GOAWAY).
     GoneAway,
     /// The target refused the request.
@@ -106,7 +106,7 @@ pub(super) enum NotProcessed {
 }
 
 /// Returns the reason if the target guarantees that it has not processed the request.
-pub(super) fn not_processed(error: &hyper::Error) -> Option<NotProcessed> {
+pub(crate) fn not_processed(error: &hyper::Error) -> Option<NotProcessed> {
     let error = error.source()?.downcast_ref::<h2::Error>()?;
     if !error.is_remote() {
         None

@@ -12,7 +12,8 @@ use gateway_core::{
 };
 use http::{HeaderMap, StatusCode, Version, response::Parts};
 
-use crate::{Client, compiled::CompiledUpstream};
+use super::Client;
+use crate::compiled::CompiledUpstream;
 
 /// The sender of a request to a target: a client or the gateway itself.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ impl<'a> Caller<'a> {
 
     /// The client connection for which a connection to this target must be kept, if the request
     /// logs in or belongs to a client connection that is logged in there.
-    pub(super) fn login(&self, target: u64, request: &HeaderMap) -> Option<LoginOwner> {
+    pub(crate) fn login(&self, target: u64, request: &HeaderMap) -> Option<LoginOwner> {
         if connection_auth::is_sent(request) {
             return Some(self.begin_login(target));
         }
@@ -52,7 +53,7 @@ impl<'a> Caller<'a> {
 
     /// The index of the upstream's endpoint at which the client is logged in for its whole
     /// connection.
-    pub(super) fn login_endpoint(&self, upstream: &CompiledUpstream) -> Option<usize> {
+    pub(crate) fn login_endpoint(&self, upstream: &CompiledUpstream) -> Option<usize> {
         let logins = &self.connection.logins;
         if self.is_client && !logins.is_empty() {
             logins.find_latest(|id| upstream.endpoints.index_of_target(*id))
@@ -62,14 +63,14 @@ impl<'a> Caller<'a> {
     }
 
     /// True if the client's own connection can be logged in at targets.
-    pub(super) fn can_log_in(&self) -> bool {
+    pub(crate) fn can_log_in(&self) -> bool {
         self.is_client
     }
 
     /// Remembers that the client logs in at this target, and gives the owner of the connection to
     /// it. The connection of a request that the gateway sends by itself has no owner, so it is not
     /// used again.
-    pub(super) fn begin_login(&self, target: u64) -> LoginOwner {
+    pub(crate) fn begin_login(&self, target: u64) -> LoginOwner {
         if !self.is_client {
             return LoginOwner::default();
         }
@@ -79,7 +80,7 @@ impl<'a> Caller<'a> {
 
     /// Forwards an interim response (RFC 9110, section 15.2) without its hop-by-hop headers. A `100
     /// Continue` is not forwarded, because the gateway sends its own.
-    pub(super) fn forward_interim(&self, client: &Client, mut head: Parts) {
+    pub(crate) fn forward_interim(&self, client: &Client, mut head: Parts) {
         if !self.gets_interim_responses || head.status == StatusCode::CONTINUE {
             return;
         }

@@ -30,7 +30,7 @@ use http::{HeaderMap, Method, Request, header};
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{
+use super::{
     breaker::ConnectionPermit,
     pool::{Pool, Reservation},
 };
@@ -401,7 +401,7 @@ impl ResponseBytes {
 
 impl ResponseBytes {
     /// True if only the end of the connection ends the body.
-    pub(super) fn ends_with_connection(&self) -> bool {
+    pub(crate) fn ends_with_connection(&self) -> bool {
         matches!(self.decoder, Decoder::Close)
     }
 }

@@ -16,13 +16,13 @@ use tokio::{
 
 /// The stream limit that h2 starts with. As long as h2 reports exactly this number, the target's
 /// settings have not arrived. Requests are counted against the real limit by
-/// [`Http2Connections`](super::http2_pool::Shares).
-pub(super) const STREAMS_UNKNOWN: usize = usize::MAX - 1;
+/// [`Http2Connections`](super::http2_pool::Http2Connections).
+pub(crate) const STREAMS_UNKNOWN: usize = usize::MAX - 1;
 
 /// The settings of the target on one connection. The task that runs the connection keeps them up to
 /// date.
 #[derive(Debug)]
-pub(super) struct PeerSettings {
+pub(crate) struct PeerSettings {
     /// The number of concurrent requests that the target accepts on a connection, as last announced
     /// on any of them.
     streams_max: Rc<Cell<usize>>,
@@ -41,7 +41,7 @@ pub(super) struct PeerSettings {
 impl PeerSettings {
     /// Settings that have not arrived yet. `streams_max` is the last number announced on other
     /// connections to the target.
-    pub(super) fn unknown(streams_max: Rc<Cell<usize>>, limit: usize) -> Rc<Self> {
+    pub(crate) fn unknown(streams_max: Rc<Cell<usize>>, limit: usize) -> Rc<Self> {
         Rc::new(Self {
             streams_max,
             limit,
@@ -53,13 +53,13 @@ impl PeerSettings {
     }
 
     /// The number of requests that may use the connection at the same time.
-    pub(super) fn streams_max(&self) -> usize {
+    pub(crate) fn streams_max(&self) -> usize {
         self.streams_max.get().min(self.limit)
     }
 
     /// Takes the current values from h2. Until the settings arrive, `runner` is woken for each read
     /// to check again.
-    pub(super) fn update(&self, streams_max: usize, websockets: bool, runner: &Waker) {
+    pub(crate) fn update(&self, streams_max: usize, websockets: bool, runner: &Waker) {
         if streams_max == STREAMS_UNKNOWN {
             *self.runner.borrow_mut() = Some(runner.clone());
             return;
@@ -71,13 +71,13 @@ impl PeerSettings {
     }
 
     /// Wakes all waiters, because the connection has closed.
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         self.ended.set(true);
         self.changed.notify_waiters();
     }
 
     /// Waits until the settings arrive. Returns `None` if the connection ends before that.
-    pub(super) async fn websockets(&self) -> Option<bool> {
+    pub(crate) async fn websockets(&self) -> Option<bool> {
         loop {
             if self.ended.get() || self.websockets.get().is_some() {
                 return self.websockets.get();
@@ -90,13 +90,13 @@ impl PeerSettings {
 /// A connection's bytes. Each read wakes the task that runs the connection until the target's
 /// settings have arrived.
 #[derive(Debug)]
-pub(super) struct SettingsListener<S> {
+pub(crate) struct SettingsListener<S> {
     stream: S,
     settings: Rc<PeerSettings>,
 }
 
 impl<S> SettingsListener<S> {
-    pub(super) fn new(stream: S, settings: Rc<PeerSettings>) -> Self {
+    pub(crate) fn new(stream: S, settings: Rc<PeerSettings>) -> Self {
         Self { stream, settings }
     }
 }

@@ -17,29 +17,29 @@ const MEMORY_MS: u64 = 10 * 60 * 1_000;
 
 /// The time for which one worker keeps idle connections to a target, if the target has closed one.
 #[derive(Debug)]
-pub(super) struct IdleLimit {
+pub(crate) struct IdleLimit {
     /// `u64::MAX` if no limit is known.
     idle_ms_max: Cell<u64>,
     learned_at_ms: Cell<u64>,
 }
 
 impl IdleLimit {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { idle_ms_max: Cell::new(u64::MAX), learned_at_ms: Cell::new(0) }
     }
 
     /// True if the target may soon close a connection that has been idle for this long.
-    pub(super) fn is_exceeded(&self, idle_ms: u64) -> bool {
+    pub(crate) fn is_exceeded(&self, idle_ms: u64) -> bool {
         idle_ms > self.idle_ms_max.get()
     }
 
     /// True if a limit was learned.
-    pub(super) fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.idle_ms_max.get() != u64::MAX
     }
 
     /// Records that a connection was found closed after it had been idle for this long.
-    pub(super) fn record_close(&self, idle_ms: u64, now_ms: u64) {
+    pub(crate) fn record_close(&self, idle_ms: u64, now_ms: u64) {
         if idle_ms >= IDLE_MS_MIN && idle_ms / DIVISOR < self.idle_ms_max.get() {
             self.idle_ms_max.set(idle_ms / DIVISOR);
             self.learned_at_ms.set(now_ms);
@@ -47,7 +47,7 @@ impl IdleLimit {
     }
 
     /// Forgets the limit if it was learned long ago.
-    pub(super) fn expire(&self, now_ms: u64) {
+    pub(crate) fn expire(&self, now_ms: u64) {
         if now_ms.saturating_sub(self.learned_at_ms.get()) > MEMORY_MS {
             self.idle_ms_max.set(u64::MAX);
         }

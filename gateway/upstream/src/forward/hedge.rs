@@ -22,18 +22,15 @@ use http::{Request, header};
 use model::upstream::{After, Hedge};
 use smallvec::SmallVec;
 
-use super::{
-    Forwarding, TargetResponse,
-    attempt::FailedAttempt,
+use super::{Forwarding, NextTarget};
+use crate::{
+    attempt::{FailedAttempt, response::TargetResponse},
     balance::Choice,
-    caller::Caller,
-    retry::{self, FailureKind},
+    client::caller::Caller,
+    compiled::{CompiledUpstream, state::InFlight},
+    endpoint::Endpoint,
+    retry::{self, FailureKind, histogram::ResponseTimes},
 };
-use crate::{NextTarget, compiled::CompiledUpstream, endpoint::Endpoint, state::InFlight};
-
-mod histogram;
-
-pub(crate) use histogram::ResponseTimes;
 
 /// Returns the upstream's hedging rule if the request may be hedged. It must be safe to send twice
 /// and request no upgrade, and neither a sticky cookie nor a login may bind it to a target.

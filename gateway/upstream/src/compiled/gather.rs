@@ -8,11 +8,10 @@ use model::{
     upstream::{Balance, Target},
 };
 
-use super::{Endpoint, Endpoints, Rank};
+use super::{CompileContext, TargetHost, state::TargetState};
 use crate::{
-    compiled::{CompileContext, TargetHost},
+    endpoint::{Endpoint, Endpoints, Rank},
     names::{DnsQuery, Resolution, ResolvedAddress, WatchedName},
-    state::TargetState,
 };
 
 /// The maximum number of endpoints of an upstream. Further addresses are ignored.

@@ -14,9 +14,11 @@ use gateway_core::support::{
 };
 use tokio::sync::Notify;
 
+use super::stats::ByWorker;
 use crate::{
-    balance::Latency, budget::Budget, health::check_history::NodeResult, hedge::ResponseTimes,
-    stats::ByWorker,
+    endpoint::latency::Latency,
+    health::check_history::NodeResult,
+    retry::{budget::Budget, histogram::ResponseTimes},
 };
 
 /// The state of one upstream, for as long as the upstream exists.

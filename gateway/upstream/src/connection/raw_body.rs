@@ -11,7 +11,7 @@ use http_body::{Body, Frame, SizeHint};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 
-use crate::http1::ResponseBytes;
+use super::http1::ResponseBytes;
 
 /// The body of a target's response, by protocol.
 #[derive(Debug)]

@@ -12,7 +12,11 @@ use gateway_core::message::{
 };
 use http_body::{Body, Frame, SizeHint};
 
-use super::{body_timeout::BodyTimeout, pool::Lease, raw_body::RawBody, state::InFlight};
+use super::body_timeout::BodyTimeout;
+use crate::{
+    compiled::state::InFlight,
+    connection::{pool::Lease, raw_body::RawBody},
+};
 
 /// The body of a target's response, with its time limits. Trailers that clients must not see are
 /// removed.

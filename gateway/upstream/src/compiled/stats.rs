@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use gateway_core::observe::metrics::{Count, ResponseCounts};
 
-use super::retry::FailureKind;
+use crate::retry::FailureKind;
 
 /// The values of the label `reason` of retries.
 pub const REASONS: [&str; 4] = ["connect", "reset", "timeout", "status"];

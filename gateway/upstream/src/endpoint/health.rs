@@ -1,0 +1,174 @@
+//! Passive health checks: ejects targets whose requests fail. A target that is ejected or unhealthy
+//! gets no requests from any worker.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use gateway_core::support::timer;
+use model::upstream::{FailureRate, Passive};
+
+use crate::compiled::{CompiledUpstream, state::TargetState};
+
+/// Each ejection in a row is twice as long as the one before, up to 2^4 = 16 times the configured
+/// duration.
+const DOUBLINGS_MAX: u32 = 4;
+/// The failures and requests of a window are packed into 64 bits: number of the window, failures,
+/// requests.
+const COUNT_BITS: u32 = 24;
+const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
+
+/// True if the target is ejected, or its health checks fail.
+pub fn is_unavailable(target: &TargetState) -> bool {
+    target.unhealthy.load(Relaxed) || is_ejected(target)
+}
+
+/// True if the target is ejected because its requests failed.
+pub(crate) fn is_ejected(target: &TargetState) -> bool {
+    match target.ejected_until_ms.load(Relaxed) {
+        0 => false,
+        until => timer::now_ms() < until,
+    }
+}
+
+/// True if the upstream's limit `max_ejected` permits one more ejection.
+pub(crate) fn may_eject(upstream: &CompiledUpstream) -> bool {
+    let all = upstream.endpoints.all();
+    let out = all.iter().filter(|endpoint| is_unavailable(&endpoint.state)).count();
+    let percent = usize::try_from(upstream.spec.health.passive.max_ejected).unwrap_or(100);
+    out < (all.len() * percent).div_ceil(100)
+}
+
+/// Records a successful request.
+pub(crate) fn record_success(target: &TargetState, rule: &Passive) {
+    // Reads before it writes: cores can share a cache line only while no core writes to it.
+    if target.failures.load(Relaxed) != 0 {
+        target.failures.store(0, Relaxed);
+    }
+    if target.ejections.load(Relaxed) != 0 && !is_ejected(target) {
+        target.ejections.store(0, Relaxed);
+        target.ejected_until_ms.store(0, Relaxed);
+    }
+    if rule.rate.percent > 0 {
+        count_in_window(target, &rule.rate, false);
+    }
+}
+
+/// Records a failed request, and returns `true` if that ejects the target. `is_allowed` is called
+/// last and can prevent the ejection.
+pub(crate) fn record_failure(
+    target: &TargetState,
+    rule: &Passive,
+    reason: &str,
+    is_allowed: impl FnOnce() -> bool,
+) -> bool {
+    let failures = target.failures.fetch_add(1, Relaxed).saturating_add(1);
+    let is_rate_exceeded = rule.rate.percent > 0 && count_in_window(target, &rule.rate, true);
+    let has_too_many_in_a_row = rule.failures > 0 && failures >= rule.failures;
+    if !(is_rate_exceeded || has_too_many_in_a_row) || is_ejected(target) || !is_allowed() {
+        return false;
+    }
+    let ejections = target.ejections.fetch_add(1, Relaxed);
+    let eject_ms = timer::millis(rule.eject).saturating_mul(1 << ejections.min(DOUBLINGS_MAX));
+    target.problem.store(Some(Arc::new(reason.to_owned())));
+    let until_ms = timer::now_ms().saturating_add(eject_ms);
+    target.ejected_until_ms.store(until_ms, Relaxed);
+    target.in_use_since_ms.store(until_ms, Relaxed);
+    // After the ejection, a single failure ejects the target again, for longer.
+    target.failures.store(rule.failures.saturating_sub(1), Relaxed);
+    target.failure_window.store(0, Relaxed);
+    true
+}
+
+/// Counts a request in the current window. Returns `true` if the share of failures has reached the
+/// limit.
+fn count_in_window(target: &TargetState, rule: &FailureRate, failed: bool) -> bool {
+    let window = (timer::now_ms() / timer::millis(rule.window).max(1)) & 0xFFFF;
+    let add = |packed: u64| {
+        let is_same = packed >> (2 * COUNT_BITS) == window;
+        let (failures, requests) =
+            if is_same { ((packed >> COUNT_BITS) & COUNT_MAX, packed & COUNT_MAX) } else { (0, 0) };
+        let (failures, requests) =
+            ((failures + u64::from(failed)).min(COUNT_MAX), (requests + 1).min(COUNT_MAX));
+        Some((window << (2 * COUNT_BITS)) | (failures << COUNT_BITS) | requests)
+    };
+    let before = target.failure_window.fetch_update(Relaxed, Relaxed, add).unwrap_or_default();
+    let now = add(before).unwrap_or_default();
+    let (failures, requests) = ((now >> COUNT_BITS) & COUNT_MAX, now & COUNT_MAX);
+    requests >= u64::from(rule.requests) && failures * 100 >= requests * u64::from(rule.percent)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn record_test_failure(target: &TargetState, rule: &Passive) -> bool {
+        record_failure(target, rule, "test", || true)
+    }
+
+    #[test]
+    fn failures_in_a_row_eject_and_a_success_resets_them() {
+        timer::refresh();
+        let rule = Passive { failures: 3, ..Passive::default() };
+        let target = TargetState::new();
+        assert!(!record_test_failure(&target, &rule) && !record_test_failure(&target, &rule));
+        record_success(&target, &rule);
+        assert!(
+            !record_test_failure(&target, &rule)
+                && !record_test_failure(&target, &rule)
+                && !is_unavailable(&target)
+        );
+        assert!(record_test_failure(&target, &rule) && is_unavailable(&target));
+        assert!(!record_test_failure(&target, &rule), "it is already ejected");
+    }
+
+    #[test]
+    fn repeated_ejections_get_longer_up_to_a_limit() {
+        timer::refresh();
+        let rule = Passive { failures: 1, eject: Duration::from_secs(1), ..Passive::default() };
+        let target = TargetState::new();
+        for seconds in [1, 2, 4, 8, 16, 16] {
+            assert!(record_test_failure(&target, &rule));
+            let left = target.ejected_until_ms.swap(0, Relaxed) - timer::now_ms();
+            assert_eq!(left, seconds * 1_000);
+        }
+        assert!(!record_test_failure(&target, &Passive { failures: 0, ..rule }), "0 never ejects");
+    }
+
+    #[test]
+    fn a_high_failure_rate_ejects() {
+        timer::refresh();
+        let rate = FailureRate { percent: 50, requests: 10, window: Duration::from_secs(3_600) };
+        let rule = Passive { failures: 0, rate, ..Passive::default() };
+        let target = TargetState::new();
+        for _ in 0..4 {
+            assert!(!record_test_failure(&target, &rule));
+            record_success(&target, &rule);
+        }
+        assert!(!record_test_failure(&target, &rule), "only nine requests");
+        assert!(record_test_failure(&target, &rule), "six of ten requests failed");
+        assert!(is_unavailable(&target));
+    }
+
+    #[test]
+    fn a_low_failure_rate_does_not_eject() {
+        timer::refresh();
+        let rate = FailureRate { percent: 50, requests: 10, window: Duration::from_secs(3_600) };
+        let rule = Passive { failures: 0, rate, ..Passive::default() };
+        let target = TargetState::new();
+        for _ in 0..100 {
+            record_success(&target, &rule);
+            record_success(&target, &rule);
+            assert!(!record_test_failure(&target, &rule));
+        }
+    }
+
+    #[test]
+    fn the_limit_of_ejections_is_respected() {
+        timer::refresh();
+        let rule = Passive { failures: 1, ..Passive::default() };
+        let target = TargetState::new();
+        assert!(!record_failure(&target, &rule, "test", || false) && !is_unavailable(&target));
+        assert!(record_test_failure(&target, &rule));
+    }
+}

@@ -1,0 +1,455 @@
+//! Forwards requests to upstreams: chooses a target, obtains a connection, sends the request, and
+//! retries if that is safe.
+
+pub mod body_timeout;
+mod hedge;
+pub mod mirror;
+pub mod response_body;
+pub mod stream;
+
+use std::{
+    cell::Cell,
+    pin::pin,
+    rc::Rc,
+    time::{Duration, Instant, SystemTime},
+};
+
+use gateway_core::{
+    client::{
+        replay::Replay,
+        upload::{Progress, RequestBody},
+    },
+    message::{error::ErrorResponse, reason::Reason},
+    observe::access::ExchangeRecord,
+    support::timer,
+};
+use http::{Request, StatusCode};
+use http_body::Body;
+use model::route::RouteTimeout;
+use smallvec::SmallVec;
+
+use crate::{
+    attempt::{Destination, FailedAttempt, attempt, response::TargetResponse},
+    balance::{Choice, Load},
+    client::{Client, caller::Caller},
+    compiled::{CompiledUpstream, state::InFlight, stats::UpstreamStats, token},
+    endpoint::{Endpoint, health},
+    retry::{self, FailureKind, SavedBody},
+};
+
+/// The time limits for forwarding one request.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Timeouts {
+    /// From the start of an attempt to the head of its response.
+    pub(crate) attempt: Option<Duration>,
+    /// From the start of forwarding to the end of the response, including all retries.
+    total: Option<Duration>,
+    /// The deadline that follows from `total`, on the clock of [`timer::now_ms`].
+    pub end_ms: Option<u64>,
+}
+
+impl Timeouts {
+    /// Starts the clock. The route's limits take precedence over the limits of the upstream.
+    pub fn new(upstream: &CompiledUpstream, route: &RouteTimeout) -> Self {
+        let spec = &upstream.spec.timeout;
+        let limit = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
+        let total = limit(route.request.unwrap_or(spec.request));
+        let end_ms = total.map(|total| timer::now_ms().saturating_add(timer::millis(total)));
+        Self { attempt: limit(route.attempt.unwrap_or(spec.attempt)), total, end_ms }
+    }
+
+    /// Shortens the total time to `given`, a limit that the request itself asks for. Never
+    /// lengthens it.
+    pub fn capped_at(self, given: Option<Duration>) -> Self {
+        match given.filter(|given| self.total.is_none_or(|total| *given < total)) {
+            None => self,
+            Some(given) => {
+                let end_ms = timer::now_ms().saturating_add(timer::millis(given));
+                Self { total: Some(given), end_ms: Some(end_ms), ..self }
+            }
+        }
+    }
+}
+
+/// Counts the request as in flight until the returned guard is dropped. Fails if the upstream
+/// already has as many requests in flight as its `limits` allow. Returns `None` if the upstream has
+/// no such limit.
+pub fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFlight>, ErrorResponse> {
+    let limit = upstream.spec.limits.requests;
+    if limit == 0 {
+        return Ok(None);
+    }
+    InFlight::begin(&upstream.state, limit).map(Some).ok_or_else(|| {
+        stats(client, upstream).overflows.add(1);
+        ErrorResponse::OVERFLOW
+    })
+}
+
+pub(crate) fn stats<'u>(client: &Client, upstream: &'u CompiledUpstream) -> &'u UpstreamStats {
+    upstream.state.stats.worker(client.number, || client.worker_count)
+}
+
+/// Sends the request to a target of the upstream. After a failure it is sent again as the
+/// upstream's `retry` allows: only if nothing of it was sent, or if it may be sent twice and its
+/// body was saved.
+pub async fn forward(
+    client: &Rc<Client>,
+    upstream: &CompiledUpstream,
+    times: Timeouts,
+    caller: &Caller<'_>,
+    mut request: Box<Request<RequestBody>>,
+    record: &mut ExchangeRecord,
+) -> Result<TargetResponse, ErrorResponse> {
+    let stats = stats(client, upstream);
+    stats.requests.add(1);
+    if let Some(token) = &upstream.token {
+        token::add(token, &mut request).await?;
+    }
+    let upload = request.body().progress();
+    let saved_body = save_body(client, upstream, &mut request);
+    let start = timer::last();
+    let forwarding = Forwarding {
+        client,
+        upstream,
+        stats,
+        times,
+        caller,
+        upload,
+        saved_body,
+        current_target: Cell::new(None),
+        retries: Cell::new(0),
+    };
+    let answer = match client.deadlines.until(times.end_ms, pin!(forwarding.run(request, record))).await {
+        Some(answer) => answer,
+        None => {
+            forwarding.total_time_ended();
+            Err(ErrorResponse::from_target(Reason::RequestTimeout))
+        }
+    };
+    let status = answer.as_ref().map_or_else(|error| error.status, |answer| answer.response.status());
+    stats.responses.add(status, timer::refresh().saturating_duration_since(start));
+    answer
+}
+
+/// Starts saving the request's body for retries. Returns `None` if the request must not be sent
+/// twice or its body is too large.
+fn save_body(
+    client: &Client,
+    upstream: &CompiledUpstream,
+    request: &mut Request<RequestBody>,
+) -> Option<SavedBody> {
+    let retry = &upstream.spec.retry;
+    if retry.attempts == 0 || !upstream.retry.allows_method(request.method()) {
+        return None;
+    }
+    if matches!(request.body(), RequestBody::Empty) {
+        return Some(SavedBody::Empty);
+    }
+    let bytes_max = retry.body_bytes_max;
+    if bytes_max == 0 || request.body().size_hint().lower() > bytes_max {
+        return None;
+    }
+    let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
+    let replay = Replay::new(body, usize::try_from(bytes_max).unwrap_or(0), &client.kept_bytes);
+    *request.body_mut() = replay.clone().restart()?;
+    Some(SavedBody::Body(replay))
+}
+
+/// The state of forwarding one request to an upstream, across all its attempts.
+struct Forwarding<'a> {
+    client: &'a Rc<Client>,
+    upstream: &'a CompiledUpstream,
+    stats: &'a UpstreamStats,
+    times: Timeouts,
+    caller: &'a Caller<'a>,
+    upload: Option<Rc<Progress>>,
+    saved_body: Option<SavedBody>,
+    /// The target of the current attempt; with hedging, of the oldest attempt in progress.
+    current_target: Cell<Option<&'a Endpoint>>,
+    /// The number of attempts after the first one.
+    retries: Cell<u32>,
+}
+
+/// The target of the next attempt.
+#[derive(Clone, Copy)]
+struct NextTarget<'a> {
+    endpoint: &'a Endpoint,
+    /// True if the attempt must not use an idle connection.
+    fresh: bool,
+}
+
+impl<'a> NextTarget<'a> {
+    /// Picks a target. `suspect_targets` are the ids of targets whose idle connections may be
+    /// broken.
+    fn pick(choice: &mut Choice<'a>, suspect_targets: &[u64]) -> Result<Self, ErrorResponse> {
+        let picked = choice.next().ok_or(ErrorResponse::unavailable(Reason::NoTarget))?;
+        let fresh = picked.was_tried && suspect_targets.contains(&picked.endpoint.state.id);
+        Ok(Self { endpoint: picked.endpoint, fresh })
+    }
+}
+
+/// Returns the status of an attempt's response, or the reason why there is none.
+fn status_of(attempted: &Result<TargetResponse, FailedAttempt>) -> Result<StatusCode, Reason> {
+    attempted.as_ref().map(|answer| answer.response.status()).map_err(|failed| failed.error.reason)
+}
+
+impl<'a> Forwarding<'a> {
+    async fn run(
+        &self,
+        mut request: Box<Request<RequestBody>>,
+        record: &mut ExchangeRecord,
+    ) -> Result<TargetResponse, ErrorResponse> {
+        let mut choice = Choice::new(self.upstream, &request);
+        choice.prefer(self.caller.login_endpoint(self.upstream));
+        let mut same_target: Option<&Endpoint> = None;
+        // Ids of targets at which an attempt has failed. They get a new connection the next time,
+        // because their idle connections may be broken too.
+        let mut suspect_targets = SmallVec::<[u64; 4]>::new();
+        loop {
+            let next = match same_target.take() {
+                Some(endpoint) => NextTarget { endpoint, fresh: true },
+                None => NextTarget::pick(&mut choice, &suspect_targets)?,
+            };
+            let mut target = next.endpoint;
+            record.attempt(&self.upstream.name, &target.label, request.headers_mut());
+            let attempted = match hedge::rule_for(self, &request, &choice) {
+                None => {
+                    self.current_target.set(Some(target));
+                    self.attempt(self.caller, next, request).await
+                }
+                Some(hedge) => {
+                    let attempted;
+                    let racing = hedge::race(self, hedge, &mut choice, next, request, record);
+                    (target, attempted) = Box::pin(racing).await;
+                    attempted
+                }
+            };
+            record.end_attempt(|| status_of(&attempted));
+            let has_retries_left = self.retries.get() < self.upstream.spec.retry.attempts;
+            let has_untried_targets = choice.has_untried();
+            match attempted {
+                Ok(mut answer) => {
+                    let delay = || self.delay_after_response(&mut answer, has_untried_targets);
+                    let retry = has_retries_left.then(delay).flatten();
+                    let Some((wait, next)) = retry.zip(answer.request.take()) else {
+                        choice.bind(target, &mut answer.response);
+                        return Ok(answer);
+                    };
+                    answer.discard();
+                    self.wait_before_retry(FailureKind::Status, wait).await;
+                    request = next;
+                }
+                Err(mut failed)
+                    if failed.reused && self.can_resend(&failed) && (failed.unsent || has_retries_left) =>
+                {
+                    // The target closed an idle connection, which is not a failure. Resend on a new
+                    // connection.
+                    same_target = Some(target);
+                    self.client.counts.retries.add(1);
+                    let was_unsent = failed.unsent;
+                    request = self.take_request(&mut failed).ok_or(failed.error)?;
+                    if was_unsent {
+                        // The target has not seen this attempt.
+                        continue;
+                    }
+                }
+                Err(mut failed) => {
+                    if failed.why == FailureKind::Overflow {
+                        self.stats.overflows.add(1);
+                    }
+                    suspect_targets.push(target.state.id);
+                    let wait = if has_retries_left {
+                        self.delay_after_failure(&failed, has_untried_targets)
+                    } else {
+                        None
+                    };
+                    let Some(wait) = wait else { return Err(failed.error) };
+                    request = self.take_request(&mut failed).ok_or(failed.error)?;
+                    self.wait_before_retry(failed.why, wait).await;
+                }
+            }
+            self.retries.set(self.retries.get() + 1);
+        }
+    }
+
+    /// Makes one attempt at this target, and records its success or failure in the target's health
+    /// and load.
+    async fn attempt(
+        &self,
+        caller: &Caller<'_>,
+        NextTarget { endpoint: target, fresh }: NextTarget<'a>,
+        request: Box<Request<RequestBody>>,
+    ) -> Result<TargetResponse, FailedAttempt> {
+        let Self { client, upstream, .. } = self;
+        self.stats.attempts.add(1);
+        let mut load = Load::begin(&upstream.spec.balance, target);
+        let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
+        let sent = timer::last();
+        let attempted =
+            attempt(Destination { client, upstream, target }, caller, self.times, request, fresh).await;
+        let status = attempted.as_ref().ok().map(|answer| answer.response.status());
+        client.traffic.count_attempt(&target.label, status, sent);
+        match attempted {
+            Ok(mut answer) => {
+                match self.failure_reason(&answer, began) {
+                    Some(why) => {
+                        load.record_failure();
+                        self.count_target_failure(target, &why);
+                    }
+                    None => {
+                        load.record_response();
+                        health::record_success(&target.state, &upstream.spec.health.passive);
+                    }
+                }
+                (answer.lease.load, answer.target) = (load, target.state.id);
+                Ok(answer)
+            }
+            Err(failed) => {
+                if failed.why.is_target_fault() && !(failed.reused && self.can_resend(&failed)) {
+                    load.record_failure();
+                    self.count_failure(target, failed.why);
+                }
+                Err(failed)
+            }
+        }
+    }
+
+    /// True if the target has received the whole request, so that only its response is missing.
+    fn is_fully_sent(&self) -> bool {
+        self.upload.as_ref().is_none_or(|upload| upload.ended_at_ms().is_some())
+    }
+
+    /// Records a failure of the current target after the total time has run out, unless the client
+    /// was still sending the request.
+    fn total_time_ended(&self) {
+        if let Some(target) = self.current_target.get()
+            && self.is_fully_sent()
+        {
+            self.count_failure(target, FailureKind::Timeout);
+        }
+    }
+
+    /// True if the request can be sent again after this failure.
+    fn can_resend(&self, failed: &FailedAttempt) -> bool {
+        failed.request.is_some()
+            && (failed.unsent || self.saved_body.as_ref().is_some_and(SavedBody::is_complete))
+    }
+
+    fn take_request(&self, failed: &mut FailedAttempt) -> Option<Box<Request<RequestBody>>> {
+        let request = failed.request.take()?;
+        if failed.unsent { Some(request) } else { self.saved_body.as_ref()?.restore(request) }
+    }
+
+    /// Returns the backoff before the next attempt, or `None` if the request must not be retried.
+    fn delay_after_failure(&self, failed: &FailedAttempt, has_untried_targets: bool) -> Option<Duration> {
+        if !self.can_resend(failed) || !self.upstream.retry.allows_failure(failed.why) {
+            return None;
+        }
+        // An unsent request has caused no load. So it needs no backoff at another target, and no
+        // retry budget.
+        let was_unsent = failed.unsent;
+        let wait = if was_unsent && has_untried_targets {
+            Duration::ZERO
+        } else {
+            retry::backoff(&self.upstream.spec.retry.backoff, self.retries.get())
+        };
+        (was_unsent || self.reserve_retry()).then_some(wait)
+    }
+
+    /// Decides whether to retry a request whose response has a status from the upstream's `retry`.
+    /// Returns the backoff and leaves the request in `answer.request`, or returns `None` if the
+    /// client should get this response.
+    fn delay_after_response(
+        &self,
+        answer: &mut TargetResponse,
+        has_untried_targets: bool,
+    ) -> Option<Duration> {
+        let request = answer.request.take()?;
+        let saved_body = self.saved_body.as_ref().filter(|saved_body| saved_body.is_complete())?;
+        let response = &answer.response;
+        let backoff = &self.upstream.spec.retry.backoff;
+        let mut wait = retry::backoff(backoff, self.retries.get());
+        if !has_untried_targets
+            && let Some(requested) = retry::retry_after(response.headers(), SystemTime::now())
+        {
+            if requested > backoff.max || !self.has_time_for(requested) {
+                return None;
+            }
+            wait = wait.max(requested);
+        }
+        answer.request = self.reserve_retry().then(|| saved_body.restore(request))?;
+        Some(wait)
+    }
+
+    /// True if the total time lasts longer than this wait. Don't ask this for a random backoff: clients would get
+    /// different statuses for the same requests.
+    fn has_time_for(&self, wait: Duration) -> bool {
+        let begin_ms = timer::now_ms().saturating_add(timer::millis(wait));
+        self.times.end_ms.is_none_or(|end_ms| begin_ms < end_ms)
+    }
+
+    /// Takes one retry from the upstream's retry budget. Returns `false` if the budget is empty.
+    fn spend_budget(&self) -> bool {
+        let state = &self.upstream.state;
+        let requests = state.stats.sum(|stats| stats.requests.get());
+        state.budget.take(&self.upstream.spec.retry.budget, requests, timer::now_ms())
+    }
+
+    fn reserve_retry(&self) -> bool {
+        let is_within_budget = self.spend_budget();
+        if !is_within_budget {
+            self.stats.retries_refused.add(1);
+        }
+        is_within_budget
+    }
+
+    async fn wait_before_retry(&self, why: FailureKind, wait: Duration) {
+        self.client.counts.retries.add(1);
+        self.stats.retried(why);
+        if !wait.is_zero() {
+            // If the total time ends during the wait, no target is to blame.
+            self.current_target.set(None);
+            tokio::time::sleep(wait).await;
+        }
+    }
+
+    /// Returns a description of the failure if this response counts as one, by its status or its
+    /// delay.
+    fn failure_reason(&self, answer: &TargetResponse, began: Option<Instant>) -> Option<String> {
+        let status = answer.response.status();
+        if self.upstream.failures.has_status(status) {
+            return Some(format!("the response has status {}", status.as_u16()));
+        }
+        let took = began?.elapsed();
+        let is_slow = self.upload.is_none() && took > self.upstream.spec.health.passive.slow;
+        is_slow.then(|| format!("the response took {} ms", took.as_millis()))
+    }
+
+    fn count_failure(&self, target: &Endpoint, why: FailureKind) {
+        if self.upstream.failures.has_failure(why) {
+            self.count_target_failure(target, why.description());
+        } else {
+            count_failed_attempt(self.client, self.upstream);
+        }
+    }
+
+    fn count_target_failure(&self, target: &Endpoint, why: &str) {
+        count_target_failure(self.client, self.upstream, target, why);
+    }
+}
+
+fn count_failed_attempt(client: &Client, upstream: &CompiledUpstream) {
+    client.counts.failures.add(1);
+    stats(client, upstream).failures.add(1);
+}
+
+/// Counts a failure of this target, which may eject it.
+fn count_target_failure(client: &Client, upstream: &CompiledUpstream, target: &Endpoint, why: &str) {
+    count_failed_attempt(client, upstream);
+    let rule = &upstream.spec.health.passive;
+    if health::record_failure(&target.state, rule, why, || health::may_eject(upstream)) {
+        client.counts.ejections.add(1);
+        stats(client, upstream).ejections.add(1);
+        tracing::warn!(upstream = %upstream.name, target = %target.label, reason = why, "ejected a target, because its requests failed");
+    }
+}
