@@ -2,11 +2,11 @@
 
 mod extended_connect;
 pub mod response;
+pub(crate) mod timeouts;
 
 use std::{
     rc::Rc,
     task::{Poll, ready},
-    time::Duration,
 };
 
 use gateway_core::{
@@ -23,39 +23,33 @@ use gateway_core::{
 };
 use http::{Request, Response, StatusCode};
 
-use self::{extended_connect::open_websocket, response::TargetResponse};
+use self::{
+    extended_connect::open_websocket,
+    response::{Lease, TargetResponse},
+    timeouts::{Timeouts, next_check_ms, remaining_time, timeout_reason},
+};
 use crate::{
     client::{
-        Client,
+        Client, Destination,
         caller::Caller,
         connect::{self, ConnectError},
+        obtain,
     },
     compiled::CompiledUpstream,
     connection::{
-        breaker,
         http1::{Exchange, ExchangeError, ResponseBytes},
         http2::{self, NotProcessed},
-        http2_pool::{self, StreamSlot},
-        pool::{Lease, Pool, TargetConnection},
+        http2_pool::StreamSlot,
+        pool::{Pool, TargetConnection},
         raw_body::RawBody,
         transport::Protocols,
     },
-    endpoint::Endpoint,
-    forward::Timeouts,
     retry::{self, FailureKind, SavedBody},
 };
 
 /// How many bytes of a request body are saved in case an HTTP/2 target refuses the request without
 /// processing it.
 const SAVED_BYTES_MAX: usize = 64 * 1024;
-
-/// The destination of an attempt.
-#[derive(Clone, Copy)]
-pub(crate) struct Destination<'a> {
-    pub(crate) client: &'a Rc<Client>,
-    pub(crate) upstream: &'a CompiledUpstream,
-    pub(crate) target: &'a Endpoint,
-}
 
 /// A failed attempt.
 pub(crate) struct FailedAttempt {
@@ -118,7 +112,7 @@ pub(crate) async fn attempt(
 ) -> Result<TargetResponse, FailedAttempt> {
     let Destination { client, upstream, target } = to;
     let end_ms = times.attempt.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
-    let pool = client.pools.get(target.state.id, upstream.transport.id);
+    let pool = to.pool();
     let login = caller.login(target.state.id, request.headers());
     let has_login = login.is_some();
     let reservation = upstream.transport.reservation(request.headers(), caller.connection, login);
@@ -139,13 +133,13 @@ pub(crate) async fn attempt(
             match idle {
                 Some(link) => Some(Ok((TargetConnection::Http1(link), true))),
                 None => {
-                    let obtaining = breaker::obtain(to, &pool, reservation, fresh, queue_end_ms);
+                    let obtaining = obtain::http1(to, &pool, reservation, fresh, queue_end_ms);
                     client.deadlines.until(end_ms, Box::pin(obtaining)).await
                 }
             }
         }
         (Protocols::Http2, _) | (Protocols::Both, false) => {
-            let obtaining = http2_pool::obtain(to, &pool, reservation, fresh, queue_end_ms);
+            let obtaining = obtain::http2(to, &pool, reservation, fresh, queue_end_ms);
             client.deadlines.until(end_ms, Box::pin(obtaining)).await
         }
     };
@@ -366,39 +360,4 @@ fn body_failure(client: &Client, caller: &Caller<'_>, upload: Option<&Progress>)
         if is_badly_framed { "The framing of the body is invalid" } else { "The body is incomplete" };
     let error = exceeded.map_or_else(|| ErrorResponse::bad_request(detail), ErrorResponse::body_too_large);
     FailedAttempt::final_failure(error, FailureKind::Client)
-}
-
-/// The time limit that has run out: for the whole request or for the response.
-fn timeout_reason(end_ms: Option<u64>) -> Reason {
-    let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
-    if is_over { Reason::RequestTimeout } else { Reason::ResponseTimeout }
-}
-
-/// When to check the time limits again: after `wait`, or at the end of the attempt.
-pub(crate) fn next_check_ms(wait: Duration, end_ms: Option<u64>) -> u64 {
-    let at_ms = timer::now_ms().saturating_add(timer::millis(wait));
-    end_ms.map_or(at_ms, |end_ms| at_ms.min(end_ms))
-}
-
-/// Returns how much of the target's response time is left, or which side has used up the time. The
-/// response time starts when the last byte of the request was sent. While the request is being
-/// sent, it runs as long as the target accepts no data: `unread_since_ms` returns since when, or
-/// 0.
-fn remaining_time(
-    limit: Duration,
-    end_ms: Option<u64>,
-    upload: Option<&Progress>,
-    unread_since_ms: impl FnOnce(&Progress) -> u64,
-) -> Result<Duration, FailureKind> {
-    let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
-    let Some(upload) = upload else { return Err(FailureKind::Timeout) };
-    let since = match (upload.ended_at_ms(), unread_since_ms(upload)) {
-        (Some(ended), _) => ended,
-        (None, 0) if is_over => return Err(FailureKind::Client),
-        // The target is waiting for the client.
-        (None, 0) => return Ok(limit),
-        (None, since) => since,
-    };
-    let passed = Duration::from_millis(timer::now_ms().saturating_sub(since));
-    limit.checked_sub(passed).filter(|left| !is_over && !left.is_zero()).ok_or(FailureKind::Timeout)
 }

@@ -1,10 +1,12 @@
-//! The HTTP client of a worker thread for requests to upstreams.
+//! The HTTP client of a worker thread for requests to upstreams, and how it obtains connections.
 
 pub mod caller;
 pub(crate) mod connect;
 pub mod metrics;
+pub(crate) mod obtain;
 
 use std::{
+    cell::Cell,
     net::Ipv4Addr,
     os::fd::AsRawFd,
     rc::Rc,
@@ -15,20 +17,16 @@ use std::{
 };
 
 use gateway_core::{
-    client::{connection::Connection, replay::KeptBytes, upload::RequestBody},
-    message::{body::ResponseBody, error::ErrorResponse},
-    observe::{access::ExchangeRecord, metrics::Metrics, traffic::Traffic},
+    client::{connection::Connection, replay::KeptBytes},
+    observe::{metrics::Metrics, traffic::Traffic},
     support::{limits::Limits, timer::Deadlines},
 };
-use http::{Request, Response};
-use model::route::RouteTimeout;
 
-use self::{caller::Caller, metrics::ClientCounts};
+use self::metrics::ClientCounts;
 use crate::{
-    attempt::response::TargetResponse,
-    compiled::CompiledUpstream,
-    connection::pool::Pools,
-    forward::{Timeouts, body_timeout::BodyTimeout, forward, mirror, response_body::TargetBody},
+    compiled::{CompiledUpstream, stats::UpstreamStats},
+    connection::pool::{Pool, Pools},
+    endpoint::Endpoint,
 };
 
 /// Sends requests to upstreams from one worker thread: for clients, and for the gateway
@@ -43,7 +41,8 @@ pub struct Client {
     pub pools: Pools,
     /// The memory of request bodies that are kept for retries.
     pub(crate) kept_bytes: KeptBytes,
-    pub(crate) mirrors: mirror::InFlight,
+    /// The number of mirrored requests in flight.
+    pub(crate) mirrors: Cell<usize>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) counts: Arc<ClientCounts>,
     /// Counts requests by route, consumer and target.
@@ -62,6 +61,21 @@ pub struct SharedState {
     descriptor_shortages: Arc<AtomicUsize>,
 }
 
+/// The destination of an attempt.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination<'a> {
+    pub(crate) client: &'a Rc<Client>,
+    pub(crate) upstream: &'a CompiledUpstream,
+    pub(crate) target: &'a Endpoint,
+}
+
+impl Destination<'_> {
+    /// Returns the worker's connections to the target.
+    pub(crate) fn pool(&self) -> Rc<Pool> {
+        self.client.pools.get(self.target.state.id, self.upstream.transport.id)
+    }
+}
+
 impl Client {
     pub fn new(
         (number, worker_count): (usize, usize),
@@ -77,7 +91,7 @@ impl Client {
             limits,
             deadlines: Rc::default(),
             kept_bytes: KeptBytes::default(),
-            mirrors: mirror::InFlight::default(),
+            mirrors: Cell::new(0),
             metrics,
             counts,
             traffic: Traffic::default(),
@@ -87,35 +101,9 @@ impl Client {
         }
     }
 
-    /// Sends a request of the gateway itself to an upstream, with the timeouts, retries and TLS
-    /// settings of that upstream.
-    pub async fn send(
-        self: &Rc<Self>,
-        upstream: &CompiledUpstream,
-        request: Request<RequestBody>,
-    ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let times = Timeouts::new(upstream, &RouteTimeout::default());
-        let caller = Caller::gateway(&self.own_connection);
-        let response =
-            self.request(upstream, times, &caller, Box::new(request), &mut ExchangeRecord::default()).await?;
-        Ok(response.map(ResponseBody::stream))
-    }
-
-    /// Sends a request to an upstream. The request counts as in flight until its response ends.
-    /// `record` gets the target and its time.
-    pub async fn request(
-        self: &Rc<Self>,
-        upstream: &CompiledUpstream,
-        times: Timeouts,
-        caller: &Caller<'_>,
-        request: Box<Request<RequestBody>>,
-        record: &mut ExchangeRecord,
-    ) -> Result<Response<TargetBody>, ErrorResponse> {
-        let in_flight = crate::admit(self, upstream)?;
-        let answer = forward(self, upstream, times, caller, request, record).await?;
-        let TargetResponse { response, lease, .. } = answer;
-        let timeout = BodyTimeout::new(self.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);
-        Ok(response.map(|body| TargetBody::new(body, timeout, (lease, in_flight))))
+    /// Returns this worker's statistics of the upstream.
+    pub(crate) fn stats<'u>(&self, upstream: &'u CompiledUpstream) -> &'u UpstreamStats {
+        upstream.state.stats.worker(self.number, || self.worker_count)
     }
 
     /// True if the gateway may keep this new socket. Above the gateway's share of file descriptors,

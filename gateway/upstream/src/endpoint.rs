@@ -1,15 +1,16 @@
-//! Endpoints: the addresses that requests of an upstream are balanced over.
+//! Endpoints: the addresses that requests of an upstream are balanced over, with their weights,
+//! health and load.
 
 pub(crate) mod draw;
 pub mod health;
 pub(crate) mod latency;
 pub(crate) mod levels;
 pub(crate) mod maglev;
+pub(crate) mod state;
 
 use std::{net::SocketAddr, sync::Arc};
 
-use self::{draw::WeightedChoice, levels::LevelShares, maglev::Table};
-use crate::compiled::state::TargetState;
+use self::{draw::WeightedChoice, levels::LevelShares, maglev::Table, state::TargetState};
 
 /// One address of a target, to which requests can be sent.
 #[derive(Debug)]

@@ -19,57 +19,24 @@ use gateway_core::{
         replay::Replay,
         upload::{Progress, RequestBody},
     },
-    message::{error::ErrorResponse, reason::Reason},
+    message::{body::ResponseBody, error::ErrorResponse, reason::Reason},
     observe::access::ExchangeRecord,
     support::timer,
 };
-use http::{Request, StatusCode};
+use http::{Request, Response, StatusCode};
 use http_body::Body;
 use model::route::RouteTimeout;
 use smallvec::SmallVec;
 
+use self::{body_timeout::BodyTimeout, response_body::TargetBody};
 use crate::{
-    attempt::{Destination, FailedAttempt, attempt, response::TargetResponse},
+    attempt::{FailedAttempt, attempt, response::TargetResponse, timeouts::Timeouts},
     balance::{Choice, Load},
-    client::{Client, caller::Caller},
+    client::{Client, Destination, caller::Caller},
     compiled::{CompiledUpstream, state::InFlight, stats::UpstreamStats, token},
     endpoint::{Endpoint, health},
     retry::{self, FailureKind, SavedBody},
 };
-
-/// The time limits for forwarding one request.
-#[derive(Debug, Default, Clone, Copy)]
-pub struct Timeouts {
-    /// From the start of an attempt to the head of its response.
-    pub(crate) attempt: Option<Duration>,
-    /// From the start of forwarding to the end of the response, including all retries.
-    total: Option<Duration>,
-    /// The deadline that follows from `total`, on the clock of [`timer::now_ms`].
-    pub end_ms: Option<u64>,
-}
-
-impl Timeouts {
-    /// Starts the clock. The route's limits take precedence over the limits of the upstream.
-    pub fn new(upstream: &CompiledUpstream, route: &RouteTimeout) -> Self {
-        let spec = &upstream.spec.timeout;
-        let limit = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
-        let total = limit(route.request.unwrap_or(spec.request));
-        let end_ms = total.map(|total| timer::now_ms().saturating_add(timer::millis(total)));
-        Self { attempt: limit(route.attempt.unwrap_or(spec.attempt)), total, end_ms }
-    }
-
-    /// Shortens the total time to `given`, a limit that the request itself asks for. Never
-    /// lengthens it.
-    pub fn capped_at(self, given: Option<Duration>) -> Self {
-        match given.filter(|given| self.total.is_none_or(|total| *given < total)) {
-            None => self,
-            Some(given) => {
-                let end_ms = timer::now_ms().saturating_add(timer::millis(given));
-                Self { total: Some(given), end_ms: Some(end_ms), ..self }
-            }
-        }
-    }
-}
 
 /// Counts the request as in flight until the returned guard is dropped. Fails if the upstream
 /// already has as many requests in flight as its `limits` allow. Returns `None` if the upstream has
@@ -80,13 +47,42 @@ pub fn admit(client: &Client, upstream: &CompiledUpstream) -> Result<Option<InFl
         return Ok(None);
     }
     InFlight::begin(&upstream.state, limit).map(Some).ok_or_else(|| {
-        stats(client, upstream).overflows.add(1);
+        client.stats(upstream).overflows.add(1);
         ErrorResponse::OVERFLOW
     })
 }
 
-pub(crate) fn stats<'u>(client: &Client, upstream: &'u CompiledUpstream) -> &'u UpstreamStats {
-    upstream.state.stats.worker(client.number, || client.worker_count)
+impl Client {
+    /// Sends a request of the gateway itself to an upstream, with the timeouts, retries and TLS
+    /// settings of that upstream.
+    pub async fn send(
+        self: &Rc<Self>,
+        upstream: &CompiledUpstream,
+        request: Request<RequestBody>,
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
+        let times = Timeouts::new(upstream, &RouteTimeout::default());
+        let caller = Caller::gateway(&self.own_connection);
+        let response =
+            self.request(upstream, times, &caller, Box::new(request), &mut ExchangeRecord::default()).await?;
+        Ok(response.map(ResponseBody::stream))
+    }
+
+    /// Sends a request to an upstream. The request counts as in flight until its response ends.
+    /// `record` gets the target and its time.
+    pub async fn request(
+        self: &Rc<Self>,
+        upstream: &CompiledUpstream,
+        times: Timeouts,
+        caller: &Caller<'_>,
+        request: Box<Request<RequestBody>>,
+        record: &mut ExchangeRecord,
+    ) -> Result<Response<TargetBody>, ErrorResponse> {
+        let in_flight = admit(self, upstream)?;
+        let answer = forward(self, upstream, times, caller, request, record).await?;
+        let TargetResponse { response, lease, .. } = answer;
+        let timeout = BodyTimeout::new(self.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);
+        Ok(response.map(|body| TargetBody::new(body, timeout, (lease, in_flight))))
+    }
 }
 
 /// Sends the request to a target of the upstream. After a failure it is sent again as the
@@ -100,7 +96,7 @@ pub async fn forward(
     mut request: Box<Request<RequestBody>>,
     record: &mut ExchangeRecord,
 ) -> Result<TargetResponse, ErrorResponse> {
-    let stats = stats(client, upstream);
+    let stats = client.stats(upstream);
     stats.requests.add(1);
     if let Some(token) = &upstream.token {
         token::add(token, &mut request).await?;
@@ -440,16 +436,17 @@ impl<'a> Forwarding<'a> {
 
 fn count_failed_attempt(client: &Client, upstream: &CompiledUpstream) {
     client.counts.failures.add(1);
-    stats(client, upstream).failures.add(1);
+    client.stats(upstream).failures.add(1);
 }
 
 /// Counts a failure of this target, which may eject it.
 fn count_target_failure(client: &Client, upstream: &CompiledUpstream, target: &Endpoint, why: &str) {
     count_failed_attempt(client, upstream);
     let rule = &upstream.spec.health.passive;
-    if health::record_failure(&target.state, rule, why, || health::may_eject(upstream)) {
+    if health::record_failure(&target.state, rule, why, || health::may_eject(upstream.endpoints.all(), rule))
+    {
         client.counts.ejections.add(1);
-        stats(client, upstream).ejections.add(1);
+        client.stats(upstream).ejections.add(1);
         tracing::warn!(upstream = %upstream.name, target = %target.label, reason = why, "ejected a target, because its requests failed");
     }
 }

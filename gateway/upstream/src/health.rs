@@ -1,7 +1,7 @@
 //! Active health checks, and the health of targets for the admin API.
 
 pub mod active;
-pub(crate) mod check_history;
+mod check_history;
 mod checked_target;
 pub mod checks;
 mod probe;

@@ -1,4 +1,17 @@
-//! Sends requests to upstreams.
+//! Sends requests to upstreams. The modules are layers, and each uses only those below it:
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`health`] | runs active health checks, and reports the health of targets |
+//! | [`forward`](mod@forward) | forwards a request or a TCP connection, with retries, hedges and mirrors |
+//! | [`attempt`] | sends a request to one target, and waits for the response |
+//! | [`client`] | the client of one worker: opens connections, or takes them from its pools |
+//! | [`balance`] | chooses the endpoint for an attempt |
+//! | [`compiled`] | compiles an upstream from its config, and keeps its state across changes |
+//! | [`connection`] | HTTP/1.1 and HTTP/2 connections, with their pools and limits |
+//! | [`endpoint`] | the addresses of an upstream, with their weights, health and load |
+//! | [`retry`] | the rules and the budget for retries |
+//! | [`names`] | resolves DNS names |
 
 #![allow(missing_docs)]
 #![warn(clippy::too_many_lines)]
@@ -14,6 +27,6 @@ pub mod health;
 pub mod names;
 pub mod retry;
 
-pub use attempt::response::TargetResponse;
+pub use attempt::{response::TargetResponse, timeouts::Timeouts};
 pub use client::Client;
-pub use forward::{Timeouts, admit, forward};
+pub use forward::{admit, forward};

@@ -24,8 +24,9 @@ use http_body::Body;
 use model::{Code, route::Scheme};
 use upstream::{
     self, TargetResponse, Timeouts,
+    attempt::response::Lease,
     client::caller::Caller,
-    connection::{pool::Lease, raw_body::RawBody},
+    connection::raw_body::RawBody,
     forward::{body_timeout::BodyTimeout, mirror::Copies, response_body::TargetBody},
 };
 

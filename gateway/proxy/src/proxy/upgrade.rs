@@ -19,7 +19,10 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, heade
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use panics::Operation;
-use upstream::connection::{breaker::ConnectionPermit, pool::Lease, raw_body::RawBody};
+use upstream::{
+    attempt::response::Lease,
+    connection::{breaker::ConnectionPermit, raw_body::RawBody},
+};
 
 use crate::proxy::{owned_streams::OwnedStream, services::Services};
 

@@ -7,8 +7,9 @@ use gateway_core::{
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 
-use super::{Destination, FailedAttempt, next_check_ms, response::TargetResponse, response_on_stream};
+use super::{FailedAttempt, response::TargetResponse, response_on_stream, timeouts::next_check_ms};
 use crate::{
+    client::Destination,
     connection::{
         http2::{self, NotProcessed},
         http2_pool::StreamSlot,

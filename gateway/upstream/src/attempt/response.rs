@@ -8,12 +8,25 @@ use http_body::Body;
 use http_body_util::BodyExt;
 use panics::Operation;
 
-use crate::connection::{pool::Lease, raw_body::RawBody};
+use crate::{
+    balance::Load,
+    connection::{http2_pool::StreamSlot, raw_body::RawBody},
+};
 
 /// A discarded response is read to its end only up to this size and time, so that its connection
 /// can be used again.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024;
 const DISCARD_WAIT: Duration = Duration::from_secs(2);
+
+/// Counts a request at its target until the response has ended.
+#[derive(Debug, Default)]
+pub struct Lease {
+    /// The stream of an HTTP/2 connection.
+    #[expect(dead_code, reason = "released when dropped")]
+    pub(crate) stream: Option<StreamSlot>,
+    /// The request's part of the target's load.
+    pub(crate) load: Load,
+}
 
 /// The response of a target.
 pub struct TargetResponse {

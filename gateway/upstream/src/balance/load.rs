@@ -8,7 +8,7 @@ use std::{
 use gateway_core::support::timer;
 use model::upstream::Balance;
 
-use crate::{compiled::state::TargetState, endpoint::Endpoint};
+use crate::endpoint::{Endpoint, state::TargetState};
 
 /// The assumed response time of an endpoint whose first response is still missing (as in Finagle's
 /// `PeakEwma`).

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use base::random;
 use gateway_core::support::timer;
 
-use crate::compiled::state::TargetState;
+use crate::endpoint::state::TargetState;
 
 /// True if the target accepts this request. During the window, it accepts only a part of the
 /// requests.

@@ -21,9 +21,8 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::Client;
+use super::{Client, Destination};
 use crate::{
-    attempt::Destination,
     compiled::CompiledUpstream,
     connection::{
         breaker::ConnectionPermit,

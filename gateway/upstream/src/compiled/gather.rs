@@ -8,9 +8,9 @@ use model::{
     upstream::{Balance, Target},
 };
 
-use super::{CompileContext, TargetHost, state::TargetState};
+use super::{CompileContext, TargetHost};
 use crate::{
-    endpoint::{Endpoint, Endpoints, Rank},
+    endpoint::{Endpoint, Endpoints, Rank, state::TargetState},
     names::{DnsQuery, Resolution, ResolvedAddress, WatchedName},
 };
 

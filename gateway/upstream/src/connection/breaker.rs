@@ -2,7 +2,6 @@
 
 use std::{
     cell::Cell,
-    pin::pin,
     rc::Rc,
     sync::{
         Arc,
@@ -10,21 +9,7 @@ use std::{
     },
 };
 
-use gateway_core::{message::reason::Reason, support::timer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use super::{
-    http1::Http1Connection,
-    pool::{Pool, Reservation, TargetConnection},
-};
-use crate::{
-    attempt::Destination,
-    client::{
-        Client,
-        connect::{Offer, connect},
-    },
-    compiled::CompiledUpstream,
-};
 
 /// The connections to an upstream that limits them.
 #[derive(Debug)]
@@ -66,6 +51,16 @@ impl Connections {
         self.waiting.load(Relaxed) > 0
     }
 
+    /// Returns a permit for a new connection, if one is free.
+    pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<Rc<ConnectionPermit>> {
+        Some(self.permit(self.free.clone().try_acquire_owned().ok()?))
+    }
+
+    /// Waits for a permit for a new connection.
+    pub(crate) async fn acquire(self: &Arc<Self>) -> Option<Rc<ConnectionPermit>> {
+        Some(self.permit(self.free.clone().acquire_owned().await.ok()?))
+    }
+
     fn permit(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> Rc<ConnectionPermit> {
         Rc::new(ConnectionPermit { connections: self.clone(), _permit: permit })
     }
@@ -85,7 +80,7 @@ impl ConnectionPermit {
 }
 
 /// Counts a request that waits for a connection.
-struct Waiting<'a> {
+pub(crate) struct Waiting<'a> {
     connections: &'a Connections,
     /// The number of waiting requests of this worker that could use an idle connection to the
     /// target.
@@ -94,7 +89,11 @@ struct Waiting<'a> {
 
 impl<'a> Waiting<'a> {
     /// Returns `None` if `limits.pending` is reached.
-    fn begin(connections: &'a Connections, here: Option<&'a Cell<u32>>, pending_max: u32) -> Option<Self> {
+    pub(crate) fn begin(
+        connections: &'a Connections,
+        here: Option<&'a Cell<u32>>,
+        pending_max: u32,
+    ) -> Option<Self> {
         let more = |waiting| (waiting < pending_max).then_some(waiting + 1);
         connections.waiting.fetch_update(Relaxed, Relaxed, more).ok()?;
         here.into_iter().for_each(|here| here.set(here.get() + 1));
@@ -109,110 +108,6 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// Returns an HTTP/1.1 connection to this target for requests with this reservation, and `true` if
-/// it was idle before. If the upstream's limit is reached, waits until `end_ms` for a permit or an
-/// idle connection. With `fresh`, it never uses an idle connection.
-pub(crate) async fn obtain(
-    to: Destination<'_>,
-    pool: &Pool,
-    reservation: Option<Box<Reservation>>,
-    fresh: bool,
-    end_ms: Option<u64>,
-) -> Result<(TargetConnection, bool), Reason> {
-    let Destination { client, upstream, .. } = to;
-    let permit = match &upstream.connections {
-        None => None,
-        Some(connections) => {
-            let idle = if fresh { None } else { Some(reservation.as_deref()) };
-            match Box::pin(connections.acquire(client, upstream, pool, idle, end_ms)).await? {
-                Acquired::Idle(link) => return Ok((TargetConnection::Http1(link), true)),
-                Acquired::Permit(permit) => Some(permit),
-            }
-        }
-    };
-    let wire = connect(to, pool, reservation, permit, Offer::Http1).await?;
-    Ok((wire, false))
-}
-
-/// Returns a permit for a new connection, if the upstream limits them. Waits for it until `end_ms`.
-pub(crate) async fn acquire_permit(
-    client: &Rc<Client>,
-    upstream: &CompiledUpstream,
-    pool: &Pool,
-    end_ms: Option<u64>,
-) -> Result<Option<Rc<ConnectionPermit>>, Reason> {
-    let Some(connections) = &upstream.connections else { return Ok(None) };
-    match connections.acquire(client, upstream, pool, None, end_ms).await? {
-        Acquired::Permit(permit) => Ok(Some(permit)),
-        Acquired::Idle(_) => Err(Reason::Overflow),
-    }
-}
-
-/// Closes an idle connection of this worker to the upstream: preferably one without a reservation,
-/// else the reserved connection that has been idle for longest.
-fn make_room(client: &Client, upstream: &CompiledUpstream) {
-    let all = upstream.endpoints.all().iter();
-    let pools = || all.clone().map(|one| client.pools.get(one.state.id, upstream.transport.id));
-    let unreserved = pools().find_map(|pool| pool.take(None));
-    if unreserved.is_none() && pools().find_map(|pool| pool.take_oldest_reserved()).is_none() {
-        let _ = pools().any(|pool| pool.http2.close_idle(|reservation| reservation.is_some()));
-    }
-}
-
-enum Acquired {
-    Idle(Http1Connection),
-    Permit(Rc<ConnectionPermit>),
-}
-
-impl Connections {
-    /// Waits for a permit or, if `idle` is set, for an idle connection with this reservation.
-    /// Running out of time is [`Reason::Overflow`], because no target is responsible for it.
-    async fn acquire(
-        self: &Arc<Self>,
-        client: &Rc<Client>,
-        upstream: &CompiledUpstream,
-        pool: &Pool,
-        idle: Option<Option<&Reservation>>,
-        end_ms: Option<u64>,
-    ) -> Result<Acquired, Reason> {
-        if let Ok(permit) = self.free.clone().try_acquire_owned() {
-            return Ok(Acquired::Permit(self.permit(permit)));
-        }
-        let pending_max = upstream.spec.limits.pending;
-        let _waiting =
-            Waiting::begin(self, idle.map(|_| &pool.waiting), pending_max).ok_or(Reason::Overflow)?;
-        make_room(client, upstream);
-        let waiting = self.wait(client, upstream, pool, idle);
-        let limit_ms = timer::now_ms().saturating_add(timer::millis(upstream.spec.timeout.connect));
-        let until_ms = end_ms.map_or(limit_ms, |end_ms| end_ms.min(limit_ms));
-        let acquired = client.deadlines.until(Some(until_ms), pin!(waiting)).await;
-        acquired.flatten().ok_or(Reason::Overflow)
-    }
-
-    async fn wait(
-        self: &Arc<Self>,
-        client: &Client,
-        upstream: &CompiledUpstream,
-        pool: &Pool,
-        idle: Option<Option<&Reservation>>,
-    ) -> Option<Acquired> {
-        let mut place = pin!(self.free.clone().acquire_owned());
-        loop {
-            tokio::select! {
-                biased;
-                permit = place.as_mut() => return Some(Acquired::Permit(self.permit(permit.ok()?))),
-                () = pool.returned.notified(), if idle.is_some() => {
-                    if let Some(link) = pool.take(idle.flatten()) {
-                        return Some(Acquired::Idle(link));
-                    }
-                    // The connection has another reservation. Close it to free its permit.
-                    make_room(client, upstream);
-                }
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -220,7 +115,10 @@ mod tests {
     use model::Name;
 
     use super::*;
-    use crate::{compiled::CompileContext, names::Names};
+    use crate::{
+        compiled::{CompileContext, CompiledUpstream},
+        names::Names,
+    };
 
     fn upstream(text: &str, old: Option<&CompiledUpstream>) -> CompiledUpstream {
         let spec = Arc::new(serde_json::from_str(text).unwrap());

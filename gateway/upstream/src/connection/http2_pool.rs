@@ -16,13 +16,8 @@ use hyper::{
 use tokio::sync::Notify;
 
 use super::{
-    breaker,
     peer_settings::PeerSettings,
-    pool::{Pool, Reservation, TargetConnection},
-};
-use crate::{
-    attempt::Destination,
-    client::connect::{Offer, connect},
+    pool::{Reservation, TargetConnection},
 };
 
 /// The assumed number of concurrent streams that a target permits, until it has announced one.
@@ -154,12 +149,12 @@ pub(crate) struct Http2Connections {
     /// The number of concurrent streams that the target permits on a connection, as last announced.
     pub(crate) streams_max: Rc<Cell<usize>>,
     /// True if the target chose HTTP/1.1 for the last connection.
-    speaks_http1: Cell<bool>,
+    pub(crate) speaks_http1: Cell<bool>,
 }
 
 /// A connection that is being opened, with the requests that wait for it.
 #[derive(Debug)]
-struct Opening {
+pub(crate) struct Opening {
     reservation: Option<Box<Reservation>>,
     waiting: Cell<usize>,
     /// Why it could not be opened.
@@ -168,7 +163,14 @@ struct Opening {
 }
 
 /// Removes an opening when it is dropped, and wakes the waiting requests.
-struct OpeningGuard<'a>(&'a Http2Connections, Rc<Opening>);
+pub(crate) struct OpeningGuard<'a>(&'a Http2Connections, Rc<Opening>);
+
+impl OpeningGuard<'_> {
+    /// Wakes the waiting requests. They fail with `failure`, if there is one.
+    pub(crate) fn end(self, failure: Option<Reason>) {
+        self.1.failed.set(failure);
+    }
+}
 
 impl Drop for OpeningGuard<'_> {
     fn drop(&mut self) {
@@ -214,7 +216,7 @@ impl Http2Connections {
 
     /// Reserves a stream on a connection with this reservation. If none has room and no more
     /// connections may be opened, uses the one with the fewest requests.
-    fn take(&self, reservation: Option<&Reservation>) -> Option<StreamSlot> {
+    pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
         connections.retain(|connection| connection.is_good());
         let matching =
@@ -239,14 +241,23 @@ impl Http2Connections {
 
     /// Returns a connection that is being opened with this reservation, unless it already has as
     /// many waiting requests as it can take.
-    fn opening(&self, reservation: Option<&Reservation>, limit: usize) -> Option<Rc<Opening>> {
+    pub(crate) fn opening(&self, reservation: Option<&Reservation>, limit: usize) -> Option<Rc<Opening>> {
         let most = self.streams_max.get().min(limit);
         let openings = self.openings.borrow();
         let mut matching = openings.iter().filter(|opening| opening.reservation.as_deref() == reservation);
         matching.find(|opening| opening.waiting.get() + 1 < most).cloned()
     }
 
-    fn open(&self, reservation: Option<&Reservation>) -> OpeningGuard<'_> {
+    /// Records the protocol of a new connection. If it is HTTP/2, other requests can use it too.
+    pub(crate) fn add(&self, connection: &TargetConnection) {
+        self.speaks_http1.set(matches!(connection, TargetConnection::Http1(_)));
+        if let TargetConnection::Http2(slot) = connection {
+            self.connections.borrow_mut().push(slot.connection.clone());
+        }
+    }
+
+    /// Announces that a connection is being opened, until the guard is dropped.
+    pub(crate) fn open(&self, reservation: Option<&Reservation>) -> OpeningGuard<'_> {
         let opening = Rc::new(Opening {
             reservation: reservation.cloned().map(Box::new),
             waiting: Cell::new(0),
@@ -260,62 +271,9 @@ impl Http2Connections {
 
 impl Opening {
     /// Waits until the connection is open. Returns the reason if that failed.
-    async fn wait(&self) -> Result<(), Reason> {
+    pub(crate) async fn wait(&self) -> Result<(), Reason> {
         self.waiting.set(self.waiting.get() + 1);
         self.ended.notified().await;
         self.failed.get().map_or(Ok(()), Err)
     }
-}
-
-/// Returns a connection to a target that may use HTTP/2, and `true` if it was open before. In this
-/// order: a stream on an open connection, an idle HTTP/1.1 connection unless `fresh`, a connection
-/// that is being opened, or a new one. If the upstream limits connections, waits for a permit until
-/// `end_ms`.
-pub(crate) async fn obtain(
-    to: Destination<'_>,
-    pool: &Pool,
-    reservation: Option<Box<Reservation>>,
-    fresh: bool,
-    end_ms: Option<u64>,
-) -> Result<(TargetConnection, bool), Reason> {
-    let Destination { upstream, .. } = to;
-    let (connections, limit) = (&pool.http2, upstream.transport.http2.streams_max as usize);
-    loop {
-        if let Some(slot) = connections.take(reservation.as_deref()) {
-            return Ok((TargetConnection::Http2(slot), !fresh));
-        }
-        if !fresh && let Some(link) = pool.take(reservation.as_deref()) {
-            return Ok((TargetConnection::Http1(link), true));
-        }
-        if connections.speaks_http1.get() {
-            let wire = open(to, pool, reservation, end_ms).await?;
-            return Ok((wire, false));
-        }
-        let Some(opening) = connections.opening(reservation.as_deref(), limit) else {
-            let guard = connections.open(reservation.as_deref());
-            let opened = open(to, pool, reservation, end_ms).await;
-            // The timeout of this request is no reason for the other waiting requests to fail.
-            let is_late = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
-            guard.1.failed.set(opened.as_ref().err().copied().filter(|_| !is_late));
-            return opened.map(|wire| (wire, false));
-        };
-        opening.wait().await?;
-    }
-}
-
-/// Opens a connection. An HTTP/2 connection can also be used by other requests.
-async fn open(
-    to: Destination<'_>,
-    pool: &Pool,
-    reservation: Option<Box<Reservation>>,
-    end_ms: Option<u64>,
-) -> Result<TargetConnection, Reason> {
-    let Destination { client, upstream, .. } = to;
-    let permit = breaker::acquire_permit(client, upstream, pool, end_ms).await?;
-    let wire = connect(to, pool, reservation, permit, Offer::All).await?;
-    pool.http2.speaks_http1.set(matches!(wire, TargetConnection::Http1(_)));
-    if let TargetConnection::Http2(slot) = &wire {
-        pool.http2.connections.borrow_mut().push(slot.connection.clone());
-    }
-    Ok(wire)
 }

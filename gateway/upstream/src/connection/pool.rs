@@ -18,7 +18,6 @@ use super::{
     http2_pool::{Http2Connections, StreamSlot},
     idle_limit::IdleLimit,
 };
-use crate::balance::Load;
 
 /// How often a worker warns that it can't connect to a target, in milliseconds.
 const WARNING_INTERVAL_MS: u64 = 10_000;
@@ -270,16 +269,6 @@ impl Pool {
             self.returned.notify_one();
         }
     }
-}
-
-/// Counts a request at its target until the response has ended.
-#[derive(Debug, Default)]
-pub struct Lease {
-    /// The stream of an HTTP/2 connection.
-    #[expect(dead_code, reason = "released when dropped")]
-    pub(crate) stream: Option<StreamSlot>,
-    /// The request's part of the target's load.
-    pub(crate) load: Load,
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use gateway_core::support::timer;
 use model::upstream::{FailureRate, Passive};
 
-use crate::compiled::{CompiledUpstream, state::TargetState};
+use super::{Endpoint, state::TargetState};
 
 /// Each ejection in a row is twice as long as the one before, up to 2^4 = 16 times the configured
 /// duration.
@@ -29,11 +29,10 @@ pub(crate) fn is_ejected(target: &TargetState) -> bool {
     }
 }
 
-/// True if the upstream's limit `max_ejected` permits one more ejection.
-pub(crate) fn may_eject(upstream: &CompiledUpstream) -> bool {
-    let all = upstream.endpoints.all();
+/// True if the limit `max_ejected` permits one more ejection among these endpoints.
+pub(crate) fn may_eject(all: &[Endpoint], rule: &Passive) -> bool {
     let out = all.iter().filter(|endpoint| is_unavailable(&endpoint.state)).count();
-    let percent = usize::try_from(upstream.spec.health.passive.max_ejected).unwrap_or(100);
+    let percent = usize::try_from(rule.max_ejected).unwrap_or(100);
     out < (all.len() * percent).div_ceil(100)
 }
 

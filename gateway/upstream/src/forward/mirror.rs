@@ -1,6 +1,6 @@
 //! Mirroring: sends copies of requests to other upstreams, and ignores the responses.
 
-use std::{cell::Cell, rc::Rc, sync::Arc};
+use std::{rc::Rc, sync::Arc};
 
 use base::random;
 use gateway_core::{
@@ -17,8 +17,9 @@ use model::{
 use panics::Operation;
 use smallvec::SmallVec;
 
-use super::{Timeouts, admit, forward, stats};
+use super::{admit, forward};
 use crate::{
+    attempt::timeouts::Timeouts,
     client::{Client, caller::Caller},
     compiled::CompiledUpstream,
     retry,
@@ -29,26 +30,21 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of mirrored requests that a worker has in flight.
 const IN_FLIGHT_MAX: usize = 256;
 
-/// The number of mirrored requests that a worker has in flight.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct InFlight(Rc<Cell<usize>>);
+/// Counts a mirrored request of this worker until it is dropped.
+struct MirrorPermit(Rc<Client>);
 
-struct MirrorPermit(InFlight);
-
-impl InFlight {
-    fn acquire(&self) -> Option<MirrorPermit> {
-        let count = self.0.get();
-        (count < IN_FLIGHT_MAX).then(|| {
-            self.0.set(count + 1);
-            MirrorPermit(self.clone())
+impl MirrorPermit {
+    fn acquire(client: &Rc<Client>) -> Option<Self> {
+        (client.mirrors.get() < IN_FLIGHT_MAX).then(|| {
+            client.mirrors.update(|count| count + 1);
+            Self(client.clone())
         })
     }
 }
 
 impl Drop for MirrorPermit {
     fn drop(&mut self) {
-        let count = &self.0.0;
-        count.set(count.get() - 1);
+        self.0.mirrors.update(|count| count - 1);
     }
 }
 
@@ -111,13 +107,13 @@ impl Copies {
                 Some(Some(bytes)) => Some(RequestBody::Full(Some(bytes.clone()))),
                 Some(None) => None,
             };
-            let Some((body, permit)) = body.zip(client.mirrors.acquire()) else {
-                stats(client, &upstream).mirrors_dropped.add(1);
+            let Some((body, permit)) = body.zip(MirrorPermit::acquire(client)) else {
+                client.stats(&upstream).mirrors_dropped.add(1);
                 continue;
             };
             let mut request = retry::without_body(&self.request);
             *request.body_mut() = body;
-            stats(client, &upstream).mirrors.add(1);
+            client.stats(&upstream).mirrors.add(1);
             let (client, connection) = (client.clone(), connection.clone());
             task::spawn(Operation::Background, async move {
                 let _counted = permit;

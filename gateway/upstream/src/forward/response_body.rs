@@ -13,10 +13,7 @@ use gateway_core::message::{
 use http_body::{Body, Frame, SizeHint};
 
 use super::body_timeout::BodyTimeout;
-use crate::{
-    compiled::state::InFlight,
-    connection::{pool::Lease, raw_body::RawBody},
-};
+use crate::{attempt::response::Lease, compiled::state::InFlight, connection::raw_body::RawBody};
 
 /// The body of a target's response, with its time limits. Trailers that clients must not see are
 /// removed.

@@ -15,16 +15,12 @@ use http::HeaderMap;
 use model::Name;
 use tokio::net::TcpStream;
 
-use super::{count_failed_attempt, count_target_failure, stats};
+use super::{count_failed_attempt, count_target_failure};
 use crate::{
-    attempt::Destination,
     balance::{Choice, Load},
-    client::{Client, connect},
+    client::{Client, Destination, connect, obtain},
     compiled::{CompiledUpstream, affinity::Affinity},
-    connection::{
-        breaker::{self, ConnectionPermit},
-        proxy_header,
-    },
+    connection::{breaker::ConnectionPermit, proxy_header},
     endpoint::{Endpoint, health},
     retry::{self, FailureKind},
 };
@@ -59,7 +55,7 @@ pub async fn open(
     socket: &TcpStream,
     record: &mut ConnectionRecord,
 ) -> Result<TargetStream, FailureKind> {
-    let stats = stats(client, &upstream);
+    let stats = client.stats(&upstream);
     stats.requests.add(1);
     record.upstream = Some(upstream.name.clone());
     // A TCP connection can only be hashed by the client's address.
@@ -124,11 +120,11 @@ async fn attempt(
     upstream: &CompiledUpstream,
     target: &Endpoint,
 ) -> Result<(TcpStream, Load, Option<Rc<ConnectionPermit>>), FailureKind> {
-    let pool = client.pools.get(target.state.id, upstream.transport.id);
+    let to = Destination { client, upstream, target };
+    let pool = to.pool();
     let mut load = Load::begin(&upstream.spec.balance, target);
-    let permit =
-        breaker::acquire_permit(client, upstream, &pool, None).await.map_err(FailureKind::from_reason)?;
-    match connect::connect_tcp(Destination { client, upstream, target }, &pool).await {
+    let permit = obtain::permit(to, &pool, None).await.map_err(FailureKind::from_reason)?;
+    match connect::connect_tcp(to, &pool).await {
         Ok(stream) => {
             load.record_response();
             Ok((stream, load, permit))

@@ -111,7 +111,7 @@ async fn check(client: &Rc<Client>, checked: &CheckedTarget) -> Option<Result<()
     let result = probe::run(client, &client.own_connection, &upstream, target, active).await;
     timer::refresh();
     let result = result?;
-    let stats = crate::forward::stats(client, &upstream);
+    let stats = client.stats(&upstream);
     stats.checks.add(1);
     if result.is_err() {
         stats.checks_failed.add(1);

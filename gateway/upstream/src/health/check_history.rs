@@ -11,20 +11,10 @@ use gateway_core::support::timer;
 use model::upstream::Active;
 use smallvec::SmallVec;
 
+use crate::endpoint::state::NodeResult;
+
 /// The maximum number of other nodes whose results are kept for a target.
 const RESULTS_MAX: usize = 16;
-
-/// A health check result of one node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NodeResult {
-    /// The id of the node. 0 for this node while it shares no checks.
-    pub by: u64,
-    /// True if the target is healthy.
-    pub is_healthy: bool,
-    /// When the result was found or received, in milliseconds of the health checker's monotonic
-    /// clock.
-    pub at_ms: u64,
-}
 
 /// The combined results of the other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

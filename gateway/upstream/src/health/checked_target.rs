@@ -12,11 +12,14 @@ use model::upstream::Active;
 use siphasher::sip128::SipHasher13;
 
 use super::{
-    check_history::{CheckHistory, NodeResult, OtherNodes, valid_ms},
+    check_history::{CheckHistory, OtherNodes, valid_ms},
     checks::{CheckResult, CheckingNodes, Checks},
     probe::CheckFailure,
 };
-use crate::{compiled::CompiledUpstream, endpoint::Endpoint};
+use crate::{
+    compiled::CompiledUpstream,
+    endpoint::{Endpoint, state::NodeResult},
+};
 
 /// The keys of the hash function for digests: digits of e. They must never change, because all
 /// nodes must compute the same digests.

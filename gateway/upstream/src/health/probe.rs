@@ -9,16 +9,15 @@ use http_body_util::{BodyExt, Limited};
 use model::upstream::{Active, GrpcCheck, HttpCheck};
 
 use crate::{
-    attempt::{Destination, attempt},
+    attempt::{attempt, timeouts::Timeouts},
     client::{
-        Client,
+        Client, Destination,
         caller::Caller,
         connect::{Offer, connect},
     },
     compiled::CompiledUpstream,
     connection::raw_body::RawBody,
     endpoint::Endpoint,
-    forward::Timeouts,
     retry::FailureKind,
 };
 
