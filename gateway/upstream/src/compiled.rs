@@ -9,15 +9,11 @@ pub mod token;
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
+use gateway_core::message::oauth::TokenSource;
 use model::{Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
-use self::{
-    affinity::AffinityRules,
-    gather::Gathered,
-    state::UpstreamState,
-    token::{Token, TokenSource},
-};
+use self::{affinity::AffinityRules, gather::Gathered, state::UpstreamState, token::Token};
 use crate::{
     connection::{breaker::Connections, transport::Transport},
     endpoint::Endpoints,

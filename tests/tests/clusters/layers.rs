@@ -28,7 +28,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("waf", &[]),
     ("gateway-core", &["base", "expression", "formats", "limits", "model", "panics", "traffic"]),
     ("upstream", &["base", "gateway-core", "limits", "model", "panics"]),
-    ("policy", &["base", "expression", "gateway-core", "model", "panics", "upstream"]),
+    ("policy", &["base", "expression", "gateway-core", "model", "panics"]),
     (
         "gateway",
         &[

@@ -1,15 +1,42 @@
-//! URLs and forms for requests to OAuth 2.0 providers. Upstreams and policies both configure such
-//! requests.
+//! Requests to OAuth 2.0 providers: their URLs and forms, and the interface through which upstreams
+//! get access tokens from a policy type.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
 use base::percent;
-use http::Uri;
+use http::{HeaderValue, Uri};
+use model::{cluster::Secret, upstream::ClientMethod};
+use tokio::sync::watch;
 
 use crate::support::violations::Violations;
 
 /// The maximum size of all extra parameters of a request. Providers limit the length of URLs.
 const PARAMETERS_BYTES_MAX: usize = 2 * 1024;
+
+/// Gets access tokens from identity providers (RFC 6749, section 4.4).
+pub trait TokenSource: Send + Sync {
+    /// Sends an `Authorization` header with a valid token to `header`, or `None` while there is no
+    /// token. Renews the token until all receivers are dropped.
+    fn supply(&self, request: &TokenRequest, header: watch::Sender<Option<HeaderValue>>);
+}
+
+/// Which token an upstream needs.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TokenRequest {
+    /// The address of the provider.
+    pub issuer: String,
+    /// The authorities that may sign the provider's certificate, as PEM. `None` means the system's
+    /// trust store.
+    pub ca: Option<String>,
+    /// The id of the gateway at the provider.
+    pub client_id: String,
+    /// The secret with which the gateway authenticates there.
+    pub client_secret: Secret<String>,
+    /// How the secret is sent, if the config chooses a method.
+    pub method: Option<ClientMethod>,
+    /// The encoded form, without the client's credentials.
+    pub form: String,
+}
 
 /// Parses the URL of a provider.
 ///

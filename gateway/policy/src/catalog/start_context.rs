@@ -2,10 +2,9 @@
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
-use gateway_core::{observe::metrics::Registry, support::limits::Limits};
+use gateway_core::{message::oauth::TokenSource, observe::metrics::Registry, support::limits::Limits};
 use model::Name;
 use tokio::sync::watch;
-use upstream::compiled::token::TokenSource;
 
 use crate::{StateMap, stats::PolicyStats};
 

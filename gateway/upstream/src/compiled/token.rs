@@ -6,42 +6,20 @@ use base::percent;
 use gateway_core::{
     message::{
         error::ErrorResponse,
-        oauth::{encode_parameters, parse_url},
+        oauth::{TokenRequest, encode_parameters, parse_url},
         reason::Reason,
     },
     support::violations::Violations,
     tls::roots,
 };
 use http::{HeaderValue, Request, header};
-use model::{Name, Violation, cluster::Secret, upstream::ClientMethod};
+use model::{Name, Violation, cluster::Secret};
 use tokio::sync::watch;
 
 use super::{CompileContext, CompiledUpstream};
 
 /// How long a request waits for the first token.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// Gets access tokens from identity providers (RFC 6749, section 4.4).
-pub trait TokenSource: Send + Sync {
-    /// Sends an `Authorization` header with a valid token to `header`, or `None` while there is no
-    /// token. Renews the token until all receivers are dropped.
-    fn supply(&self, request: &TokenRequest, header: watch::Sender<Option<HeaderValue>>);
-}
-
-/// Which token an upstream needs.
-#[derive(Debug, PartialEq, Eq)]
-pub struct TokenRequest {
-    /// The address of the provider.
-    pub issuer: String,
-    /// The authorities that may sign the provider's certificate, as PEM. `None` means the system's
-    /// trust store.
-    pub ca: Option<String>,
-    pub client_id: String,
-    pub client_secret: Secret<String>,
-    pub method: Option<ClientMethod>,
-    /// The encoded form, without the client's credentials.
-    pub form: String,
-}
 
 /// The access token of an upstream.
 #[derive(Debug)]

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use gateway_core::message::oauth::{TokenRequest, TokenSource};
 use http::HeaderValue;
 use tokio::sync::watch;
-use upstream::compiled::token::{TokenRequest, TokenSource};
 
 use super::{KeySource, Provider, ProviderRequest, Providers, client::Credentials};
 
