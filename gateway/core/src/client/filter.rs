@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
 use super::upload::{ChangedBody, RequestBody};
-use crate::message::body::BodyError;
+use crate::message::body::{BodyError, FramePoll};
 
 /// Sees the parts of a request body on their way to the target. An error ends the request.
 pub trait BodyFilter: Debug + Unpin {
@@ -45,10 +45,7 @@ impl<F: BodyFilter> Body for FilteredBody<F> {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let Self { source, filter } = self.get_mut();
         loop {
             let frame = ready!(Pin::new(&mut *source).poll_frame(cx)).transpose()?;

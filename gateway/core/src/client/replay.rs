@@ -11,7 +11,10 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
-use crate::{client::upload::RequestBody, message::body::BodyError};
+use crate::{
+    client::upload::RequestBody,
+    message::body::{BodyError, FramePoll},
+};
 
 /// The maximum memory for the kept bodies of a worker, in bytes, including the overhead for each
 /// chunk.
@@ -171,10 +174,7 @@ impl Body for ReplayReader {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
         let replay = &*this.replay;
         if this.number != replay.latest_reader.get() {

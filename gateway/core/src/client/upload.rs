@@ -22,7 +22,7 @@ use crate::{
         wire::UnreadBody,
     },
     message::{
-        body::BodyError,
+        body::{BodyError, FramePoll},
         body_copy::BodyCopy,
         buffered::{self, Buffered, Missing},
         headers,
@@ -172,10 +172,7 @@ impl Body for InMemory {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let mut frame = ready!(Pin::new(&mut self.0).poll_frame(cx));
         // More names may have been withheld since the trailers were read.
         if let Some(Ok(frame)) = &mut frame
@@ -394,10 +391,7 @@ impl Body for RequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
             Self::Kept(reading) => Pin::new(reading).poll_frame(cx),

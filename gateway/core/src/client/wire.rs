@@ -19,7 +19,7 @@ use crate::{
         half_closed::{self, BEGINNING, HalfClosed},
     },
     message::{
-        body::BodyError,
+        body::{BodyError, FramePoll},
         h1::{
             ParseError, buffers,
             decoder::{Decoded, Decoder},
@@ -347,7 +347,7 @@ impl Wire {
     }
 
     /// Reads the body of the request with this number.
-    fn poll_body(&self, number: u64, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_body(&self, number: u64, cx: &mut Context<'_>) -> FramePoll {
         let incoming = &mut *self.incoming.borrow_mut();
         if incoming.number != number {
             return Poll::Ready(Some(Err(BodyError::Short)));
@@ -498,10 +498,7 @@ impl Body for RequestBytes {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         self.wire.poll_body(self.number, cx)
     }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 
-use super::body::BodyError;
+use super::body::{BodyError, FramePoll};
 
 /// A buffer can be this many times as large as the bytes that have arrived, if the sender announces more.
 const TRUSTED_GROWTH: usize = 16;
@@ -134,10 +134,7 @@ where
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
         Poll::Ready(if !this.bytes.is_empty() {
             Some(Ok(Frame::data(std::mem::take(&mut this.bytes))))

@@ -15,7 +15,7 @@ use model::Code;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
 use crate::message::{
-    body::{BodyError, BodyStream, ResponseBody},
+    body::{BodyError, BodyStream, FramePoll, ResponseBody},
     error::ErrorResponse,
     header_map,
 };
@@ -107,10 +107,7 @@ where
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let Some(body) = &mut self.0 else { return Poll::Ready(None) };
         let frame = ready!(Pin::new(body).poll_frame(cx));
         let Some(Err(error)) = frame else { return Poll::Ready(frame) };

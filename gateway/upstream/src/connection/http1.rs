@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use gateway_core::{
     client::{connection_auth::LoginOwner, upload::RequestBody},
     message::{
-        body::BodyError,
+        body::{BodyError, FramePoll},
         h1::{
             ParseError, buffers,
             decoder::{Decoded, Decoder},
@@ -375,7 +375,7 @@ impl ResponseBytes {
         }
     }
 
-    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> FramePoll {
         loop {
             let Some(exchange) = &mut self.exchange else { return Poll::Ready(None) };
             let frame = match self.decoder.decode(&mut exchange.buf).map_err(BodyError::Target)? {
@@ -410,10 +410,7 @@ impl Body for ResponseBytes {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let this = self.get_mut();
         let _ = this.poll_upload(cx);
         let frame = this.poll_data(cx);

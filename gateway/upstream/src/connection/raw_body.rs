@@ -6,8 +6,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::body::BodyError;
-use http_body::{Body, Frame, SizeHint};
+use gateway_core::message::body::{BodyError, FramePoll};
+use http_body::{Body, SizeHint};
 use hyper::{body::Incoming, upgrade::Upgraded};
 use hyper_util::rt::TokioIo;
 
@@ -28,10 +28,7 @@ impl Body for RawBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         match self.get_mut() {
             Self::Http1(body) => Pin::new(body).poll_frame(cx),
             Self::Http2(body) => {

@@ -7,10 +7,10 @@ use std::{
 
 use bytes::Bytes;
 use gateway_core::message::{
-    body::{BodyError, BodyStream},
+    body::{BodyError, BodyStream, FramePoll},
     headers,
 };
-use http_body::{Body, Frame, SizeHint};
+use http_body::{Body, SizeHint};
 
 use super::body_timeout::BodyTimeout;
 use crate::{attempt::response::Lease, compiled::state::InFlight, connection::raw_body::RawBody};
@@ -47,10 +47,7 @@ impl Body for TargetBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let Self { body, timeout, .. } = self.get_mut();
         let frame = Pin::new(body).poll_frame(cx);
         if timeout.has_expired(frame.is_pending(), cx) {
