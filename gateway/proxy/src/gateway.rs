@@ -10,7 +10,7 @@ use arc_swap::ArcSwap;
 use base::clock;
 use gateway_core::{
     message::error::Error,
-    observe::metrics::{Collected, Exported, Metrics, Registry, gauge},
+    observe::metrics::{Exported, Metrics, Registry, gauge},
     support::memory::Memory,
     tls::tickets::Tickets,
 };
@@ -248,7 +248,7 @@ fn register_counts(
     others: Arc<Metrics>,
 ) -> Result<(), prometheus::Error> {
     let exchanges = counts.iter().map(|counts| counts.exchanges.clone()).chain([others]).collect();
-    registry.register(Box::new(Collected::new(exchanges)?))?;
+    registry.register(Box::new(Exported::new(exchanges)?))?;
     let client = counts.iter().map(|counts| counts.client.clone()).collect();
     registry.register(Box::new(Exported::new(client)?))
 }

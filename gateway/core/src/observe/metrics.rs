@@ -7,18 +7,13 @@ pub(crate) mod tcp;
 mod workers;
 
 use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
 use panics::Operation;
-use prometheus::{
-    core::{Collector, Desc},
-    proto::{Bucket, Counter as ProtoCounter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType},
+use prometheus::proto::{
+    Bucket, Counter as ProtoCounter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
 };
 
 use crate::{message::reason::Reason, support::limits::Limit};
@@ -123,12 +118,6 @@ pub(crate) fn class(status: http::StatusCode) -> usize {
     usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1
 }
 
-/// The sum of the counts of all workers.
-pub struct Collected {
-    workers: Vec<Arc<Metrics>>,
-    descs: Vec<Desc>,
-}
-
 type Read = fn(&Metrics) -> &Count;
 
 const COUNTERS: [(&str, &str, Read); 12] = [
@@ -192,39 +181,6 @@ const DURATION: (&str, &str) = (
     "Histogram of the time from the request head to the end of the response body.",
 );
 
-impl Collected {
-    pub fn new(workers: Vec<Arc<Metrics>>) -> Result<Self, prometheus::Error> {
-        let desc = |(name, help): (&str, &str), labels: &[&str]| {
-            let labels = labels.iter().map(|label| (*label).to_owned()).collect();
-            Desc::new(name.into(), help.into(), labels, HashMap::new())
-        };
-        let mut descs = vec![
-            desc(CONNECTIONS, &[])?,
-            desc(REQUESTS, &["class"])?,
-            desc(REFUSALS, &["reason", "code"])?,
-            desc(CLIENT_LIMITS, &["limit"])?,
-            desc(PANICS, &["operation"])?,
-            desc(DURATION, &[])?,
-        ];
-        for (name, help, _) in COUNTERS {
-            descs.push(desc((name, help), &[])?);
-        }
-        for (metric, label) in tcp::FAMILIES {
-            descs.push(desc(metric, label.as_slice())?);
-        }
-        Ok(Self { workers, descs })
-    }
-
-    fn sum(&self, read: impl Fn(&Metrics) -> &Count) -> u64 {
-        self.workers.iter().fold(0, |sum, worker| sum.wrapping_add(read(worker).get()))
-    }
-
-    fn duration(&self) -> Metric {
-        let counts = |at: usize| self.sum(|worker| &worker.buckets[at]);
-        histogram(&BOUNDS_US, counts, self.sum(|worker| &worker.duration_us))
-    }
-}
-
 /// Creates a histogram. `counts` returns the number of values for each of the bounds, and then of
 /// the values above them. `sum_us` is the sum of all values in microseconds.
 pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) -> Metric {
@@ -245,40 +201,35 @@ pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) 
     metric
 }
 
-impl Collector for Collected {
-    fn desc(&self) -> Vec<&Desc> {
-        self.descs.iter().collect()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
+impl Counts for Metrics {
+    fn families(all: &Workers<Self>) -> Vec<MetricFamily> {
         let classes = CLASSES
             .iter()
             .enumerate()
-            .map(|(at, class)| counter(&[("class", class)], self.sum(|worker| &worker.requests[at])));
+            .map(|(at, class)| counter(&[("class", class)], all.sum(|worker| &worker.requests[at])));
         let refusals = Reason::all().map(|reason| {
             let labels = [("reason", reason.as_str()), ("code", reason.code())];
-            counter(&labels, self.sum(|worker| &worker.refusals.0[reason.index()]))
+            counter(&labels, all.sum(|worker| &worker.refusals.0[reason.index()]))
         });
         let limits = Limit::ALL.iter().map(|(limit, name)| {
-            counter(&[("limit", name)], self.sum(|worker| &worker.limits[*limit as usize]))
+            counter(&[("limit", name)], all.sum(|worker| &worker.limits[*limit as usize]))
         });
         let panics = Operation::ALL.map(|kind| counter(&[("operation", kind.as_str())], kind.panic_count()));
-        let mut connections = Metric::default();
-        let mut gauge = Gauge::default();
-        gauge.set_value(self.sum(|worker| &worker.connections) as f64);
-        connections.set_gauge(gauge);
+        let connections = gauge(&[], all.sum(|worker| &worker.connections) as f64);
+        let counts = |at: usize| all.sum(|worker| &worker.buckets[at]);
+        let duration = histogram(&BOUNDS_US, counts, all.sum(|worker| &worker.duration_us));
         let mut families = vec![
             family(CONNECTIONS, MetricType::GAUGE, vec![connections]),
             family(REQUESTS, MetricType::COUNTER, classes.collect()),
             family(REFUSALS, MetricType::COUNTER, refusals.collect()),
             family(CLIENT_LIMITS, MetricType::COUNTER, limits.collect()),
             family(PANICS, MetricType::COUNTER, panics.into()),
-            family(DURATION, MetricType::HISTOGRAM, vec![self.duration()]),
+            family(DURATION, MetricType::HISTOGRAM, vec![duration]),
         ];
         for (name, help, read) in COUNTERS {
-            families.push(family((name, help), MetricType::COUNTER, vec![counter(&[], self.sum(read))]));
+            families.push(all.total(name, help, read));
         }
-        families.extend(tcp::families(self));
+        families.extend(tcp::families(all));
         families
     }
 }
@@ -320,6 +271,8 @@ pub fn gauge(label_pairs: &[(&str, &str)], value: f64) -> Metric {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]
@@ -338,7 +291,7 @@ mod tests {
             worker.count_limit(Limit::StallTimeout);
         }
         let registry = prometheus::Registry::new();
-        registry.register(Box::new(Collected::new(workers.to_vec()).unwrap())).unwrap();
+        registry.register(Box::new(Exported::new(workers.to_vec()).unwrap())).unwrap();
         let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
         for line in [
             "phalanx_requests_total{class=\"2xx\"} 2",

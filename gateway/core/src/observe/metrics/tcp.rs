@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prometheus::proto::{MetricFamily, MetricType};
 
-use super::{Collected, Count, counter, family, gauge, histogram};
+use super::{Count, Metrics, Workers, counter, family, gauge, histogram};
 
 /// The upper bounds of the duration histogram, in microseconds. Connections last longer than
 /// requests.
@@ -104,26 +104,18 @@ impl Counts {
     }
 }
 
-type Family = ((&'static str, &'static str), Option<&'static str>);
-
-const OPEN: Family = (("phalanx_tcp_connections", "Open connections to TCP routes."), None);
-const ENDS: Family =
-    (("phalanx_tcp_connections_total", "Ended connections to TCP routes, by how they ended."), Some("end"));
-const BYTES: Family = (
-    (
-        "phalanx_tcp_bytes_total",
-        "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.",
-    ),
-    Some("direction"),
+const OPEN: (&str, &str) = ("phalanx_tcp_connections", "Open connections to TCP routes.");
+const ENDS: (&str, &str) =
+    ("phalanx_tcp_connections_total", "Ended connections to TCP routes, by how they ended.");
+const BYTES: (&str, &str) = (
+    "phalanx_tcp_bytes_total",
+    "Bytes from clients (`in`) and from targets (`out`) on connections to TCP routes.",
 );
-const DURATION: Family =
-    (("phalanx_tcp_duration_seconds", "Histogram of the duration of connections to TCP routes."), None);
-
-/// All metrics, each with its label.
-pub(super) const FAMILIES: [Family; 4] = [OPEN, ENDS, BYTES, DURATION];
+const DURATION: (&str, &str) =
+    ("phalanx_tcp_duration_seconds", "Histogram of the duration of connections to TCP routes.");
 
 /// Returns the metrics with the sums of all workers.
-pub(super) fn families(all: &Collected) -> [MetricFamily; 4] {
+pub(super) fn families(all: &Workers<Metrics>) -> [MetricFamily; 4] {
     let open = gauge(&[], all.sum(|worker| &worker.tcp.open) as f64);
     let ends = End::ALL
         .iter()
@@ -138,9 +130,9 @@ pub(super) fn families(all: &Collected) -> [MetricFamily; 4] {
         all.sum(|worker| &worker.tcp.duration_us),
     );
     [
-        family(OPEN.0, MetricType::GAUGE, vec![open]),
-        family(ENDS.0, MetricType::COUNTER, ends.collect()),
-        family(BYTES.0, MetricType::COUNTER, bytes.into()),
-        family(DURATION.0, MetricType::HISTOGRAM, vec![duration]),
+        family(OPEN, MetricType::GAUGE, vec![open]),
+        family(ENDS, MetricType::COUNTER, ends.collect()),
+        family(BYTES, MetricType::COUNTER, bytes.into()),
+        family(DURATION, MetricType::HISTOGRAM, vec![duration]),
     ]
 }

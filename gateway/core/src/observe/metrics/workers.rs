@@ -12,8 +12,7 @@ use super::{Count, counter, family};
 /// The counters of one part of the gateway. Each worker has its own, in cache lines that no other
 /// thread writes.
 ///
-/// A part of the gateway that counts something implements this trait, and `gateway.rs` registers
-/// the counters.
+/// To export the counters, register them as [`Exported`].
 pub trait Counts: Default + Send + Sync + 'static {
     /// Returns the metrics with the sums of all workers.
     fn families(all: &Workers<Self>) -> Vec<MetricFamily>;
