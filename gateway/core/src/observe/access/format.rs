@@ -25,20 +25,7 @@ impl Line<'_> {
         self.each(
             fields,
             #[inline(always)]
-            |name, item| {
-                to.extend_from_slice(b",\"");
-                to.extend_from_slice(name.as_bytes());
-                to.extend_from_slice(b"\":");
-                match item {
-                    Item::Text(text) => json_text(truncate(text, text_bytes_max), to),
-                    Item::Number(_) | Item::Millis(_) | Item::True | Item::Steps(_) => plain(item, to),
-                    Item::Address(_) | Item::Time(_) | Item::Trace(_) => {
-                        to.push(b'"');
-                        plain(item, to);
-                        to.push(b'"');
-                    }
-                }
-            },
+            |name, item| member(name, item, text_bytes_max, to),
         );
         let mut count = 0;
         for (name, value) in self.headers(headers) {
@@ -51,12 +38,7 @@ impl Line<'_> {
         if count > 0 {
             to.push(b'}');
         }
-        // The brace replaces the first comma.
-        match to.get_mut(start) {
-            Some(first) => *first = b'{',
-            None => to.push(b'{'),
-        }
-        to.push(b'}');
+        end_object(start, to);
     }
 
     /// Writes the line as text.
@@ -100,6 +82,33 @@ impl Line<'_> {
             pair(name, item, to);
         }
     }
+}
+
+/// Writes a comma and a member of a JSON object. Cuts a text at `text_bytes_max`.
+#[inline(always)]
+pub(super) fn member(name: &str, item: Item<'_>, text_bytes_max: usize, to: &mut Vec<u8>) {
+    to.extend_from_slice(b",\"");
+    to.extend_from_slice(name.as_bytes());
+    to.extend_from_slice(b"\":");
+    match item {
+        Item::Text(text) => json_text(truncate(text, text_bytes_max), to),
+        Item::Number(_) | Item::Millis(_) | Item::True | Item::Steps(_) => plain(item, to),
+        Item::Address(_) | Item::Time(_) | Item::Trace(_) => {
+            to.push(b'"');
+            plain(item, to);
+            to.push(b'"');
+        }
+    }
+}
+
+/// Puts braces around the members from position `start` on. The first replaces the first comma.
+#[inline]
+pub(super) fn end_object(start: usize, to: &mut Vec<u8>) {
+    match to.get_mut(start) {
+        Some(first) => *first = b'{',
+        None => to.push(b'{'),
+    }
+    to.push(b'}');
 }
 
 /// Writes a space and `NAME=VALUE`.

@@ -2,12 +2,7 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use serde::Serialize;
-
-use super::{
-    format,
-    line::{Item, millis},
-};
+use super::{format, line::Item};
 
 /// The fields of a line for a TCP connection. Fields without a value are omitted.
 #[derive(Debug)]
@@ -33,49 +28,23 @@ pub struct TcpLine<'p> {
     pub attempts: u32,
 }
 
-#[derive(Serialize)]
-struct Json<'p> {
-    timestamp: String,
-    client: IpAddr,
-    listener: &'p str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    sni: Option<&'p str>,
-    end: &'p str,
-    bytes_in: u64,
-    bytes_out: u64,
-    duration_ms: f64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tcp_route: Option<&'p str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    upstream: Option<&'p str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    target: Option<&'p str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    target_ms: Option<f64>,
-    retries: u32,
-}
-
 impl TcpLine<'_> {
     /// Writes the line as a JSON object. `now_us` is the time in microseconds since 1970.
     pub(super) fn json(&self, now_us: u64, to: &mut Vec<u8>) {
-        let mut timestamp = Vec::new();
-        format::plain(Item::Time(now_us), &mut timestamp);
-        let json = Json {
-            timestamp: String::from_utf8(timestamp).unwrap_or_default(),
-            client: self.client,
-            listener: self.listener,
-            sni: self.sni,
-            end: self.end,
-            bytes_in: self.bytes_in,
-            bytes_out: self.bytes_out,
-            duration_ms: millis(self.took),
-            tcp_route: self.route,
-            upstream: self.upstream,
-            target: self.target,
-            target_ms: self.target_took.map(millis),
-            retries: self.attempts.saturating_sub(1),
-        };
-        format::json(&json, to);
+        let start = to.len();
+        let first = [
+            ("timestamp", Some(Item::Time(now_us))),
+            ("client", Some(Item::Address(self.client))),
+            ("listener", Some(Item::Text(self.listener))),
+            ("sni", self.sni.map(Item::Text)),
+            ("end", Some(Item::Text(self.end))),
+        ];
+        for (name, item) in first.into_iter().chain(self.fields(["bytes_in", "bytes_out", "duration_ms"])) {
+            if let Some(item) = item {
+                format::member(name, item, usize::MAX, to);
+            }
+        }
+        format::end_object(start, to);
     }
 
     /// Writes the line as text.
@@ -86,21 +55,28 @@ impl TcpLine<'_> {
             to.push(b' ');
             format::plain(word, to);
         }
-        let pairs = [
-            ("in", Some(Item::Number(self.bytes_in))),
-            ("out", Some(Item::Number(self.bytes_out))),
-            ("ms", Some(Item::Millis(self.took))),
+        for (name, item) in self.fields(["in", "out", "ms"]) {
+            if let Some(item) = item {
+                format::pair(name, item, to);
+            }
+        }
+    }
+
+    /// Returns the fields that have a name in both formats. Three of the names depend on the format.
+    fn fields(
+        &self,
+        [bytes_in, bytes_out, took]: [&'static str; 3],
+    ) -> [(&'static str, Option<Item<'_>>); 8] {
+        [
+            (bytes_in, Some(Item::Number(self.bytes_in))),
+            (bytes_out, Some(Item::Number(self.bytes_out))),
+            (took, Some(Item::Millis(self.took))),
             ("tcp_route", self.route.map(Item::Text)),
             ("upstream", self.upstream.map(Item::Text)),
             ("target", self.target.map(Item::Text)),
             ("target_ms", self.target_took.map(Item::Millis)),
             ("retries", Some(Item::Number(self.attempts.saturating_sub(1).into()))),
-        ];
-        for (name, item) in pairs {
-            if let Some(item) = item {
-                format::pair(name, item, to);
-            }
-        }
+        ]
     }
 }
 
