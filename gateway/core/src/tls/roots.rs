@@ -1,14 +1,11 @@
 //! The certificates that the gateway trusts when it connects to other servers.
 
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
-use rustls::{
-    RootCertStore,
-    crypto::{CryptoProvider, aws_lc_rs},
-};
+use rustls::{RootCertStore, crypto::CryptoProvider};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 
-use super::verify::Trusted;
+use super::{certificate::PROVIDER, verify::Trusted};
 
 /// Reads trusted certificates of authorities or of single servers from PEM. The error
 /// completes the sentence "This field …".
@@ -48,7 +45,5 @@ pub fn system_roots() -> &'static Arc<RootCertStore> {
 
 /// The cryptography of all TLS connections that the gateway opens.
 pub fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-        LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));
     PROVIDER.clone()
 }

@@ -92,16 +92,10 @@ fn current_period() -> u32 {
 }
 
 /// Encrypts and decrypts tickets for clients with the same requirements.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct Ticketer {
     tickets: Arc<Tickets>,
     context: ClientAuthContext,
-}
-
-impl fmt::Debug for Ticketer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Ticketer(…)")
-    }
 }
 
 impl Ticketer {

@@ -11,7 +11,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
+    crypto::{verify_tls12_signature, verify_tls13_signature},
     server::{
         ParsedCertificate,
         danger::{ClientCertVerified, ClientCertVerifier},
@@ -23,7 +23,7 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::roots::provider;
+use super::certificate::PROVIDER;
 
 /// The certificates that an operator trusts.
 #[derive(Debug, Clone)]
@@ -78,28 +78,28 @@ impl ExpectedName {
         };
         let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
         let names = certificate.subject_alternative_name().ok().flatten();
-        names.is_some_and(|names| {
-            names
-                .value
-                .general_names
-                .iter()
-                .any(|name| matches!(name, GeneralName::URI(found) if *found == &**uri))
-        })
+        let is_uri = |name: &GeneralName<'_>| matches!(name, GeneralName::URI(found) if *found == &**uri);
+        names.is_some_and(|names| names.value.general_names.iter().any(is_uri))
     }
 }
 
 /// Accepts the certificate of a server if it is trusted and has an expected name.
 #[derive(Debug)]
 pub struct ServerVerifier {
-    trusted: Trusted,
+    /// `None` if every certificate is accepted.
+    trusted: Option<Trusted>,
     /// The expected names, of which one is enough. If empty, the name that was sent to the server.
     names: Box<[ExpectedName]>,
-    provider: Arc<CryptoProvider>,
 }
 
 impl ServerVerifier {
     pub fn new(trusted: Trusted, names: Vec<ExpectedName>) -> Self {
-        Self { trusted, names: names.into(), provider: provider() }
+        Self { trusted: Some(trusted), names: names.into() }
+    }
+
+    /// Accepts every certificate, for `verify: false`. Checks only that the server has its key.
+    pub fn insecure() -> Self {
+        Self { trusted: None, names: Box::default() }
     }
 }
 
@@ -112,13 +112,13 @@ impl ServerCertVerifier for ServerVerifier {
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
         let parsed = ParsedCertificate::try_from(certificate)?;
-        match self.trusted.check_single(certificate, now) {
+        match trusted.check_single(certificate, now) {
             Some(checked) => checked?,
             None => {
-                let algorithms = self.provider.signature_verification_algorithms.all;
-                let roots = &self.trusted.roots;
-                verify_server_cert_signed_by_trust_anchor(&parsed, roots, others, now, algorithms)?;
+                let algorithms = PROVIDER.signature_verification_algorithms.all;
+                verify_server_cert_signed_by_trust_anchor(&parsed, &trusted.roots, others, now, algorithms)?;
             }
         }
         if self.names.is_empty() {
@@ -135,8 +135,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, known)
+        verify_tls12_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -145,51 +144,11 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signed, known)
+        verify_tls13_signature(message, certificate, signed, &PROVIDER.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-/// Accepts every certificate of a server. Checks only that the server has its key.
-#[derive(Debug)]
-pub struct NoVerification(pub Arc<CryptoProvider>);
-
-impl ServerCertVerifier for NoVerification {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        PROVIDER.signature_verification_algorithms.supported_schemes()
     }
 }
 

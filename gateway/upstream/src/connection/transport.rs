@@ -14,7 +14,7 @@ use gateway_core::{
     client::{connection::Connection, connection_auth::LoginOwner},
     tls::{
         roots::{provider, read_trusted, system_roots, trusted_by_system},
-        verify::{ExpectedName, NoVerification, ServerVerifier},
+        verify::{ExpectedName, ServerVerifier},
     },
 };
 use http::{HeaderMap, header};
@@ -191,7 +191,7 @@ impl Tls {
             let verifier = ServerVerifier::new(trusted, names.collect::<Result<_, _>>()?);
             config.with_custom_certificate_verifier(Arc::new(verifier))
         } else {
-            config.with_custom_certificate_verifier(Arc::new(NoVerification(provider())))
+            config.with_custom_certificate_verifier(Arc::new(ServerVerifier::insecure()))
         };
         let mut http1 = match (&spec.certificate, &client_certificate) {
             (None, _) => config.with_no_client_auth(),
