@@ -44,9 +44,8 @@ impl Error {
     /// Returns the kind of the error.
     pub fn code(&self) -> Code {
         match self {
-            Self::Listen { .. } => Code::Conflict,
+            Self::Listen { .. } | Self::Metrics(_) => Code::Conflict,
             Self::AccessLog { .. } | Self::Worker(_) => Code::Unavailable,
-            Self::Metrics(_) => Code::Conflict,
         }
     }
 }
@@ -74,66 +73,39 @@ impl ErrorResponse {
         Self { status, code, reason, title, detail: Cow::Borrowed(""), close: false, form: None }
     }
 
+    /// An invalid request, after which the connection is closed.
+    fn invalid(status: StatusCode, reason: Reason, title: &'static str) -> Self {
+        Self { close: true, ..Self::new(status, Code::Invalid, reason, title) }
+    }
+
     /// The request violates a rule of HTTP that matters for security. The connection is closed
     /// after the response.
     pub fn bad_request(detail: impl Into<Cow<'static, str>>) -> Self {
-        Self {
-            detail: detail.into(),
-            close: true,
-            ..Self::new(StatusCode::BAD_REQUEST, Code::Invalid, Reason::Invalid, "The request is not valid")
-        }
+        let title = "The request is not valid";
+        Self { detail: detail.into(), ..Self::invalid(StatusCode::BAD_REQUEST, Reason::Invalid, title) }
     }
 
     /// The URL of the request is too long.
     pub(crate) fn target_too_long() -> Self {
-        Self {
-            close: true,
-            ..Self::new(
-                StatusCode::URI_TOO_LONG,
-                Code::Invalid,
-                Reason::TargetTooLong,
-                "The request target is too long",
-            )
-        }
+        Self::invalid(StatusCode::URI_TOO_LONG, Reason::TargetTooLong, "The request target is too long")
     }
 
     /// The gateway does not support the request's version of HTTP (RFC 9110, section 15.6.6).
     fn version() -> Self {
-        Self {
-            close: true,
-            ..Self::new(
-                StatusCode::HTTP_VERSION_NOT_SUPPORTED,
-                Code::Invalid,
-                Reason::HttpVersion,
-                "The gateway does not support this version of HTTP",
-            )
-        }
+        let title = "The gateway does not support this version of HTTP";
+        Self::invalid(StatusCode::HTTP_VERSION_NOT_SUPPORTED, Reason::HttpVersion, title)
     }
 
     /// The request has an `Expect` header with an unknown expectation (RFC 9110, section 10.1.1).
     pub fn expectation() -> Self {
-        Self {
-            close: true,
-            ..Self::new(
-                StatusCode::EXPECTATION_FAILED,
-                Code::Invalid,
-                Reason::Expectation,
-                "The gateway does not support this value of the Expect header",
-            )
-        }
+        let title = "The gateway does not support this value of the Expect header";
+        Self::invalid(StatusCode::EXPECTATION_FAILED, Reason::Expectation, title)
     }
 
     /// The request has too many or too large headers.
     pub fn headers_too_many() -> Self {
-        Self {
-            close: true,
-            ..Self::new(
-                StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-                Code::Invalid,
-                Reason::HeadersTooLarge,
-                "The request has too many or too large headers",
-            )
-        }
+        let title = "The request has too many or too large headers";
+        Self::invalid(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, Reason::HeadersTooLarge, title)
     }
 
     /// Creates the error for an invalid request head.
@@ -195,43 +167,23 @@ impl ErrorResponse {
 
     /// No target is available, or the gateway lacks something that the request needs.
     pub const fn unavailable(reason: Reason) -> Self {
-        Self::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            Code::Unavailable,
-            reason,
-            "No upstream is available for this route",
-        )
+        let title = "No upstream is available for this route";
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, Code::Unavailable, reason, title)
     }
 
     /// The target could not be reached, did not respond in time, or sent an invalid response.
     pub fn from_target(reason: Reason) -> Self {
-        match reason {
-            Reason::Overflow => Self::OVERFLOW,
-            Reason::ResponseTimeout | Reason::RequestTimeout => Self::new(
-                StatusCode::GATEWAY_TIMEOUT,
-                Code::Timeout,
-                reason,
-                "The upstream did not respond in time",
-            ),
-            Reason::TransformFailed => Self::new(
-                StatusCode::BAD_GATEWAY,
-                Code::Unavailable,
-                reason,
-                "The gateway can't transform the response of the upstream",
-            ),
-            Reason::SoapFault => Self::new(
-                StatusCode::BAD_GATEWAY,
-                Code::Unavailable,
-                reason,
-                "The upstream has failed to process the request",
-            ),
-            _ => Self::new(
-                StatusCode::BAD_GATEWAY,
-                Code::Unavailable,
-                reason,
-                "The upstream could not be reached or sent an invalid response",
-            ),
-        }
+        let title = match reason {
+            Reason::Overflow => return Self::OVERFLOW,
+            Reason::ResponseTimeout | Reason::RequestTimeout => {
+                let title = "The upstream did not respond in time";
+                return Self::new(StatusCode::GATEWAY_TIMEOUT, Code::Timeout, reason, title);
+            }
+            Reason::TransformFailed => "The gateway can't transform the response of the upstream",
+            Reason::SoapFault => "The upstream has failed to process the request",
+            _ => "The upstream could not be reached or sent an invalid response",
+        };
+        Self::new(StatusCode::BAD_GATEWAY, Code::Unavailable, reason, title)
     }
 
     /// A panic has ended the request. The connection is closed after the response, because its state

@@ -3,7 +3,8 @@
 use crate::support::limits::Limit;
 
 /// An error in an HTTP/1.1 message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.detail())]
 pub enum ParseError {
     /// A line ends with LF alone, or contains a CR.
     LineEnd,
@@ -78,11 +79,3 @@ impl ParseError {
         }
     }
 }
-
-impl std::fmt::Display for ParseError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.detail())
-    }
-}
-
-impl std::error::Error for ParseError {}
