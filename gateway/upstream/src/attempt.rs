@@ -111,7 +111,7 @@ pub(crate) async fn attempt(
     fresh: bool,
 ) -> Result<TargetResponse, FailedAttempt> {
     let Destination { client, upstream, target } = to;
-    let end_ms = times.attempt.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
+    let end_ms = times.attempt.map(timer::after);
     let pool = to.pool();
     let login = caller.login(target.state.id, request.headers());
     let has_login = login.is_some();

@@ -380,7 +380,7 @@ impl<'a> Forwarding<'a> {
     /// True if the total time lasts longer than this wait. Don't ask this for a random backoff: clients would get
     /// different statuses for the same requests.
     fn has_time_for(&self, wait: Duration) -> bool {
-        let begin_ms = timer::now_ms().saturating_add(timer::millis(wait));
+        let begin_ms = timer::after(wait);
         self.times.end_ms.is_none_or(|end_ms| begin_ms < end_ms)
     }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use rustix::time::{ClockId, clock_gettime};
+use slab::Slab;
 
 /// The interval at which deadlines are checked. A deadline can be late by this much.
 pub const TICK: Duration = Duration::from_millis(50);
@@ -25,6 +26,12 @@ thread_local! {
 /// [`refresh`].
 pub fn now_ms() -> u64 {
     NOW_MS.get()
+}
+
+/// Returns the coarse time at which this duration from now has passed.
+#[inline]
+pub fn after(duration: Duration) -> u64 {
+    now_ms().saturating_add(millis(duration))
 }
 
 /// Returns the CPU time of this thread.
@@ -55,8 +62,7 @@ pub fn millis(duration: Duration) -> u64 {
 /// clearing a deadline needs no timer of its own.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    waiting: RefCell<Vec<Option<Waiting>>>,
-    free: RefCell<Vec<usize>>,
+    waiting: RefCell<Slab<Waiting>>,
 }
 
 #[derive(Debug)]
@@ -68,14 +74,14 @@ struct Waiting {
 impl Deadlines {
     /// True if no deadline is set.
     pub fn is_empty(&self) -> bool {
-        self.waiting.borrow().len() == self.free.borrow().len()
+        self.waiting.borrow().is_empty()
     }
 
     /// Wakes each task whose deadline has passed, once.
     pub fn tick(&self) {
         let now = now_ms();
         let mut waiting = self.waiting.borrow_mut();
-        for waiting in waiting.iter_mut().flatten().filter(|waiting| waiting.at_ms <= now) {
+        for (_, waiting) in waiting.iter_mut().filter(|(_, waiting)| waiting.at_ms <= now) {
             waiting.at_ms = u64::MAX;
             waiting.waker.wake_by_ref();
         }
@@ -84,35 +90,24 @@ impl Deadlines {
     /// Wakes the task at this time. Replaces the earlier deadline of this slot.
     pub fn set(&self, slot: &mut Option<usize>, at_ms: u64, waker: &Waker) {
         let mut waiting = self.waiting.borrow_mut();
-        if let Some(Some(entry)) = slot.and_then(|slot| waiting.get_mut(slot)) {
+        if let Some(entry) = slot.and_then(|slot| waiting.get_mut(slot)) {
             entry.at_ms = at_ms;
             entry.waker.clone_from(waker);
             return;
         }
-        let entry = Some(Waiting { at_ms, waker: waker.clone() });
-        *slot = Some(match self.free.borrow_mut().pop() {
-            Some(slot) => {
-                waiting[slot] = entry;
-                slot
-            }
-            None => {
-                waiting.push(entry);
-                waiting.len() - 1
-            }
-        });
+        *slot = Some(waiting.insert(Waiting { at_ms, waker: waker.clone() }));
     }
 
     /// Clears the deadline of this slot.
     pub fn unset(&self, slot: &mut Option<usize>) {
         if let Some(slot) = slot.take() {
-            self.waiting.borrow_mut()[slot] = None;
-            self.free.borrow_mut().push(slot);
+            self.waiting.borrow_mut().remove(slot);
         }
     }
 
     /// Returns the future's output, or `None` after the duration `limit`.
     pub fn within<F: Future + Unpin>(&self, limit: Duration, future: F) -> Until<'_, F> {
-        self.until(Some(now_ms().saturating_add(millis(limit))), future)
+        self.until(Some(after(limit)), future)
     }
 
     /// Returns the future's output, or `None` from the time `at_ms` on (see [`now_ms`]). Without
@@ -136,10 +131,13 @@ impl<F: Future + Unpin> Future for Until<'_, F> {
         if let Poll::Ready(output) = Pin::new(&mut self.future).poll(cx) {
             return Poll::Ready(Some(output));
         }
-        match &mut self.deadline {
-            None => Poll::Pending,
-            Some(deadline) => Pin::new(deadline).poll(cx).map(|()| None),
+        if let Some(Deadline { deadlines, at_ms, slot }) = &mut self.deadline {
+            if *at_ms <= now_ms() {
+                return Poll::Ready(None);
+            }
+            deadlines.set(slot, *at_ms, cx.waker());
         }
+        Poll::Pending
     }
 }
 
@@ -147,19 +145,6 @@ struct Deadline<'a> {
     deadlines: &'a Deadlines,
     at_ms: u64,
     slot: Option<usize>,
-}
-
-impl Future for Deadline<'_> {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.at_ms <= now_ms() {
-            return Poll::Ready(());
-        }
-        let Self { deadlines, at_ms, slot } = &mut *self;
-        deadlines.set(slot, *at_ms, cx.waker());
-        Poll::Pending
-    }
 }
 
 impl Drop for Deadline<'_> {

@@ -24,7 +24,7 @@ impl Timeouts {
         let spec = &upstream.spec.timeout;
         let limit = |limit: Duration| Some(limit).filter(|limit| !limit.is_zero());
         let total = limit(route.request.unwrap_or(spec.request));
-        let end_ms = total.map(|total| timer::now_ms().saturating_add(timer::millis(total)));
+        let end_ms = total.map(timer::after);
         Self { attempt: limit(route.attempt.unwrap_or(spec.attempt)), total, end_ms }
     }
 
@@ -34,7 +34,7 @@ impl Timeouts {
         match given.filter(|given| self.total.is_none_or(|total| *given < total)) {
             None => self,
             Some(given) => {
-                let end_ms = timer::now_ms().saturating_add(timer::millis(given));
+                let end_ms = timer::after(given);
                 Self { total: Some(given), end_ms: Some(end_ms), ..self }
             }
         }
@@ -49,7 +49,7 @@ pub(super) fn timeout_reason(end_ms: Option<u64>) -> Reason {
 
 /// When to check the time limits again: after `wait`, or at the end of the attempt.
 pub(super) fn next_check_ms(wait: Duration, end_ms: Option<u64>) -> u64 {
-    let at_ms = timer::now_ms().saturating_add(timer::millis(wait));
+    let at_ms = timer::after(wait);
     end_ms.map_or(at_ms, |end_ms| at_ms.min(end_ms))
 }
 

@@ -135,7 +135,7 @@ async fn acquire(
             }
         }
     };
-    let limit_ms = timer::now_ms().saturating_add(timer::millis(spec.timeout.connect));
+    let limit_ms = timer::after(spec.timeout.connect);
     let until_ms = end_ms.map_or(limit_ms, |end_ms| end_ms.min(limit_ms));
     let acquired = to.client.deadlines.until(Some(until_ms), pin!(waiting)).await;
     acquired.flatten().ok_or(Reason::Overflow)
