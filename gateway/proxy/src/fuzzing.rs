@@ -97,7 +97,7 @@ impl Stream {
         Self {
             buf: BytesMut::new(),
             reader: h1::request::Reader::default(),
-            decoder: Decoder::length(0),
+            decoder: Decoder::Length(0),
             limits: Limits::default(),
         }
     }

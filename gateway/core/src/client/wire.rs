@@ -30,10 +30,6 @@ use crate::{
     support::limits::Limits,
 };
 
-/// The size of the read buffer for a long body.
-const LONG_READ_BYTES: usize = 64 * 1024;
-/// A body is long if more than this many bytes are missing.
-const LONG_BODY_BYTES: u64 = 16 * 1024;
 /// How many bytes of further requests a client may send while it waits for a response.
 const AHEAD_BYTES_MAX: usize = buffers::BYTES;
 
@@ -50,7 +46,14 @@ pub struct Wire {
     watch: Arc<Watch>,
 }
 
+impl std::fmt::Debug for Wire {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Wire")
+    }
+}
+
 /// The data that the client sends.
+#[derive(Default)]
 struct Incoming {
     /// Data that was read from the socket but not parsed.
     buf: BytesMut,
@@ -96,23 +99,7 @@ pub enum NextRequest {
 
 impl Wire {
     pub fn new(io: Io, watch: Arc<Watch>) -> Self {
-        let incoming = Incoming {
-            buf: BytesMut::new(),
-            reader: Reader::default(),
-            decoder: Decoder::length(0),
-            number: 0,
-            unsent_100: None,
-            interims: None,
-            is_unwanted: false,
-            is_closed: false,
-            half_closed: None,
-            has_begun_response: false,
-            is_invalid: false,
-            body_bytes_read: 0,
-            is_body_dropped: false,
-            waiting: None,
-        };
-        Self { io: RefCell::new(io), incoming: RefCell::new(incoming), watch }
+        Self { io: RefCell::new(io), incoming: RefCell::default(), watch }
     }
 
     /// Reads the head of the next request.
@@ -387,8 +374,7 @@ impl Wire {
                 }
                 incoming.unsent_100 = None;
             }
-            let long = incoming.decoder.left().is_none_or(|left| left > LONG_BODY_BYTES);
-            let room = if long { LONG_READ_BYTES } else { buffers::BYTES };
+            let room = incoming.decoder.read_room();
             match self.poll_fill(incoming, room, cx) {
                 Poll::Ready(Ok(0)) => incoming.is_closed = true,
                 Poll::Ready(Ok(_)) => {}
@@ -445,12 +431,14 @@ impl Drop for Incoming {
 }
 
 /// The body of a request, read from its connection on demand.
+#[derive(Debug)]
 pub struct RequestBytes {
     wire: Rc<Wire>,
     number: u64,
 }
 
 /// The part of the current request body that has not arrived.
+#[derive(Debug)]
 pub(crate) struct UnreadBody(Rc<Wire>);
 
 impl UnreadBody {
@@ -462,12 +450,6 @@ impl UnreadBody {
     /// Makes the connection read and discard the missing bytes after the response.
     pub(crate) fn discard(&self) {
         self.0.incoming.borrow_mut().is_unwanted = true;
-    }
-}
-
-impl std::fmt::Debug for UnreadBody {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("UnreadBody")
     }
 }
 
@@ -485,12 +467,6 @@ impl Drop for RequestBytes {
             incoming.is_body_dropped = true;
             incoming.wake();
         }
-    }
-}
-
-impl std::fmt::Debug for RequestBytes {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("RequestBytes")
     }
 }
 

@@ -39,10 +39,6 @@ use super::{
 const INTERIM_MAX: u8 = 16;
 /// How much earlier than its target the gateway closes an idle connection.
 const KEEP_ALIVE_MARGIN_MS: u64 = 1_000;
-/// Room for one read of a long body.
-const LONG_READ_BYTES: usize = 64 * 1024;
-/// Bodies with more bytes left than this are read with [`LONG_READ_BYTES`].
-const LONG_BODY_BYTES: u64 = 16 * 1024;
 
 /// An HTTP/1.1 connection to a target between two requests.
 #[derive(Debug)]
@@ -168,8 +164,7 @@ impl Exchange {
     ) -> Box<Self> {
         let framing = match (request.body(), request.headers().get(header::CONTENT_LENGTH)) {
             (RequestBody::Empty, None) if can_omit_length(request.method()) => Framing::None,
-            (RequestBody::Empty, None) => Framing::Length(0),
-            (RequestBody::Empty, Some(_)) => Framing::Length(0),
+            (RequestBody::Empty, _) => Framing::Length(0),
             (body, Some(_)) => body.size_hint().exact().map_or(Framing::Chunked, Framing::Length),
             _ => Framing::Chunked,
         };
@@ -383,13 +378,11 @@ impl ResponseBytes {
                 Decoded::Trailers(trailers) => Some(Frame::trailers(trailers)),
                 Decoded::End => None,
                 Decoded::More => {
-                    let long = self.decoder.left().is_none_or(|left| left > LONG_BODY_BYTES);
-                    let room = if long { LONG_READ_BYTES } else { buffers::BYTES };
-                    if ready!(exchange.poll_fill(room, cx))? > 0 {
+                    if ready!(exchange.poll_fill(self.decoder.read_room(), cx))? > 0 {
                         continue;
                     }
                     self.exchange = None;
-                    let ended = matches!(self.decoder, Decoder::Close);
+                    let ended = self.ends_with_connection();
                     return Poll::Ready(if ended { None } else { Some(Err(BodyError::Short)) });
                 }
             };
@@ -397,9 +390,7 @@ impl ResponseBytes {
             return Poll::Ready(frame.map(Ok));
         }
     }
-}
 
-impl ResponseBytes {
     /// True if only the end of the connection ends the body.
     pub(crate) fn ends_with_connection(&self) -> bool {
         matches!(self.decoder, Decoder::Close)

@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 
 use super::{
-    ParseError,
+    ParseError, buffers,
     chunk::{Chunks, Step},
     fields,
     lines::Lines,
@@ -12,6 +12,10 @@ use super::{
 
 /// The maximum number of trailer lines.
 const TRAILERS_MAX: usize = 100;
+/// The size of the read buffer for a long body.
+const LONG_READ_BYTES: usize = 64 * 1024;
+/// A body is long if more than this many bytes are missing.
+const LONG_BODY_BYTES: u64 = 16 * 1024;
 
 /// A decoder for the body of a message.
 #[derive(Debug)]
@@ -58,12 +62,13 @@ enum Part {
     End,
 }
 
-impl Decoder {
-    /// Creates a decoder for a body with this length.
-    pub fn length(length: u64) -> Self {
-        Self::Length(length)
+impl Default for Decoder {
+    fn default() -> Self {
+        Self::Length(0)
     }
+}
 
+impl Decoder {
     /// Creates a decoder for a request body in chunks. `trailer_bytes_max` limits the size of the
     /// trailers.
     pub(crate) fn chunked(trailer_bytes_max: usize) -> Self {
@@ -96,6 +101,12 @@ impl Decoder {
             Self::Chunked(chunked) => (chunked.part == Part::End).then_some(0),
             Self::Close => None,
         }
+    }
+
+    /// Returns the room in bytes that the buffer should have for the next read.
+    #[inline]
+    pub fn read_room(&self) -> usize {
+        if self.left().is_none_or(|left| left > LONG_BODY_BYTES) { LONG_READ_BYTES } else { buffers::BYTES }
     }
 
     /// Removes the next part of the body from `buf`.
@@ -196,8 +207,8 @@ mod tests {
 
     #[test]
     fn a_body_with_a_length_ends_there() {
-        assert_eq!(decode(Decoder::length(3), b"abcd", 2).unwrap(), (b"abc".to_vec(), 0, b"d".to_vec()));
-        assert_eq!(decode(Decoder::length(0), b"d", 1).unwrap(), (vec![], 0, b"d".to_vec()));
+        assert_eq!(decode(Decoder::Length(3), b"abcd", 2).unwrap(), (b"abc".to_vec(), 0, b"d".to_vec()));
+        assert_eq!(decode(Decoder::Length(0), b"d", 1).unwrap(), (vec![], 0, b"d".to_vec()));
     }
 
     #[test]

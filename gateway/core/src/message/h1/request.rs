@@ -107,7 +107,7 @@ fn parse(head: &Bytes, lines: &Lines, limits: &Limits) -> Result<Head, ParseErro
     let decoder = match (framing.chunked, framing.length) {
         (true, _) if version == Version::HTTP_10 => return Err(ParseError::TransferEncoding),
         (true, _) => Decoder::chunked(limits.head_bytes_max),
-        (false, length) => Decoder::length(length.unwrap_or(0)),
+        (false, length) => Decoder::Length(length.unwrap_or(0)),
     };
     let keep_alive = !framing.close && (version == Version::HTTP_11 || framing.keep_alive);
     let expects = framing.expects && version == Version::HTTP_11 && !decoder.is_done();

@@ -90,9 +90,9 @@ fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Resu
         (true, _) if version == Version::HTTP_10 => return Err(ParseError::TransferEncoding),
         // The other protocol follows.
         _ if status == StatusCode::SWITCHING_PROTOCOLS => Decoder::Close,
-        _ if has_no_body => Decoder::length(0),
+        _ if has_no_body => Decoder::Length(0),
         (true, _) => Decoder::lenient_chunked(bytes_max),
-        (false, Some(length)) => Decoder::length(length),
+        (false, Some(length)) => Decoder::Length(length),
         (false, None) => Decoder::Close,
     };
     // If the target does send a body, it must not be taken for the next response (RFC 9110, section
