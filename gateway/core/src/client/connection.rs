@@ -7,7 +7,7 @@ use std::{
     rc::Rc,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Poll, Waker},
 };
@@ -47,8 +47,6 @@ pub struct Watch {
     /// True if the gateway reads from the client for a short time after it has closed its side.
     may_linger: AtomicBool,
     parse_error: OnceLock<h1::ParseError>,
-    /// The number of exchanges in progress.
-    exchanges: AtomicU32,
     head_since_ms: AtomicU64,
     /// How far the client is behind with sending request bodies.
     sending: ClientLag,
@@ -60,10 +58,6 @@ pub struct Watch {
 }
 
 impl Watch {
-    fn new(rate_min: u64) -> Self {
-        Self { rate_min, ..Self::default() }
-    }
-
     /// The connection was upgraded: from now on it carries other data than HTTP messages.
     pub fn become_tunnel(&self) {
         self.tunnel.store(true, Relaxed);
@@ -93,30 +87,15 @@ impl Watch {
         self.parse_error.get().copied()
     }
 
-    fn begin(&self) {
-        self.head_since_ms.store(0, Relaxed);
-        self.exchanges.store(self.exchanges.load(Relaxed) + 1, Relaxed);
-    }
-
-    fn end(&self) {
-        self.exchanges.store(self.exchanges.load(Relaxed).saturating_sub(1), Relaxed);
-    }
-
-    fn in_exchange(&self) -> bool {
-        self.exchanges.load(Relaxed) > 0
-    }
-
     /// The gateway waits for data from the client. `in_message` is true if a part of a request has
     /// arrived, and `in_head` if its head is incomplete.
     pub(crate) fn wait_for_data(&self, in_message: bool, in_head: bool) {
-        if in_message {
-            if !in_head {
-                self.sending.start_waiting(timer::now_ms());
-            } else if self.head_since_ms.load(Relaxed) == 0 {
-                self.head_since_ms.store(timer::now_ms(), Relaxed);
-            }
-        } else {
+        if !in_message {
             self.head_since_ms.store(0, Relaxed);
+        } else if !in_head {
+            self.sending.start_waiting(timer::now_ms());
+        } else if self.head_since_ms.load(Relaxed) == 0 {
+            self.head_since_ms.store(timer::now_ms(), Relaxed);
         }
     }
 
@@ -137,11 +116,8 @@ impl Watch {
 
     fn record_written(&self, bytes: u64, is_waiting: bool) {
         if bytes > 0 {
-            self.reading.record_bytes(
-                timer::now_ms(),
-                usize::try_from(bytes).unwrap_or(usize::MAX),
-                self.rate_min,
-            );
+            let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+            self.reading.record_bytes(timer::now_ms(), bytes, self.rate_min);
         }
         if is_waiting {
             self.reading.start_waiting(timer::now_ms());
@@ -193,6 +169,8 @@ pub struct Connection {
     pub logins: Logins,
     /// Interim responses of targets that wait to be sent, if the connection uses HTTP/1.1.
     pub interims: Interims,
+    /// The number of exchanges in progress.
+    exchanges: Cell<u32>,
     used: Cell<bool>,
     idle_since_ms: Cell<u64>,
     /// When the end of the connection was requested, or 0.
@@ -214,12 +192,13 @@ impl Connection {
             is_identity_trusted: false,
             secure,
             port: 0,
-            watch: Arc::new(Watch::new(rate_min)),
+            watch: Arc::new(Watch { rate_min, ..Watch::default() }),
             host: LastHost::default(),
             handshake: OnceCell::new(),
             streams: Streams::default(),
             logins: Logins::default(),
             interims: Interims::default(),
+            exchanges: Cell::new(0),
             used: Cell::new(false),
             idle_since_ms: Cell::new(timer::now_ms()),
             finish_since_ms: Cell::new(0),
@@ -253,7 +232,8 @@ impl Connection {
 
     /// Counts a new exchange.
     pub fn begin_exchange(&self) {
-        self.watch.begin();
+        self.watch.head_since_ms.store(0, Relaxed);
+        self.exchanges.update(|count| count + 1);
         self.used.set(true);
     }
 
@@ -270,7 +250,7 @@ impl Connection {
 
     /// Ends an exchange: its response was sent completely, or the exchange was aborted.
     pub fn end_exchange(&self) {
-        self.watch.end();
+        self.exchanges.update(|count| count.saturating_sub(1));
         self.idle_since_ms.set(timer::now_ms());
     }
 
@@ -325,15 +305,12 @@ impl Connection {
             return None;
         }
         let stall_ms = timer::millis(limits.stall_timeout);
-        for lag in [&watch.sending, &watch.reading] {
-            let (waiting, behind) = lag.behind_ms(now);
-            if behind > stall_ms {
-                let limit = if waiting > stall_ms { Limit::StallTimeout } else { Limit::ClientRate };
-                return self.request_end(Ending::Now).then_some(limit);
-            }
+        let exceeded = |lag: &ClientLag| lag.exceeded_limit(now, stall_ms);
+        if let Some(limit) = exceeded(&watch.sending).or_else(|| exceeded(&watch.reading)) {
+            return self.request_end(Ending::Now).then_some(limit);
         }
         let streams = self.streams.sweep(now, stall_ms);
-        if watch.in_exchange() {
+        if self.exchanges.get() > 0 {
             return streams;
         }
         if over(self.finish_since_ms.get(), stall_ms) {

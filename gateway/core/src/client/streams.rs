@@ -47,12 +47,8 @@ impl Stream {
     }
 
     /// The client has sent this many bytes of the request body.
-    pub(crate) fn record_received(&self, bytes: u64) {
-        self.sending.record_bytes(
-            timer::now_ms(),
-            usize::try_from(bytes).unwrap_or(usize::MAX),
-            self.rate_min,
-        );
+    pub(crate) fn record_received(&self, bytes: usize) {
+        self.sending.record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
     /// The response has begun. From now on the client may be silent for any time: in a gRPC call,
@@ -89,10 +85,8 @@ impl Stream {
 
     /// Returns the limit that the client has exceeded with this stream, if there is one.
     fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
-        let sending = if self.has_response.get() { (0, 0) } else { self.sending.behind_ms(now_ms) };
-        let late =
-            [sending, self.reading.behind_ms(now_ms)].into_iter().find(|(_, behind)| *behind > stall_ms);
-        late.map(|(waiting, _)| if waiting > stall_ms { Limit::StallTimeout } else { Limit::ClientRate })
+        let sending = self.sending.exceeded_limit(now_ms, stall_ms).filter(|_| !self.has_response.get());
+        sending.or_else(|| self.reading.exceeded_limit(now_ms, stall_ms))
     }
 }
 

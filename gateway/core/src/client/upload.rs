@@ -90,11 +90,6 @@ impl Progress {
         self.unread_since_ms.set(timer::now_ms());
     }
 
-    /// The client sent an invalid body.
-    fn set_broken(&self) {
-        self.is_broken.set(true);
-    }
-
     /// True if the client did not send the body completely, or sent an invalid one.
     pub fn is_broken(&self) -> bool {
         self.is_broken.get()
@@ -216,14 +211,8 @@ impl Upload {
             let _ = progress.unread.set(body.unread());
         }
         let body = Some(RequestBody::Incoming(body, progress.clone()));
-        Some(Self {
-            body,
-            progress,
-            expected,
-            content: Content::Unread,
-            beginning: Bytes::new(),
-            memory: None,
-        })
+        let (content, beginning) = (Content::Unread, Bytes::new());
+        Some(Self { body, progress, expected, content, beginning, memory: None })
     }
 
     /// Creates a body that the gateway itself sends.
@@ -378,10 +367,9 @@ impl RequestBody {
     /// Returns the progress of the client's body, if there is one.
     pub fn progress(&self) -> Option<Rc<Progress>> {
         match self {
-            Self::Empty => None,
+            Self::Empty | Self::Full(_) => None,
             Self::Incoming(_, progress) => Some(progress.clone()),
             Self::Kept(reading) => reading.progress(),
-            Self::Full(_) => None,
             Self::Changed(body) => body.source().progress(),
         }
     }
@@ -398,13 +386,13 @@ impl Body for RequestBody {
             Self::Changed(body) => {
                 let frame = ready!(Pin::new(&mut **body).poll_frame(cx));
                 if let (Some(Err(_)), Some(progress)) = (&frame, body.source().progress()) {
-                    progress.set_broken();
+                    progress.is_broken.set(true);
                 }
                 Poll::Ready(frame)
             }
             Self::Full(bytes) => Poll::Ready(bytes.take().map(|bytes| Ok(Frame::data(bytes)))),
             Self::Incoming(body, progress) => {
-                let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
+                let Poll::Ready(mut frame) = Pin::new(&mut *body).poll_frame(cx) else {
                     progress.unread_since_ms.set(0);
                     if let Some(stream) = progress.stream.get() {
                         stream.wait_for_body();
@@ -413,10 +401,9 @@ impl Body for RequestBody {
                 };
                 progress.unread_since_ms.set(timer::now_ms());
                 progress.is_broken.set(frame.as_ref().is_some_and(Result::is_err));
-                let mut frame = frame;
                 if let Some(Ok(frame)) = &mut frame {
-                    let more = frame.data_ref().map_or(0, |data| data.len() as u64);
-                    progress.bytes.set(progress.bytes.get() + more);
+                    let more = frame.data_ref().map_or(0, Bytes::len);
+                    progress.bytes.set(progress.bytes.get() + more as u64);
                     if let Some(stream) = progress.stream.get() {
                         stream.record_received(more);
                     }

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::limits::Limit;
+
 /// Measures how far a client is behind the lowest allowed rate, in milliseconds. Only the time in
 /// which the gateway waits for the client counts, so a slow target has no effect. Only one thread
 /// uses a value. The fields are atomic for the same reason as those of
@@ -34,9 +36,16 @@ impl ClientLag {
         self.behind_ms.store(behind.saturating_add(waited).saturating_sub(earned_ms), Relaxed);
     }
 
+    /// Returns the limit that the client has exceeded, if it is behind by more than `stall_ms`.
+    pub(crate) fn exceeded_limit(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
+        let (waiting, behind) = self.behind_ms(now_ms);
+        let limit = if waiting > stall_ms { Limit::StallTimeout } else { Limit::ClientRate };
+        (behind > stall_ms).then_some(limit)
+    }
+
     /// Returns for how long the gateway has waited for the client until now, and how far the client
     /// is behind in total, both in milliseconds.
-    pub(crate) fn behind_ms(&self, now_ms: u64) -> (u64, u64) {
+    fn behind_ms(&self, now_ms: u64) -> (u64, u64) {
         let since = self.since_ms.load(Relaxed);
         let waiting = if since == 0 { 0 } else { now_ms.saturating_sub(since) };
         (waiting, self.behind_ms.load(Relaxed).saturating_add(waiting))
