@@ -5,15 +5,12 @@ use std::borrow::Cow;
 /// Returns the host of an authority (`host` or `host:port`) in lower case, without port and final
 /// dot. Returns `None` if the host is invalid.
 pub fn canonical(authority: &str) -> Option<Cow<'_, str>> {
-    let host = if authority.starts_with('[') {
-        let end = authority.find(']')? + 1;
-        let (host, port) = authority.split_at(end);
-        is_valid_port(port).then_some(host)?
+    let end = if authority.starts_with('[') {
+        authority.find(']')? + 1
     } else {
-        let end = authority.find(':').unwrap_or(authority.len());
-        let (host, port) = authority.split_at(end);
-        is_valid_port(port).then_some(host)?
+        authority.find(':').unwrap_or(authority.len())
     };
+    let (host, port) = authority.split_at(end);
     let host = host.strip_suffix('.').unwrap_or(host);
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let is_valid = match inner {
@@ -25,7 +22,7 @@ pub fn canonical(authority: &str) -> Option<Cow<'_, str>> {
                 && host.split('.').all(|label| !label.is_empty())
         }
     };
-    if host.is_empty() || host.len() > 253 || !is_valid {
+    if host.is_empty() || host.len() > 253 || !is_valid || !is_valid_port(port) {
         return None;
     }
     if host.bytes().any(|byte| byte.is_ascii_uppercase()) {

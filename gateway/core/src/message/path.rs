@@ -7,6 +7,9 @@ mod raw;
 
 use std::borrow::Cow;
 
+use base::percent;
+use percent_encoding::{percent_decode_str, percent_encode_byte};
+
 pub use raw::{RawPath, encode_signs, has_other_spelling, has_readings, original_position, plainest};
 
 /// The reason why a path is rejected.
@@ -162,27 +165,13 @@ fn decode_hex(high: u8, low: u8) -> Option<u8> {
 }
 
 fn push_escape(out: &mut String, byte: u8) {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    out.push('%');
-    out.push(char::from(HEX[usize::from(byte >> 4)]));
-    out.push(char::from(HEX[usize::from(byte & 15)]));
+    out.push_str(percent_encode_byte(byte));
 }
 
 /// Percent-encodes a text, so that it stays within one segment of a path, or within one name or value
 /// of a query.
 pub fn encode(text: &str) -> Cow<'_, str> {
-    if text.bytes().all(is_unreserved) {
-        return Cow::Borrowed(text);
-    }
-    let mut encoded = String::with_capacity(text.len() + 16);
-    for byte in text.bytes() {
-        if is_unreserved(byte) {
-            encoded.push(char::from(byte));
-        } else {
-            push_escape(&mut encoded, byte);
-        }
-    }
-    Cow::Owned(encoded)
+    percent::encode_component(text).into()
 }
 
 /// Returns a path in the form that all equivalent escapes share (RFC 3986, section 6.2.2). Only paths of
@@ -196,20 +185,7 @@ pub fn equivalent(path: &str) -> Cow<'_, str> {
 
 /// Decodes all escapes of a segment of a normalized path.
 pub(crate) fn decode_segment(segment: &str) -> Cow<'_, [u8]> {
-    if !segment.contains('%') {
-        return Cow::Borrowed(segment.as_bytes());
-    }
-    let mut decoded = Vec::with_capacity(segment.len());
-    let mut rest = segment.as_bytes();
-    while let Some((&byte, tail)) = rest.split_first() {
-        let escaped = match tail {
-            [high, low, ..] if byte == b'%' => decode_hex(*high, *low),
-            _ => None,
-        };
-        decoded.push(escaped.unwrap_or(byte));
-        rest = if escaped.is_some() { &tail[2..] } else { tail };
-    }
-    Cow::Owned(decoded)
+    if segment.contains('%') { percent_decode_str(segment).into() } else { segment.as_bytes().into() }
 }
 
 /// Decodes unreserved characters once, and rejects invalid paths.

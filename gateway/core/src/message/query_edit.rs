@@ -4,16 +4,15 @@ use std::borrow::Cow;
 
 use base::percent;
 
+use super::reading::into_text;
+
 /// Node.js and PHP ignore the parameters after the first 1,000, and can be set to fewer. All targets read
 /// this many.
 pub const PARAMETERS_READ_MIN: usize = 100;
 
 /// Returns the decoded name of a pair such as `a=1`.
 pub fn name(pair: &str) -> Cow<'_, str> {
-    match percent::decode_form(pair.split('=').next().unwrap_or_default()) {
-        Cow::Borrowed(name) => String::from_utf8_lossy(name),
-        Cow::Owned(name) => String::from_utf8_lossy(&name).into_owned().into(),
-    }
+    into_text(percent::decode_form(pair.split('=').next().unwrap_or_default()))
 }
 
 /// Returns the pairs of a query, except for those whose decoded name `is_removed` accepts. Some targets

@@ -192,8 +192,8 @@ impl Reading {
     }
 }
 
-/// Converts a method or a path, which is always UTF-8.
-fn into_text(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
+/// Converts bytes to text, and replaces those that are not UTF-8.
+pub(super) fn into_text(bytes: Cow<'_, [u8]>) -> Cow<'_, str> {
     match bytes {
         Cow::Borrowed(bytes) => String::from_utf8_lossy(bytes),
         Cow::Owned(bytes) => String::from_utf8_lossy(&bytes).into_owned().into(),

@@ -108,34 +108,33 @@ impl RateLimits {
         let _ = self.names.push(name);
     }
 
+    /// Counts a request of this cost if the rule permits it. `now_us` is the time since 1970.
     pub fn acquire(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) -> Decision {
-        let mut is_due = false;
-        let decision = self.limiter.acquire(key, rule, cost, now_us, &mut is_due);
-        if is_due {
-            self.due.notify_one();
-        }
-        decision
+        self.notify_if_due(|is_due| self.limiter.acquire(key, rule, cost, now_us, is_due))
     }
 
+    /// Counts this cost even if that exceeds the limit.
     pub fn charge(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
-        let mut is_due = false;
-        self.limiter.charge(key, rule, cost, now_us, &mut is_due);
-        if is_due {
-            self.due.notify_one();
-        }
+        self.notify_if_due(|is_due| self.limiter.charge(key, rule, cost, now_us, is_due));
     }
 
     /// Counts a request that is now in flight. Returns `None` if the limit is reached.
     pub fn acquire_in_flight(&self, key: NonZeroU64, limit: ConcurrencyLimit) -> Option<Acquired> {
+        self.notify_if_due(|is_due| self.gauges.acquire(key, limit, is_due))
+    }
+
+    /// Takes back a cost that was counted before.
+    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
+        self.limiter.refund(key, rule, cost, now_us);
+    }
+
+    /// Runs `count`, and wakes the task with the [`Pushers`] if it sets its flag.
+    fn notify_if_due<T>(&self, count: impl FnOnce(&mut bool) -> T) -> T {
         let mut is_due = false;
-        let acquired = self.gauges.acquire(key, limit, &mut is_due);
+        let result = count(&mut is_due);
         if is_due {
             self.due.notify_one();
         }
-        acquired
-    }
-
-    pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
-        self.limiter.refund(key, rule, cost, now_us);
+        result
     }
 }
