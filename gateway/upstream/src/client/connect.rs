@@ -13,7 +13,6 @@ use gateway_core::{
 use hyper_util::rt::TokioIo;
 use rustix::io::Errno;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
-use rustls_pki_types::ServerName;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt},
@@ -22,19 +21,15 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 use super::{Client, Destination};
-use crate::{
-    compiled::CompiledUpstream,
-    connection::{
-        breaker::ConnectionPermit,
-        http1::Http1Connection,
-        http2,
-        http2_pool::Http2Connection,
-        peer_settings::{PeerSettings, SettingsListener},
-        pool::{Pool, Reservation, TargetConnection},
-        proxy_header,
-        transport::{self, Protocols, Sni, Tls},
-    },
-    endpoint::Endpoint,
+use crate::connection::{
+    breaker::ConnectionPermit,
+    http1::Http1Connection,
+    http2,
+    http2_pool::Http2Connection,
+    peer_settings::{PeerSettings, SettingsListener},
+    pool::{Pool, Reservation, TargetConnection},
+    proxy_header,
+    transport::{self, Protocols, Sni},
 };
 
 /// Why a connection to a target could not be opened or used.
@@ -132,16 +127,6 @@ impl ConnectError {
         }
     }
 
-    /// The error for a failed TCP connection.
-    fn from_open(error: io::Error) -> Self {
-        if is_exhausted(&error) { Self::Exhausted(error) } else { Self::Refused(error) }
-    }
-
-    /// True if an operator must act on this node or its config.
-    pub(crate) fn needs_operator(&self) -> bool {
-        !matches!(self, Self::Refused(_) | Self::Timeout)
-    }
-
     fn from_handshake(error: io::Error) -> Self {
         let tls_error = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
         match tls_error {
@@ -162,47 +147,28 @@ pub(crate) async fn connect(
     permit: Option<Rc<ConnectionPermit>>,
     offer: Offer,
 ) -> Result<TargetConnection, Reason> {
-    let Destination { client, upstream, .. } = to;
     // Boxed, because this future is large and connections are opened rarely.
-    let connecting = Box::pin(try_connect(to, pool, reservation, permit, offer));
-    let limit = upstream.spec.timeout.connect;
-    let error = match client.deadlines.within(limit, connecting).await.unwrap_or(Err(ConnectError::Timeout)) {
-        Ok(wire) => {
-            client.counts.connections.add(1);
-            return Ok(wire);
-        }
-        Err(error) => error,
-    };
-    report(to, pool, &error);
-    Err(error.reason())
+    let connection = in_time(to, pool, Box::pin(try_connect(to, pool, reservation, permit, offer))).await?;
+    to.client.counts.connections.add(1);
+    Ok(connection)
 }
 
 /// Opens a TCP connection to this target within `timeout.connect`, and sends nothing on it.
 /// Failures are logged and counted here.
 pub(crate) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpStream, Reason> {
-    let Destination { client, upstream, target } = to;
-    let limit = upstream.spec.timeout.connect;
-    let error = match client.deadlines.within(limit, Box::pin(open(client, target.address))).await {
-        Some(Ok(stream)) => {
-            client.counts.connections.add(1);
-            return Ok(stream);
-        }
-        Some(Err(error)) => ConnectError::from_open(error),
-        None => ConnectError::Timeout,
-    };
-    report(to, pool, &error);
-    Err(error.reason())
+    let stream = in_time(to, pool, Box::pin(open(to))).await?;
+    to.client.counts.connections.add(1);
+    Ok(stream)
 }
 
 /// Like [`connect_tcp`], but also does the TLS handshake if the upstream uses TLS.
-pub(crate) async fn connect_raw(to: Destination<'_>, pool: &Pool) -> Result<Io, Reason> {
-    let Destination { client, upstream, target } = to;
+pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
     let connecting = async {
-        let stream = open(client, target.address).await.map_err(ConnectError::from_open)?;
-        let Some(tls) = &upstream.transport.tls else { return Ok(Io::Tcp(stream)) };
+        let stream = open(to).await?;
+        let Some(tls) = &to.upstream.transport.tls else { return Ok(Io::Tcp(stream)) };
         let name = match &tls.sni {
             Sni::Name(name) => Some(name.clone()),
-            Sni::Target | Sni::Host => transport::server_name(&target.authority),
+            Sni::Target | Sni::Host => transport::server_name(&to.target.authority),
         };
         let mut config = (*tls.config).clone();
         config.alpn_protocols.clear();
@@ -210,7 +176,16 @@ pub(crate) async fn connect_raw(to: Destination<'_>, pool: &Pool) -> Result<Io, 
         let connecting = connector.connect(name.ok_or(ConnectError::NoServerName)?, stream);
         Ok(Io::Layered(Box::new(connecting.await.map_err(ConnectError::from_handshake)?)))
     };
-    let connected = client.deadlines.within(upstream.spec.timeout.connect, Box::pin(connecting)).await;
+    in_time(to, &to.pool(), Box::pin(connecting)).await
+}
+
+/// Waits for a connection for at most `timeout.connect`, and reports a failure.
+async fn in_time<T>(
+    to: Destination<'_>,
+    pool: &Pool,
+    connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,
+) -> Result<T, Reason> {
+    let connected = to.client.deadlines.within(to.upstream.spec.timeout.connect, connecting).await;
     connected.unwrap_or(Err(ConnectError::Timeout)).map_err(|error| {
         report(to, pool, &error);
         error.reason()
@@ -223,7 +198,8 @@ pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     let Destination { client, upstream, target } = to;
     client.counts.connect_failed(error);
     let (upstream, target) = (&upstream.name, &target.label);
-    if error.needs_operator() && pool.may_warn() {
+    let needs_operator = !matches!(error, ConnectError::Refused(_) | ConnectError::Timeout);
+    if needs_operator && pool.may_warn() {
         tracing::warn!(%upstream, %target, %error, "can't connect to a target");
     } else {
         tracing::debug!(%upstream, %target, %error, "can't connect to a target");
@@ -237,8 +213,8 @@ async fn try_connect(
     permit: Option<Rc<ConnectionPermit>>,
     offer: Offer,
 ) -> Result<TargetConnection, ConnectError> {
-    let Destination { client, upstream, target } = to;
-    let mut stream = open(client, target.address).await.map_err(ConnectError::from_open)?;
+    let Destination { upstream, target, .. } = to;
+    let mut stream = open(to).await?;
     let addresses = reservation.as_ref().and_then(|reservation| reservation.client);
     if let Some((version, (from, to))) = upstream.transport.proxy_protocol.zip(addresses) {
         let header = proxy_header::header(version, from, to);
@@ -248,25 +224,28 @@ async fn try_connect(
     let keep_alive = upstream.spec.timeout.keep_alive;
     let Some(tls) = &upstream.transport.tls else {
         return if only_http2 {
-            begin_http2(client, upstream, stream, pool, reservation, permit).await
+            begin_http2(to, stream, pool, reservation, permit).await
         } else {
             let connection = Http1Connection::new(Io::Tcp(stream), reservation, permit, keep_alive);
             Ok(TargetConnection::Http1(connection))
         };
     };
-    let name = server_name(tls, target, reservation.as_deref()).ok_or(ConnectError::NoServerName)?;
+    let name = match &tls.sni {
+        Sni::Name(name) => Some(name.clone()),
+        Sni::Target => transport::server_name(&target.authority),
+        Sni::Host => reservation.as_ref().and_then(|it| it.host.as_deref()).and_then(transport::server_name),
+    };
+    let name = name.ok_or(ConnectError::NoServerName)?;
     let config = if offer == Offer::Http1 { &tls.http1 } else { &tls.config };
     let connecting = TlsConnector::from(config.clone()).connect(name, stream);
     let stream = connecting.await.map_err(ConnectError::from_handshake)?;
     match stream.get_ref().1.alpn_protocol() {
-        Some(transport::HTTP2) => begin_http2(client, upstream, stream, pool, reservation, permit).await,
+        Some(transport::HTTP2) => begin_http2(to, stream, pool, reservation, permit).await,
         _ if only_http2 => Err(ConnectError::NoHttp2),
-        _ => Ok(TargetConnection::Http1(Http1Connection::new(
-            Io::Layered(Box::new(stream)),
-            reservation,
-            permit,
-            keep_alive,
-        ))),
+        _ => {
+            let io = Io::Layered(Box::new(stream));
+            Ok(TargetConnection::Http1(Http1Connection::new(io, reservation, permit, keep_alive)))
+        }
     }
 }
 
@@ -294,38 +273,25 @@ async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
     }
 }
 
-async fn open(client: &Client, address: SocketAddr) -> io::Result<TcpStream> {
-    let socket = socket(client, address).await?;
-    let stream = socket.connect(address).await?;
-    stream.set_nodelay(true)?;
-    SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-    Ok(stream)
+async fn open(to: Destination<'_>) -> Result<TcpStream, ConnectError> {
+    let opening = async {
+        let stream = socket(to.client, to.target.address).await?.connect(to.target.address).await?;
+        stream.set_nodelay(true)?;
+        SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
+        Ok(stream)
+    };
+    opening.await.map_err(|error: io::Error| {
+        if is_exhausted(&error) { ConnectError::Exhausted(error) } else { ConnectError::Refused(error) }
+    })
 }
 
-/// The server name that is sent in the TLS handshake.
-fn server_name(
-    tls: &Tls,
-    target: &Endpoint,
-    reservation: Option<&Reservation>,
-) -> Option<ServerName<'static>> {
-    match &tls.sni {
-        Sni::Name(name) => Some(name.clone()),
-        Sni::Target => transport::server_name(&target.authority),
-        Sni::Host => transport::server_name(reservation?.host.as_deref()?),
-    }
-}
-
-async fn begin_http2<S>(
-    client: &Rc<Client>,
-    upstream: &CompiledUpstream,
-    stream: S,
+async fn begin_http2(
+    Destination { client, upstream, .. }: Destination<'_>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
     pool: &Pool,
     reservation: Option<Box<Reservation>>,
     permit: Option<Rc<ConnectionPermit>>,
-) -> Result<TargetConnection, ConnectError>
-where
-    S: AsyncRead + AsyncWrite + Unpin + 'static,
-{
+) -> Result<TargetConnection, ConnectError> {
     let spec = &upstream.transport.http2;
     let settings = PeerSettings::unknown(pool.http2.streams_max.clone(), spec.streams_max as usize);
     let builder = http2::builder(&client.limits, spec);
@@ -340,11 +306,8 @@ where
             // This runs for each request, and also when the target's settings arrive, which are the
             // first frame (RFC 9113, section 3.4).
             let streams_max = connection.current_max_send_streams();
-            connection_settings.update(
-                streams_max,
-                connection.is_extended_connect_protocol_enabled(),
-                cx.waker(),
-            );
+            let websockets = connection.is_extended_connect_protocol_enabled();
+            connection_settings.update(streams_max, websockets, cx.waker());
             polled
         });
         match panics::catch_future(ended).await {

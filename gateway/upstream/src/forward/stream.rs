@@ -107,8 +107,7 @@ pub async fn open_for_gateway(client: &Rc<Client>, upstream: &CompiledUpstream) 
     let mut choice = Choice::with_affinity(upstream, Affinity::default());
     loop {
         let target = choice.next().ok_or(Reason::NoTarget)?.endpoint;
-        let pool = client.pools.get(target.state.id, upstream.transport.id);
-        match connect::connect_raw(Destination { client, upstream, target }, &pool).await {
+        match connect::connect_raw(Destination { client, upstream, target }).await {
             Err(_) if choice.has_untried() => {}
             connected => return connected,
         }
