@@ -242,9 +242,8 @@ impl<'a> Forwarding<'a> {
                     // connection.
                     same_target = Some(target);
                     self.client.counts.retries.add(1);
-                    let was_unsent = failed.unsent;
                     request = self.take_request(&mut failed).ok_or(failed.error)?;
-                    if was_unsent {
+                    if failed.unsent {
                         // The target has not seen this attempt.
                         continue;
                     }
@@ -254,12 +253,8 @@ impl<'a> Forwarding<'a> {
                         self.stats.overflows.add(1);
                     }
                     suspect_targets.push(target.state.id);
-                    let wait = if has_retries_left {
-                        self.delay_after_failure(&failed, has_untried_targets)
-                    } else {
-                        None
-                    };
-                    let Some(wait) = wait else { return Err(failed.error) };
+                    let delay = || self.delay_after_failure(&failed, has_untried_targets);
+                    let Some(wait) = has_retries_left.then(delay).flatten() else { return Err(failed.error) };
                     request = self.take_request(&mut failed).ok_or(failed.error)?;
                     self.wait_before_retry(failed.why, wait).await;
                 }
@@ -281,8 +276,7 @@ impl<'a> Forwarding<'a> {
         let mut load = Load::begin(&upstream.spec.balance, target);
         let began = (!upstream.spec.health.passive.slow.is_zero()).then(Instant::now);
         let sent = timer::last();
-        let attempted =
-            attempt(Destination { client, upstream, target }, caller, self.times, request, fresh).await;
+        let attempted = attempt(self.destination(target), caller, self.times, request, fresh).await;
         let status = attempted.as_ref().ok().map(|answer| answer.response.status());
         client.traffic.count_attempt(&target.label, status, sent);
         match attempted {
@@ -290,7 +284,7 @@ impl<'a> Forwarding<'a> {
                 match self.failure_reason(&answer, began) {
                     Some(why) => {
                         load.record_failure();
-                        self.count_target_failure(target, &why);
+                        record_failure(self.destination(target), Some(&why));
                     }
                     None => {
                         load.record_response();
@@ -303,11 +297,15 @@ impl<'a> Forwarding<'a> {
             Err(failed) => {
                 if failed.why.is_target_fault() && !(failed.reused && self.can_resend(&failed)) {
                     load.record_failure();
-                    self.count_failure(target, failed.why);
+                    count_failure(self.destination(target), failed.why);
                 }
                 Err(failed)
             }
         }
+    }
+
+    fn destination(&self, target: &'a Endpoint) -> Destination<'a> {
+        Destination { client: self.client, upstream: self.upstream, target }
     }
 
     /// True if the target has received the whole request, so that only its response is missing.
@@ -321,7 +319,7 @@ impl<'a> Forwarding<'a> {
         if let Some(target) = self.current_target.get()
             && self.is_fully_sent()
         {
-            self.count_failure(target, FailureKind::Timeout);
+            count_failure(self.destination(target), FailureKind::Timeout);
         }
     }
 
@@ -420,33 +418,24 @@ impl<'a> Forwarding<'a> {
         let is_slow = self.upload.is_none() && took > self.upstream.spec.health.passive.slow;
         is_slow.then(|| format!("the response took {} ms", took.as_millis()))
     }
-
-    fn count_failure(&self, target: &Endpoint, why: FailureKind) {
-        if self.upstream.failures.has_failure(why) {
-            self.count_target_failure(target, why.description());
-        } else {
-            count_failed_attempt(self.client, self.upstream);
-        }
-    }
-
-    fn count_target_failure(&self, target: &Endpoint, why: &str) {
-        count_target_failure(self.client, self.upstream, target, why);
-    }
 }
 
-fn count_failed_attempt(client: &Client, upstream: &CompiledUpstream) {
+/// Counts a failed attempt. It also counts against the target if the upstream's rule says so.
+fn count_failure(to: Destination<'_>, why: FailureKind) {
+    let is_counted = why.is_target_fault() && to.upstream.failures.has_failure(why);
+    record_failure(to, is_counted.then(|| why.description()));
+}
+
+/// Counts a failed attempt. With a `reason`, it counts against the target, which may eject it.
+fn record_failure(Destination { client, upstream, target }: Destination<'_>, reason: Option<&str>) {
     client.counts.failures.add(1);
     client.stats(upstream).failures.add(1);
-}
-
-/// Counts a failure of this target, which may eject it.
-fn count_target_failure(client: &Client, upstream: &CompiledUpstream, target: &Endpoint, why: &str) {
-    count_failed_attempt(client, upstream);
+    let Some(reason) = reason else { return };
     let rule = &upstream.spec.health.passive;
-    if health::record_failure(&target.state, rule, why, || health::may_eject(upstream.endpoints.all(), rule))
-    {
+    let may_eject = || health::may_eject(upstream.endpoints.all(), rule);
+    if health::record_failure(&target.state, rule, reason, may_eject) {
         client.counts.ejections.add(1);
         client.stats(upstream).ejections.add(1);
-        tracing::warn!(upstream = %upstream.name, target = %target.label, reason = why, "ejected a target, because its requests failed");
+        tracing::warn!(upstream = %upstream.name, target = %target.label, reason, "ejected a target, because its requests failed");
     }
 }

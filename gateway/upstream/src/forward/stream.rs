@@ -15,13 +15,13 @@ use http::HeaderMap;
 use model::Name;
 use tokio::net::TcpStream;
 
-use super::{count_failed_attempt, count_target_failure};
+use super::count_failure;
 use crate::{
     balance::{Choice, Load},
     client::{Client, Destination, connect, obtain},
     compiled::{CompiledUpstream, affinity::Affinity},
     connection::{breaker::ConnectionPermit, proxy_header},
-    endpoint::{Endpoint, health},
+    endpoint::health,
     retry::{self, FailureKind},
 };
 
@@ -69,7 +69,8 @@ pub async fn open(
         record.attempts += 1;
         record.target = Some(target.label.clone());
         let began = Instant::now();
-        let connected = attempt(client, &upstream, target).await;
+        let to = Destination { client, upstream: &upstream, target };
+        let connected = attempt(to).await;
         record.took = Some(began.elapsed());
         let why = match connected {
             Ok((stream, load, permit)) => {
@@ -83,11 +84,7 @@ pub async fn open(
             }
             Err(why) => why,
         };
-        if why.is_target_fault() && upstream.failures.has_failure(why) {
-            count_target_failure(client, &upstream, target, why.description());
-        } else {
-            count_failed_attempt(client, &upstream);
-        }
+        count_failure(to, why);
         if retries >= upstream.spec.retry.attempts || !upstream.retry.allows_failure(why) {
             return Err(why);
         }
@@ -115,13 +112,10 @@ pub async fn open_for_gateway(client: &Rc<Client>, upstream: &CompiledUpstream) 
 }
 
 async fn attempt(
-    client: &Rc<Client>,
-    upstream: &CompiledUpstream,
-    target: &Endpoint,
+    to: Destination<'_>,
 ) -> Result<(TcpStream, Load, Option<Rc<ConnectionPermit>>), FailureKind> {
-    let to = Destination { client, upstream, target };
     let pool = to.pool();
-    let mut load = Load::begin(&upstream.spec.balance, target);
+    let mut load = Load::begin(&to.upstream.spec.balance, to.target);
     let permit = obtain::permit(to, &pool, None).await.map_err(FailureKind::from_reason)?;
     match connect::connect_tcp(to, &pool).await {
         Ok(stream) => {

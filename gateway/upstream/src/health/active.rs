@@ -12,7 +12,10 @@ use std::{
 use gateway_core::support::timer;
 
 use super::{checked_target::CheckedTarget, checks::Checks, probe};
-use crate::{client::Client, compiled::CompiledUpstream};
+use crate::{
+    client::{Client, Destination},
+    compiled::CompiledUpstream,
+};
 
 /// How often due checks are started.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -108,7 +111,7 @@ async fn check(client: &Rc<Client>, checked: &CheckedTarget) -> Option<Result<()
     let (upstream, at) = checked.upstream();
     let active = upstream.spec.health.active.as_ref()?;
     let target = upstream.endpoints.all().get(at)?;
-    let result = probe::run(client, &client.own_connection, &upstream, target, active).await;
+    let result = probe::run(Destination { client, upstream: &upstream, target }, active).await;
     timer::refresh();
     let result = result?;
     let stats = client.stats(&upstream);

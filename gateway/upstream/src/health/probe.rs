@@ -1,21 +1,20 @@
 //! One health check of one target: the request, and the evaluation of the response.
 
-use std::{borrow::Cow, rc::Rc, time::Duration};
+use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use gateway_core::client::{connection::Connection, upload::RequestBody};
-use http::{HeaderValue, Request, Response, header};
+use gateway_core::client::upload::RequestBody;
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::{BodyExt, Limited};
 use model::upstream::{Active, GrpcCheck, HttpCheck};
 
 use crate::{
     attempt::{attempt, timeouts::Timeouts},
     client::{
-        Client, Destination,
+        Destination,
         caller::Caller,
         connect::{Offer, connect},
     },
-    compiled::CompiledUpstream,
     connection::raw_body::RawBody,
     endpoint::Endpoint,
     retry::FailureKind,
@@ -32,44 +31,26 @@ const GRPC_BYTES_MAX: usize = 4_096;
 pub(super) type CheckFailure = Cow<'static, str>;
 
 /// Checks the target. Returns `None` if the result says nothing about the target.
-pub(super) async fn run(
-    client: &Rc<Client>,
-    connection: &Connection,
-    upstream: &CompiledUpstream,
-    target: &Endpoint,
-    active: &Active,
-) -> Option<Result<(), CheckFailure>> {
+pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(), CheckFailure>> {
     let checking = async {
         if let Some(check) = &active.http {
-            let request = http_request(check, target);
-            return check_response(client, connection, upstream, target, request, async |answer| {
-                check_status(check, answer.status().as_u16())
-            })
-            .await;
+            let request = http_request(check, to.target);
+            check_response(to, request, async |response| check_status(check, response.status().as_u16()))
+                .await
+        } else if let Some(check) = &active.grpc {
+            check_response(to, grpc_request(check, to.target), check_grpc_response).await
+        } else {
+            check_connection(to).await
         }
-        if let Some(check) = &active.grpc {
-            return check_response(
-                client,
-                connection,
-                upstream,
-                target,
-                grpc_request(check, target),
-                check_grpc_response,
-            )
-            .await;
-        }
-        check_connection(client, connection, upstream, target).await
     };
     match tokio::time::timeout(active.timeout, checking).await {
-        Ok(Err(None)) => None,
-        Ok(Err(Some(failure))) => Some(Err(failure)),
         Ok(Ok(())) => Some(Ok(())),
-        Err(_) => Some(Err(timeout_failure(active.timeout))),
+        Ok(Err(failure)) => failure.map(Err),
+        Err(_) => {
+            let timeout = model::duration::format(active.timeout);
+            Some(Err(format!("there was no response within {timeout}").into()))
+        }
     }
-}
-
-fn timeout_failure(timeout: Duration) -> CheckFailure {
-    format!("there was no response within {}", model::duration::format(timeout)).into()
 }
 
 /// Returns the reason of a failed attempt, or `None` if the target is not responsible for it.
@@ -78,34 +59,24 @@ fn target_failure(why: FailureKind) -> Option<CheckFailure> {
 }
 
 async fn check_response(
-    client: &Rc<Client>,
-    connection: &Connection,
-    upstream: &CompiledUpstream,
-    target: &Endpoint,
+    to: Destination<'_>,
     request: Box<Request<RequestBody>>,
     evaluate: impl AsyncFnOnce(Response<RawBody>) -> Result<(), CheckFailure>,
 ) -> Result<(), Option<CheckFailure>> {
-    let caller = Caller::gateway(connection);
-    let attempted =
-        attempt(Destination { client, upstream, target }, &caller, Timeouts::default(), request, true).await;
+    let caller = Caller::gateway(&to.client.own_connection);
+    let attempted = attempt(to, &caller, Timeouts::default(), request, true).await;
     let answer = attempted.map_err(|failed| target_failure(failed.why))?;
     let evaluated = evaluate(answer.response).await;
     // Each check uses a new connection, because it must also find out whether the target accepts
     // one.
-    client.pools.get(target.state.id, upstream.transport.id).clear();
+    to.pool().clear();
     evaluated.map_err(Some)
 }
 
-async fn check_connection(
-    client: &Rc<Client>,
-    connection: &Connection,
-    upstream: &CompiledUpstream,
-    target: &Endpoint,
-) -> Result<(), Option<CheckFailure>> {
-    let pool = client.pools.get(target.state.id, upstream.transport.id);
-    let nothing = http::HeaderMap::new();
-    let reservation = upstream.transport.reservation(&nothing, connection, None);
-    let connecting = connect(Destination { client, upstream, target }, &pool, reservation, None, Offer::All);
+async fn check_connection(to: Destination<'_>) -> Result<(), Option<CheckFailure>> {
+    let pool = to.pool();
+    let reservation = to.upstream.transport.reservation(&HeaderMap::new(), &to.client.own_connection, None);
+    let connecting = connect(to, &pool, reservation, None, Offer::All);
     connecting.await.map(drop).map_err(|reason| target_failure(FailureKind::from_reason(reason)))
 }
 
