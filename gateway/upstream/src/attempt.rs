@@ -86,14 +86,13 @@ impl FailedAttempt {
         request: Box<Request<RequestBody>>,
         unsent: bool,
     ) -> Self {
-        Self {
-            error: ErrorResponse::from_target(reason),
-            request: Some(request),
-            unsent,
-            why,
-            reused: false,
-            needs_http1: false,
-        }
+        let failed = Self::final_failure(ErrorResponse::from_target(reason), why);
+        Self { request: Some(request), unsent, ..failed }
+    }
+
+    /// The connection broke before the response.
+    fn reset(request: Box<Request<RequestBody>>, unsent: bool) -> Self {
+        Self::resendable(Reason::TargetClosed, FailureKind::Reset, request, unsent)
     }
 
     /// Notes whether the connection was idle before this attempt.
@@ -290,10 +289,7 @@ async fn send_on_http2(
     let mut unsent = error.take_message().map(Box::new);
     let error = error.into_error();
     unsent.iter_mut().for_each(|request| http2::to_http1(request));
-    let not_processed = http2::not_processed(&error);
-    if not_processed == Some(NotProcessed::GoneAway) {
-        slot.retire();
-    }
+    let not_processed = slot.not_processed(&error);
     if not_processed.is_some() && unsent.is_none() {
         unsent = saved_body.and_then(|saved_body| saved_body.restore(retry::without_body(&head)));
     }
@@ -303,12 +299,7 @@ async fn send_on_http2(
     }
     tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
     let is_unsent = unsent.is_some();
-    let failed = FailedAttempt::resendable(
-        Reason::TargetClosed,
-        FailureKind::Reset,
-        unsent.unwrap_or(head),
-        is_unsent,
-    );
+    let failed = FailedAttempt::reset(unsent.unwrap_or(head), is_unsent);
     Err(FailedAttempt { needs_http1: not_processed == Some(NotProcessed::NeedsHttp1), ..failed })
 }
 

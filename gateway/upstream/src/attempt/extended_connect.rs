@@ -10,11 +10,7 @@ use hyper_util::rt::TokioIo;
 use super::{FailedAttempt, response::TargetResponse, response_on_stream, timeouts::next_check_ms};
 use crate::{
     client::Destination,
-    connection::{
-        http2::{self, NotProcessed},
-        http2_pool::StreamSlot,
-        raw_body::RawBody,
-    },
+    connection::{http2, http2_pool::StreamSlot, raw_body::RawBody},
     retry::{self, FailureKind},
 };
 
@@ -38,17 +34,11 @@ pub(crate) async fn open_websocket(
         Some(Some(false)) => {
             return Err(FailedAttempt::final_failure(ErrorResponse::NO_UPGRADE, FailureKind::Client));
         }
-        Some(None) => {
-            return Err(FailedAttempt::resendable(Reason::TargetClosed, FailureKind::Reset, request, true));
-        }
+        Some(None) => return Err(FailedAttempt::reset(request, true)),
         None => {
             slot.timed_out();
-            return Err(FailedAttempt::resendable(
-                Reason::ConnectTimeout,
-                FailureKind::Connect,
-                request,
-                true,
-            ));
+            let why = FailureKind::Connect;
+            return Err(FailedAttempt::resendable(Reason::ConnectTimeout, why, request, true));
         }
     }
     let head = retry::without_body(&request);
@@ -78,17 +68,9 @@ pub(crate) async fn open_websocket(
         Err(mut error) => {
             let unsent = error.take_message().is_some();
             let error = error.into_error();
-            let not_processed = http2::not_processed(&error);
-            if not_processed == Some(NotProcessed::GoneAway) {
-                slot.retire();
-            }
+            let not_processed = slot.not_processed(&error);
             tracing::debug!(upstream = %upstream.name, target = %target.label, %error, "an attempt at a target failed");
-            Err(FailedAttempt::resendable(
-                Reason::TargetClosed,
-                FailureKind::Reset,
-                head,
-                unsent || not_processed.is_some(),
-            ))
+            Err(FailedAttempt::reset(head, unsent || not_processed.is_some()))
         }
     }
 }

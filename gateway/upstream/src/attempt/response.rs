@@ -44,10 +44,7 @@ impl TargetResponse {
     pub(crate) fn discard(self) {
         let Self { response, lease, .. } = self;
         let mut body = response.into_body();
-        if body.is_end_stream() {
-            return;
-        }
-        if body.size_hint().upper().is_none_or(|bytes| bytes > DISCARD_BYTES_MAX) {
+        if body.is_end_stream() || body.size_hint().upper().is_none_or(|bytes| bytes > DISCARD_BYTES_MAX) {
             return;
         }
         task::spawn(Operation::Background, async move {

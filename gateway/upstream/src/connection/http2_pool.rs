@@ -16,6 +16,7 @@ use hyper::{
 use tokio::sync::Notify;
 
 use super::{
+    http2::{self, NotProcessed},
     peer_settings::PeerSettings,
     pool::{Reservation, TargetConnection},
 };
@@ -115,9 +116,14 @@ impl StreamSlot {
         self.connection.settings.websockets().await
     }
 
-    /// Sends no more requests on the connection.
-    pub(crate) fn retire(&self) {
-        self.connection.retired.set(true);
+    /// Returns the reason if the target guarantees that it has not processed the request. After a
+    /// GOAWAY, the connection gets no more requests.
+    pub(crate) fn not_processed(&self, error: &hyper::Error) -> Option<NotProcessed> {
+        let not_processed = http2::not_processed(error);
+        if not_processed == Some(NotProcessed::GoneAway) {
+            self.connection.retired.set(true);
+        }
+        not_processed
     }
 
     /// Records that the target has answered.
@@ -129,7 +135,7 @@ impl StreamSlot {
     /// since the request was sent, the connection may be dead and gets no more requests.
     pub(crate) fn timed_out(&self) {
         if self.connection.answered_at_ms.get() <= self.since_ms {
-            self.retire();
+            self.connection.retired.set(true);
         }
     }
 }

@@ -163,10 +163,8 @@ impl<'r, 'a> Race<'r, 'a> {
         }
         let Some(in_flight) = admit_hedge(forwarding.upstream) else { return HedgeOutcome::Impossible };
         let Some(index) = self.choice.next_untried() else { return HedgeOutcome::Impossible };
-        let request = forwarding
-            .saved_body
-            .as_ref()
-            .and_then(|saved_body| saved_body.duplicate(retry::without_body(&self.head)));
+        let saved_body = forwarding.saved_body.as_ref();
+        let request = saved_body.and_then(|body| body.duplicate(retry::without_body(&self.head)));
         let Some(request) = request else { return HedgeOutcome::Impossible };
         if !forwarding.spend_budget() {
             forwarding.stats.hedges_refused.add(1);
@@ -174,13 +172,10 @@ impl<'r, 'a> Race<'r, 'a> {
         }
         forwarding.stats.hedges.add(1);
         let target = self.choice.take(index).endpoint;
+        let next = NextTarget { endpoint: target, fresh: false };
         self.attempts.push(RunningAttempt {
             target,
-            attempt: Box::pin(forwarding.attempt(
-                self.silent_caller,
-                NextTarget { endpoint: target, fresh: false },
-                request,
-            )),
+            attempt: Box::pin(forwarding.attempt(self.silent_caller, next, request)),
             began: Instant::now(),
             timing: None,
             is_hedge: true,
@@ -197,22 +192,17 @@ impl<'r, 'a> Race<'r, 'a> {
         attempted: Result<TargetResponse, FailedAttempt>,
         record: &mut ExchangeRecord,
     ) -> Option<(&'a Endpoint, Result<TargetResponse, FailedAttempt>)> {
-        // The response has a status that the upstream retries.
-        let is_retryable = attempted.as_ref().is_ok_and(|answer| answer.request.is_some());
-        let has_meaningful_time = match &attempted {
-            Ok(_) => !is_retryable,
-            Err(failed) => failed.why == FailureKind::Timeout,
+        let (has_meaningful_time, is_final) = match &attempted {
+            // A response has the request if the upstream retries its status.
+            Ok(answer) => (answer.request.is_none(), answer.request.is_none()),
+            // An error of the client would occur at every target.
+            Err(failed) => (failed.why == FailureKind::Timeout, failed.why == FailureKind::Client),
         };
         if !has_meaningful_time && let Some(timing) = running.timing.take() {
-            timing.forget();
+            // The attempt has failed early, so its time is not recorded.
+            std::mem::forget(timing);
         }
-        let is_last = self.attempts.is_empty();
-        let is_final = match &attempted {
-            Ok(_) => !is_retryable,
-            // An error of the client would occur at every target.
-            Err(failed) => failed.why == FailureKind::Client,
-        };
-        if !is_last && !is_final {
+        if !is_final && !self.attempts.is_empty() {
             if let Ok(answer) = attempted {
                 answer.discard();
             }
@@ -260,13 +250,6 @@ async fn first_finished(
 struct Timing<'a> {
     response_times: &'a ResponseTimes,
     began: Instant,
-}
-
-impl Timing<'_> {
-    /// Drops the timing without a record, because the attempt failed early.
-    fn forget(self) {
-        std::mem::forget(self);
-    }
 }
 
 impl Drop for Timing<'_> {
