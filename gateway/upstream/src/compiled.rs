@@ -99,19 +99,12 @@ impl CompiledUpstream {
         context: &CompileContext,
         certificates: impl Fn(&Name) -> Option<Arc<CertifiedKey>>,
     ) -> Result<Self, Vec<Violation>> {
-        let (gathered, mut violations) =
-            match gather::gather(name, spec, old.map(|old| &old.endpoints), context) {
-                Ok(gathered) => (Some(gathered), Vec::new()),
-                Err(violations) => (None, violations),
-            };
+        let gathered = gather::gather(name, spec, old.map(|old| &old.endpoints), context);
         let transport =
             Transport::compile(name, spec, old.map(|old| (&*old.spec, &old.transport)), certificates);
-        let (transport, gathered) = match (transport, gathered) {
-            (Ok(transport), Some(gathered)) => (transport, gathered),
-            (transport, _) => {
-                violations.extend(transport.err().unwrap_or_default());
-                return Err(violations);
-            }
+        let (gathered, transport) = match (gathered, transport) {
+            (Ok(gathered), Ok(transport)) => (gathered, transport),
+            (first, second) => return Err(first.err().into_iter().chain(second.err()).flatten().collect()),
         };
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
         let Gathered { endpoints, names, is_resolving } = gathered;

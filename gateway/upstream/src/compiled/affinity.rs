@@ -3,7 +3,7 @@
 use std::{fmt, net::IpAddr};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway_core::{message::matcher, support::violations::Violations};
+use gateway_core::message::matcher;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use model::{
     Name, Upstream, Violation,
@@ -34,7 +34,7 @@ pub struct AffinityRules {
 
 impl fmt::Debug for AffinityRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Binding").field("hash_key", &self.hash_key).finish_non_exhaustive()
+        f.debug_struct("AffinityRules").field("hash_key", &self.hash_key).finish_non_exhaustive()
     }
 }
 
@@ -66,17 +66,13 @@ impl AffinityRules {
         endpoints: &Endpoints,
         secret: (u64, u64),
     ) -> Result<Option<Box<Self>>, Vec<Violation>> {
-        let mut violations = Violations::default();
+        let invalid =
+            |field: &str, message| vec![Violation { path: format!("upstreams.{name}.{field}"), message }];
         let hash_key = match &spec.balance {
             Balance::Maglev(hashing) => Some(match &hashing.by {
-                HashKey::Header(header) => match HeaderName::from_bytes(header.as_bytes()) {
-                    Ok(header) => Key::Header(header),
-                    Err(_) => {
-                        let path = format!("upstreams.{name}.balance.maglev.by.header");
-                        violations.add(path, format!("{header:?} is not a valid header name"));
-                        return Err(violations.into_vec());
-                    }
-                },
+                HashKey::Header(header) => Key::Header(header.parse().map_err(|_| {
+                    invalid("balance.maglev.by.header", format!("{header:?} is not a valid header name"))
+                })?),
                 HashKey::Cookie(cookie) => Key::Cookie(cookie.as_str().into()),
                 HashKey::Query(parameter) => Key::Query(parameter.as_str().into()),
                 HashKey::Address => Key::Address,
@@ -94,11 +90,8 @@ impl AffinityRules {
         if let Some(cookie) = &sticky
             && HeaderValue::from_str(&format!("{}={}", cookie.name, cookie.attributes)).is_err()
         {
-            violations.add(
-                format!("upstreams.{name}.sticky"),
-                "the cookie's name, path or attributes are not valid in a header".to_owned(),
-            );
-            return Err(violations.into_vec());
+            let message = "the cookie's name, path or attributes are not valid in a header";
+            return Err(invalid("sticky", message.to_owned()));
         }
         let is_used = hash_key.is_some() || sticky.is_some();
         Ok(is_used.then(|| Box::new(Self { hash_key, sticky, secret })))

@@ -54,15 +54,9 @@ pub(crate) fn gather(
         let rank = Rank { priority: target.priority, srv_priority: 0, is_other_zone };
         let query = match host {
             TargetHost::Address(address) => {
-                let (label, authority) = (target.address.as_str().into(), target.address.as_str().into());
-                collector.add(Endpoint {
-                    label,
-                    authority,
-                    address,
-                    weight: target.weight.into(),
-                    state: Arc::default(),
-                    rank,
-                });
+                let (label, weight) = (Box::<str>::from(target.address.as_str()), target.weight.into());
+                let (authority, state) = (label.clone(), TargetState::new().into());
+                collector.add(Endpoint { label, authority, address, weight, state, rank });
                 continue;
             }
             TargetHost::Dns(host, _) => DnsQuery::Host(host),
@@ -124,5 +118,5 @@ fn resolved_endpoint(target: &Target, mut rank: Rank, resolved: &ResolvedAddress
     };
     let address = (resolved.ip, port).into();
     let label = format!("{}/{address}", target.address).into();
-    Some(Endpoint { label, authority, address, weight, state: Arc::default(), rank })
+    Some(Endpoint { label, authority, address, weight, state: TargetState::new().into(), rank })
 }

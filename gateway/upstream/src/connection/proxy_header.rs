@@ -16,13 +16,13 @@ const TCP6: u8 = 0x21;
 pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
     let (from_host, to_host) = (from.ip().to_canonical(), to.ip().to_canonical());
     match version {
-        ProxyProtocol::V1 => match (from_host, to_host) {
-            (IpAddr::V4(_), IpAddr::V4(_)) => line("TCP4", from_host, to_host, from.port(), to.port()),
-            (from_host, to_host) => {
-                line("TCP6", as_v6(from_host).into(), as_v6(to_host).into(), from.port(), to.port())
-            }
+        ProxyProtocol::V1 => {
+            let (family, from_host, to_host) = match (from_host, to_host) {
+                (IpAddr::V4(_), IpAddr::V4(_)) => ("TCP4", from_host, to_host),
+                _ => ("TCP6", as_v6(from_host).into(), as_v6(to_host).into()),
+            };
+            format!("PROXY {family} {from_host} {to_host} {} {}\r\n", from.port(), to.port()).into_bytes()
         }
-        .into_bytes(),
         ProxyProtocol::V2 => {
             let mut header = SIGNATURE.to_vec();
             let (family, addresses) = match (from_host, to_host) {
@@ -39,10 +39,6 @@ pub(crate) fn header(version: ProxyProtocol, from: SocketAddr, to: SocketAddr) -
             header
         }
     }
-}
-
-fn line(family: &str, from: IpAddr, to: IpAddr, from_port: u16, to_port: u16) -> String {
-    format!("PROXY {family} {from} {to} {from_port} {to_port}\r\n")
 }
 
 fn as_v6(address: IpAddr) -> std::net::Ipv6Addr {

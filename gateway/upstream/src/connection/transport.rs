@@ -88,7 +88,7 @@ pub(crate) enum Sni {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tls").field("asked", &self.sni).finish_non_exhaustive()
+        f.debug_struct("Tls").field("sni", &self.sni).finish_non_exhaustive()
     }
 }
 
@@ -96,10 +96,7 @@ impl Transport {
     /// True if this is the client certificate in use.
     fn uses_certificate(&self, client_certificate: Option<&Arc<CertifiedKey>>) -> bool {
         let before = self.tls.as_ref().and_then(|tls| tls.client_certificate.as_ref());
-        match (before, client_certificate) {
-            (Some(before), Some(client_certificate)) => Arc::ptr_eq(before, client_certificate),
-            (before, client_certificate) => before.is_none() && client_certificate.is_none(),
-        }
+        before.map(Arc::as_ptr) == client_certificate.map(Arc::as_ptr)
     }
 
     /// Returns the reservation that a connection needs for a request with these headers on this

@@ -49,7 +49,7 @@ pub struct TargetLoad {
 
 impl TargetState {
     /// The state of a new target: healthy and idle.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         timer::refresh();
         Self {
@@ -65,12 +65,6 @@ impl TargetState {
             problem: ArcSwapOption::const_empty(),
             load: TargetLoad::default(),
         }
-    }
-}
-
-impl Default for TargetState {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

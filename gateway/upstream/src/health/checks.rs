@@ -16,6 +16,8 @@ use arc_swap::ArcSwap;
 use crossbeam_queue::ArrayQueue;
 use tokio::sync::Notify;
 
+use crate::endpoint::maglev;
+
 /// The maximum number of results waiting in each direction. Further results are dropped; the next
 /// check replaces them.
 const WAITING_MAX: usize = 16_384;
@@ -48,21 +50,12 @@ impl CheckingNodes {
 
     /// True if this node belongs to the `checkers` nodes that check this target.
     pub(crate) fn is_responsible(&self, target: u64, checkers: u32) -> bool {
-        let own_score = score(self.me, target);
-        let higher =
-            self.others.iter().filter(|other| (score(**other, target), **other) > (own_score, self.me));
+        // The nodes with the highest scores check the target.
+        let score = |node: u64| maglev::next_choice(target, node);
+        let own_score = score(self.me);
+        let higher = self.others.iter().filter(|other| (score(**other), **other) > (own_score, self.me));
         higher.take(checkers as usize).count() < checkers as usize
     }
-}
-
-/// The rank of a node for a target in rendezvous hashing. The nodes with the highest scores check
-/// it.
-fn score(node: u64, target: u64) -> u64 {
-    // The last step of SplitMix64 spreads similar inputs evenly.
-    let mut bits = target ^ node.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    bits = (bits ^ (bits >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    bits ^ (bits >> 31)
 }
 
 /// Health checks that are shared between nodes.

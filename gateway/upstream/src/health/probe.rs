@@ -178,7 +178,7 @@ mod tests {
             authority: "a:1".into(),
             address: ([127, 0, 0, 1], 1).into(),
             weight: 1,
-            state: Default::default(),
+            state: crate::endpoint::state::TargetState::new().into(),
             rank: Default::default(),
         };
         let body =

@@ -33,15 +33,11 @@ pub struct DnsMetrics {
 
 impl DnsMetrics {
     pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let (lookups, failures, failing) = (
-            ("phalanx_dns_lookups_total", "DNS queries for names of targets."),
-            ("phalanx_dns_failures_total", "DNS queries for names of targets that failed."),
-            ("phalanx_dns_failing", "Names of targets whose last DNS query failed."),
-        );
+        let failures = "DNS queries for names of targets that failed.";
         let metrics = Self {
-            lookups: IntCounter::new(lookups.0, lookups.1)?,
-            failures: IntCounter::new(failures.0, failures.1)?,
-            failing: IntGauge::new(failing.0, failing.1)?,
+            lookups: IntCounter::new("phalanx_dns_lookups_total", "DNS queries for names of targets.")?,
+            failures: IntCounter::new("phalanx_dns_failures_total", failures)?,
+            failing: IntGauge::new("phalanx_dns_failing", "Names of targets whose last DNS query failed.")?,
         };
         registry.register(Box::new(metrics.lookups.clone()))?;
         registry.register(Box::new(metrics.failures.clone()))?;

@@ -75,33 +75,25 @@ impl Handle {
     /// `before` is the previous result: if a host of a service can't be resolved now, its previous
     /// addresses stay.
     pub async fn resolve(&self, query: &DnsQuery, before: &Resolution) -> Result<Answer, NetError> {
-        let (mut addresses, until) = match query {
+        let (addresses, until) = match query {
             DnsQuery::Host(name) => {
                 let (ips, until) = self.addresses(read_name(name)?).await?;
                 let addresses: BTreeSet<ResolvedAddress> =
-                    ips.map(|ip| ResolvedAddress { ip, record: None }).collect();
+                    ips.into_iter().map(|ip| ResolvedAddress { ip, record: None }).collect();
                 (addresses, until)
             }
             DnsQuery::Service(name) => self.service(name, before).await?,
         };
-        while addresses.len() > ADDRESSES_MAX {
-            addresses.pop_last();
-        }
         if addresses.is_empty() {
             return Err(NetError::Message("the name has no addresses"));
         }
         let ttl = until.saturating_duration_since(Instant::now());
-        Ok(Answer { addresses: addresses.into_iter().collect(), ttl })
+        Ok(Answer { addresses: addresses.into_iter().take(ADDRESSES_MAX).collect(), ttl })
     }
 
-    async fn addresses(
-        &self,
-        name: Name,
-    ) -> Result<(impl Iterator<Item = IpAddr> + use<>, Instant), NetError> {
+    async fn addresses(&self, name: Name) -> Result<(Vec<IpAddr>, Instant), NetError> {
         let answer = self.0.lookup_ip(name).await?;
-        let until = answer.valid_until();
-        let ips: Vec<IpAddr> = answer.iter().collect();
-        Ok((ips.into_iter(), until))
+        Ok((answer.iter().collect(), answer.valid_until()))
     }
 
     async fn service(
@@ -126,17 +118,16 @@ impl Handle {
             match self.addresses(target.clone()).await {
                 Ok((ips, valid_until)) => {
                     until = until.min(valid_until);
-                    addresses.extend(ips.map(|ip| ResolvedAddress { ip, record: Some(record.clone()) }));
+                    addresses.extend(
+                        ips.into_iter().map(|ip| ResolvedAddress { ip, record: Some(record.clone()) }),
+                    );
                 }
                 Err(error) => {
                     tracing::debug!(service = %name, %host, %error, "can't resolve a host of a service");
-                    let Resolution::Resolved(known) = before else {
-                        failure = Some(error);
-                        continue;
-                    };
-                    let is_same_record =
-                        |address: &&ResolvedAddress| address.record.as_ref() == Some(&record);
-                    addresses.extend(known.iter().filter(is_same_record).cloned());
+                    if let Resolution::Resolved(known) = before {
+                        let is_same = |address: &&ResolvedAddress| address.record.as_ref() == Some(&record);
+                        addresses.extend(known.iter().filter(is_same).cloned());
+                    }
                     failure = Some(error);
                 }
             }
