@@ -116,10 +116,10 @@ pub(crate) async fn attempt(
     let has_login = login.is_some();
     let reservation = upstream.transport.reservation(request.headers(), caller.connection, login);
     let is_upgrade = request.headers().contains_key(http::header::UPGRADE);
-    let proof = if is_upgrade && upstream.transport.protocols == Protocols::Http2 {
+    let accept = if is_upgrade && upstream.transport.protocols == Protocols::Http2 {
         // WebSocket is the only upgrade that works over HTTP/2.
-        let proof = websocket::accept_for_request(&request);
-        Some(proof.map_err(|error| FailedAttempt::final_failure(error, FailureKind::Client))?)
+        let accept = websocket::accept_for_request(&request);
+        Some(accept.map_err(|error| FailedAttempt::final_failure(error, FailureKind::Client))?)
     } else {
         None
     };
@@ -130,7 +130,7 @@ pub(crate) async fn attempt(
         (Protocols::Http1, _) | (Protocols::Both, true) => {
             let idle = if fresh { None } else { pool.take(reservation.as_deref()) };
             match idle {
-                Some(link) => Some(Ok((TargetConnection::Http1(link), true))),
+                Some(connection) => Some(Ok((TargetConnection::Http1(connection), true))),
                 None => {
                     let obtaining = obtain::http1(to, &pool, reservation, fresh, queue_end_ms);
                     client.deadlines.until(end_ms, Box::pin(obtaining)).await
@@ -147,15 +147,15 @@ pub(crate) async fn attempt(
         Some(Err(reason)) => {
             Err(FailedAttempt::resendable(reason, FailureKind::from_reason(reason), request, true))
         }
-        Some(Ok((TargetConnection::Http1(link), reused))) => {
-            let exchange = Exchange::new(link, request, &target.authority, client.has_title_case);
+        Some(Ok((TargetConnection::Http1(connection), reused))) => {
+            let exchange = Exchange::new(connection, request, &target.authority, client.has_title_case);
             let sending = send_on_http1(to, caller, end_ms, exchange, pool);
             sending.await.map_err(|failed| failed.on_connection(reused))
         }
         Some(Ok((TargetConnection::Http2(slot), reused))) => {
-            let sent = match proof {
+            let sent = match accept {
                 None => Box::pin(send_on_http2(to, caller, end_ms, slot, request)).await,
-                Some(proof) => Box::pin(open_websocket(to, end_ms, slot, request, proof)).await,
+                Some(accept) => Box::pin(open_websocket(to, end_ms, slot, request, accept)).await,
             };
             let mut failed = match sent {
                 Ok(answer) => return Ok(answer),

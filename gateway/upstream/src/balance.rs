@@ -172,10 +172,10 @@ impl<'u> Choice<'u> {
 
     fn draw_of(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let (endpoints, draw) = (self.upstream.endpoints.in_level(level), &level.draw);
-        let is_eligible = |place: &usize| is_eligible(level.first + *place);
+        let is_eligible = |index: &usize| is_eligible(level.first + *index);
         let first_of = |choices: &mut dyn Iterator<Item = usize>| {
             let mut last = 0;
-            let found = choices.inspect(|place| last = *place).find(&is_eligible);
+            let found = choices.inspect(|index| last = *index).find(&is_eligible);
             found.or_else(|| (last..draw.count()).chain(0..last).find(is_eligible))
         };
         let in_rotation = || (0..DRAWS_MAX).map(|_| draw.in_rotation(self.upstream.state.rotation.next()));
@@ -192,7 +192,7 @@ impl<'u> Choice<'u> {
                 second
             })
         };
-        let place = match (&self.upstream.spec.balance, self.affinity.hash, &level.table) {
+        let index = match (&self.upstream.spec.balance, self.affinity.hash, &level.table) {
             (Balance::Maglev(_), Some(hash), Some(table)) => {
                 let choices = 0..DRAWS_MAX as u64;
                 first_of(&mut choices.map(|choice| table.at(maglev::next_choice(hash, choice))))
@@ -204,7 +204,7 @@ impl<'u> Choice<'u> {
                 better_of_two(&|first, second| load::is_faster(first, second, level.mean_weight))
             }
         };
-        Some(level.first + place?)
+        Some(level.first + index?)
     }
 }
 

@@ -82,9 +82,9 @@ impl Endpoints {
             let draw = WeightedChoice::new(level.iter().map(|endpoint| endpoint.weight));
             let weight: u64 = level.iter().map(|endpoint| u64::from(endpoint.weight)).sum();
             let table = is_hashed.then(|| {
-                let places = level.iter().map(|endpoint| (&*endpoint.label, endpoint.weight));
+                let weights = level.iter().map(|endpoint| (&*endpoint.label, endpoint.weight));
                 let old = old.into_iter().flat_map(|old| old.levels.iter());
-                Table::build(places, old.filter_map(|level| level.table.as_ref()))
+                Table::build(weights, old.filter_map(|level| level.table.as_ref()))
             });
             let mean_weight = weight as f32 / level.len() as f32;
             let level = (first, level.len());

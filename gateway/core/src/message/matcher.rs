@@ -113,11 +113,11 @@ impl CompiledMatch {
         }
         let mut headers = Vec::with_capacity(spec.headers.len());
         for (name, value) in &spec.headers {
-            let place = format!("{path}.headers.{name}");
-            let value = ValueMatcher::compile(value, &place, violations);
+            let header_path = format!("{path}.headers.{name}");
+            let value = ValueMatcher::compile(value, &header_path, violations);
             match HeaderName::from_bytes(name.as_bytes()) {
                 Ok(name) => headers.extend(value.map(|value| (name, value))),
-                Err(_) => violations.add(place, format!("{name:?} is not a valid header name")),
+                Err(_) => violations.add(header_path, format!("{name:?} is not a valid header name")),
             }
         }
         let mut query = Vec::with_capacity(spec.query.len());

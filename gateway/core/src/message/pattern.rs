@@ -75,7 +75,7 @@ impl Shape {
     pub fn kinds(code: [u8; 16]) -> impl Iterator<Item = u8> {
         let code = u128::from_be_bytes(code);
         (0..=SEGMENTS_MAX)
-            .map(move |place| (code >> (126 - 2 * place) & 3) as u8)
+            .map(move |position| (code >> (126 - 2 * position) & 3) as u8)
             .take_while(|kind| *kind != 0)
     }
 }
@@ -254,13 +254,13 @@ impl Template {
     }
 
     fn code(&self) -> [u8; 16] {
-        let code = self.segments.iter().enumerate().fold(0u128, |code, (place, segment)| {
+        let code = self.segments.iter().enumerate().fold(0u128, |code, (position, segment)| {
             let kind: u128 = match segment {
                 Segment::Literal(_) => 1,
                 Segment::Wildcard => 2,
                 Segment::Rest => 3,
             };
-            code | kind << (126 - 2 * place)
+            code | kind << (126 - 2 * position)
         });
         code.to_be_bytes()
     }

@@ -1,4 +1,4 @@
-//! The `Vary` header, which tells caches on which request headers a response depends (RFC 9110,
+//! The `Vary` header, which lists the request headers on which a response depends (RFC 9110,
 //! section 12.5.5).
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};

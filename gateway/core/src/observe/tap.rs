@@ -1,4 +1,4 @@
-//! Taps: people watch requests as they end. The node that they have asked reads the tap on each node
+//! Taps: people watch requests as they end. The node that got their request reads the tap on each node
 //! several times a second ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
 
 mod capture;

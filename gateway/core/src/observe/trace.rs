@@ -67,7 +67,7 @@ impl Trace {
         trace
     }
 
-    /// Tells a target that its spans belong below this span.
+    /// Sets this span as the parent of a target's spans.
     pub(crate) fn set_parent(&self, span: SpanId, headers: &mut HeaderMap) {
         let mut value = *b"00-00000000000000000000000000000000-0000000000000000-00";
         value[3..35].copy_from_slice(&hex::<32>(&self.id));

@@ -37,12 +37,12 @@ pub async fn run<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static
 
 /// Like [`run`], for a long computation that stops itself when it is cancelled.
 pub async fn run_for<T: Send + 'static>(compute: impl FnOnce(&Waiter) -> T + Send + 'static) -> Option<T> {
-    let place = FREE.with(Arc::clone).acquire_owned().await.ok()?;
+    let permit = FREE.with(Arc::clone).acquire_owned().await.ok()?;
     let waiting = Arc::new(());
     let waiter = Waiter(Arc::downgrade(&waiting));
     let computing = panics::spawn_blocking(move || {
         let output = compute(&waiter);
-        drop(place);
+        drop(permit);
         output
     });
     let output = computing.await.ok();

@@ -132,7 +132,7 @@ pub fn compile(
     tickets: &Arc<Tickets>,
 ) -> Result<ServerCertificate, Vec<Violation>> {
     let at =
-        |place: &str, message: String| Violation { path: format!("certificates.{name}.{place}"), message };
+        |field: &str, message: String| Violation { path: format!("certificates.{name}.{field}"), message };
     let chain = certificates(&spec.chain, CHAIN_MAX).map_err(|error| at("chain", error));
     let chain = chain.and_then(|chain| match chain.first() {
         Some(leaf) => Ok((CertificateInfo::from_der(leaf).map_err(|error| at("chain", error))?, chain)),

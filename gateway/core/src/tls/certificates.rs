@@ -53,7 +53,7 @@ impl Certificates {
     pub fn insert(&mut self, served: Arc<ServerCertificate>) {
         self.remove(&served.name.clone());
         for host in &served.hosts {
-            let (map, key) = self.place(host);
+            let (map, key) = self.map_for(host);
             let candidates = add(map.get(key), &served);
             map.insert(key.into(), candidates);
         }
@@ -69,7 +69,7 @@ impl Certificates {
         let Some(served) = self.by_name.remove(name) else { return };
         self.requesting -= usize::from(served.requests_client_certificate());
         for host in &served.hosts {
-            let (map, key) = self.place(host);
+            let (map, key) = self.map_for(host);
             match map.get(key).and_then(|candidates| without(candidates, name)) {
                 Some(left) => drop(map.insert(key.into(), left)),
                 None => drop(map.remove(key)),
@@ -78,7 +78,7 @@ impl Certificates {
         self.default = self.default.take().and_then(|candidates| without(&candidates, name));
     }
 
-    fn place<'h>(&mut self, host: &'h str) -> (&mut Map<Box<str>, Candidates>, &'h str) {
+    fn map_for<'h>(&mut self, host: &'h str) -> (&mut Map<Box<str>, Candidates>, &'h str) {
         match host.strip_prefix("*.") {
             Some(suffix) => (&mut self.wildcard, suffix),
             None => (&mut self.exact, host),
@@ -133,7 +133,7 @@ impl Certificates {
         self.by_name.get(name).map(|served| served.key.clone())
     }
 
-    /// Returns the end of each certificate's validity, in seconds since the Unix epoch.
+    /// Returns when each certificate expires, in seconds since the Unix epoch.
     pub fn ends(&self) -> impl Iterator<Item = (&Name, u64)> {
         self.by_name.iter().map(|(name, served)| (name, served.not_after_s))
     }

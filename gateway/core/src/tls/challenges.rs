@@ -1,5 +1,5 @@
-//! Answers to the questions with which an authority checks that this gateway serves a host, before it
-//! issues a certificate (ACME: RFC 8555 and 8737).
+//! Answers to ACME challenges, with which a certificate authority checks that this gateway serves a
+//! host before it issues a certificate (RFC 8555 and 8737).
 
 use std::{
     collections::HashMap,
@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use super::certificate::PROVIDER;
 
-/// The paths at which authorities ask.
+/// The path prefix of HTTP-01 challenges.
 const PATH: &str = "/.well-known/acme-challenge/";
 /// The protocol in the TLS handshakes of authorities.
 const PROTOCOL: &[u8] = b"acme-tls/1";
-/// How long an answer is known. An authority asks within seconds.
+/// How long an answer is known. An authority validates it within seconds.
 const KEPT: Duration = Duration::from_secs(3_600);
 /// The maximum number of answers at a time.
 const ANSWERS_MAX: usize = 10_000;
@@ -60,22 +60,22 @@ impl Challenges {
     pub fn add(&self, answer: ChallengeAnswer) {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         answers.retain(|_, (added, _)| added.elapsed() < KEPT);
-        let place = match &answer {
+        let name = match &answer {
             ChallengeAnswer::Http { token, .. } => format!("{PATH}{token}"),
             ChallengeAnswer::Tls { host, .. } => host.clone(),
         };
         if answers.len() < ANSWERS_MAX {
-            answers.insert(place, (Instant::now(), answer));
+            answers.insert(name, (Instant::now(), answer));
             self.is_any.store(true, Relaxed);
         }
     }
 
-    fn find(&self, place: &str) -> Option<ChallengeAnswer> {
+    fn find(&self, name: &str) -> Option<ChallengeAnswer> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        answers.get(place).filter(|(added, _)| added.elapsed() < KEPT).map(|(_, answer)| answer.clone())
+        answers.get(name).filter(|(added, _)| added.elapsed() < KEPT).map(|(_, answer)| answer.clone())
     }
 
-    /// Returns the content for this path, if an authority asks for it.
+    /// Returns the content for this path, if it is the path of a challenge.
     pub fn content(&self, path: &str) -> Option<String> {
         if !self.is_any.load(Relaxed) || !path.starts_with(PATH) {
             return None;

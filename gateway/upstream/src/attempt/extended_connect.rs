@@ -15,13 +15,13 @@ use crate::{
 };
 
 /// Asks the target to open a WebSocket. On success the response becomes the `101 Switching
-/// Protocols` that an HTTP/1.1 client expects. `proof` is its `Sec-WebSocket-Accept`.
+/// Protocols` that an HTTP/1.1 client expects. `accept` is its `Sec-WebSocket-Accept`.
 pub(crate) async fn open_websocket(
     to: Destination<'_>,
     end_ms: Option<u64>,
     slot: StreamSlot,
     mut request: Box<Request<RequestBody>>,
-    proof: HeaderValue,
+    accept: HeaderValue,
 ) -> Result<TargetResponse, FailedAttempt> {
     let Destination { client, upstream, target } = to;
     let timeout = &upstream.spec.timeout;
@@ -56,7 +56,7 @@ pub(crate) async fn open_websocket(
             let upgrading = hyper::upgrade::on(&mut response);
             let opened = upgrading.await.map_err(|_| FailedAttempt::invalid_response())?;
             let (mut parts, _) = response.into_parts();
-            websocket::to_switching_protocols(&mut parts, proof);
+            websocket::to_switching_protocols(&mut parts, accept);
             let response = Response::from_parts(parts, RawBody::WebSocket(TokioIo::new(opened)));
             response_on_stream(upstream, slot, response, head)
         }

@@ -1,4 +1,4 @@
-//! Slow start: a target that has just come into use gets its share of requests gradually.
+//! Slow start: a target that has just become available gets its share of requests gradually.
 
 use std::sync::atomic::Ordering::Relaxed;
 

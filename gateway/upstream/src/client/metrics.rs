@@ -20,8 +20,8 @@ pub struct ClientCounts {
 impl ClientCounts {
     /// Counts a connection to a target that could not be opened.
     pub(crate) fn connect_failed(&self, why: &ConnectError) {
-        if let Some(place) = ConnectError::REASONS.iter().position(|reason| *reason == why.reason()) {
-            self.connect_failures[place].add(1);
+        if let Some(index) = ConnectError::REASONS.iter().position(|reason| *reason == why.reason()) {
+            self.connect_failures[index].add(1);
         }
     }
 }
@@ -31,7 +31,7 @@ impl Counts for ClientCounts {
         let connect_failures = ConnectError::REASONS
             .iter()
             .enumerate()
-            .map(|(place, reason)| (reason.as_str(), all.sum(|counts| &counts.connect_failures[place])));
+            .map(|(index, reason)| (reason.as_str(), all.sum(|counts| &counts.connect_failures[index])));
         vec![
             all.total("phalanx_upstream_failures_total", "Attempts at targets that failed.", |counts| {
                 &counts.failures

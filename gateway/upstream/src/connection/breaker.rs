@@ -40,9 +40,9 @@ impl Connections {
         if let Some(old) = old.filter(|old| old.limit == limit) {
             return Some(old.clone());
         }
-        let places =
+        let permits =
             |count: u32| Arc::new(Semaphore::new(usize::try_from(count).unwrap_or(Semaphore::MAX_PERMITS)));
-        let (free, unprotected) = (places(limit), places(limit / 2));
+        let (free, unprotected) = (permits(limit), permits(limit / 2));
         Some(Arc::new(Self { limit, free, unprotected, waiting: AtomicU32::new(0) }))
     }
 
@@ -153,7 +153,7 @@ mod tests {
             upstream(&text.replace("\"connections\":1", "\"connections\":4"), None).connections.unwrap();
         let permit_of_four = connections.permit(connections.free.clone().try_acquire_owned().unwrap());
         let protected = [(); 3].map(|()| permit_of_four.protect_login());
-        assert_eq!(protected.map(|permit| permit.is_some()), [true, true, false], "half of the places");
+        assert_eq!(protected.map(|permit| permit.is_some()), [true, true, false], "half of the permits");
         drop(permit);
         assert!(same.free.clone().try_acquire_owned().is_ok());
     }

@@ -1,4 +1,4 @@
-//! The header of the PROXY protocol, which tells a target the address of the client
+//! The header of the PROXY protocol, which sends a target the address of the client
 //! (haproxy.org/download/2.9/doc/proxy-protocol.txt).
 
 use std::net::{IpAddr, SocketAddr};

@@ -62,8 +62,8 @@ impl LevelShares {
 
     /// Maps a 64-bit number to a level, in proportion to the shares.
     pub(crate) fn pick(&self, number: u64) -> usize {
-        let place = random::scaled(number, WHOLE);
-        let is_chosen = |level: &AtomicU32| place < u64::from(level.load(Relaxed) >> 1);
+        let position = random::scaled(number, WHOLE);
+        let is_chosen = |level: &AtomicU32| position < u64::from(level.load(Relaxed) >> 1);
         self.levels.iter().position(is_chosen).unwrap_or(0)
     }
 

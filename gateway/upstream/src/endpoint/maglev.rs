@@ -24,7 +24,7 @@ pub(crate) struct Table {
 
 /// The state of one endpoint while the table is filled.
 struct Turns {
-    place: u16,
+    index: u16,
     offset: usize,
     skip: usize,
     tried: usize,
@@ -37,12 +37,12 @@ impl Table {
     /// existing table from `before` if it is for the same endpoints. The order of the endpoints
     /// does not matter to the keys.
     pub(crate) fn build<'a>(
-        places: impl Iterator<Item = (&'a str, u32)> + Clone,
+        endpoints: impl Iterator<Item = (&'a str, u32)> + Clone,
         mut before: impl Iterator<Item = &'a Arc<Table>>,
     ) -> Arc<Self> {
-        let fingerprint = fingerprint_of(places.clone());
+        let fingerprint = fingerprint_of(endpoints.clone());
         let known = before.find(|table| table.fingerprint == fingerprint);
-        known.cloned().unwrap_or_else(|| Arc::new(Self { entries: entries(places), fingerprint }))
+        known.cloned().unwrap_or_else(|| Arc::new(Self { entries: entries(endpoints), fingerprint }))
     }
 
     /// Returns the index of the endpoint for the hash of a key.
@@ -61,9 +61,9 @@ pub(crate) fn next_choice(hash: u64, choice: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-fn fingerprint_of<'a>(places: impl Iterator<Item = (&'a str, u32)>) -> u128 {
+fn fingerprint_of<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> u128 {
     let mut text = Vec::new();
-    for (label, weight) in places {
+    for (label, weight) in endpoints {
         text.extend_from_slice(&(label.len() as u64).to_le_bytes());
         text.extend_from_slice(label.as_bytes());
         text.extend_from_slice(&weight.to_le_bytes());
@@ -71,13 +71,13 @@ fn fingerprint_of<'a>(places: impl Iterator<Item = (&'a str, u32)>) -> u128 {
     SipHasher13::new_with_keys(SEED.1, SEED.0).hash(&text).as_u128()
 }
 
-fn entries<'a>(places: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
-    let mut labelled: Vec<(&str, Turns)> = (places.zip(0_u16..))
-        .map(|((label, weight), place)| {
+fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
+    let mut labelled: Vec<(&str, Turns)> = (endpoints.zip(0_u16..))
+        .map(|((label, weight), index)| {
             let hash = SipHasher13::new_with_keys(SEED.0, SEED.1).hash(label.as_bytes());
             let offset = usize::try_from(hash.h1 % SIZE as u64).unwrap_or(0);
             let skip = usize::try_from(hash.h2 % (SIZE as u64 - 1)).unwrap_or(0) + 1;
-            (label, Turns { place, offset, skip, tried: 0, weight: weight.into(), due: 0 })
+            (label, Turns { index, offset, skip, tried: 0, weight: weight.into(), due: 0 })
         })
         .collect();
     labelled.sort_unstable_by_key(|(label, _)| *label);
@@ -99,7 +99,7 @@ fn entries<'a>(places: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
                 let entry = (turns.offset + turns.skip * turns.tried) % SIZE;
                 turns.tried += 1;
                 if entries[entry] == u16::MAX {
-                    entries[entry] = turns.place;
+                    entries[entry] = turns.index;
                     break;
                 }
             }
@@ -118,33 +118,33 @@ mod tests {
 
     use super::*;
 
-    fn table(places: &[(String, u32)]) -> Arc<Table> {
-        Table::build(places.iter().map(|(label, weight)| (&**label, *weight)), [].into_iter())
+    fn table(endpoints: &[(String, u32)]) -> Arc<Table> {
+        Table::build(endpoints.iter().map(|(label, weight)| (&**label, *weight)), [].into_iter())
     }
 
-    fn places(weights: &[u32]) -> Vec<(String, u32)> {
+    fn endpoints(weights: &[u32]) -> Vec<(String, u32)> {
         weights.iter().enumerate().map(|(at, weight)| (format!("10.0.0.{at}:80"), *weight)).collect()
     }
 
     /// Returns the label for each entry.
-    fn labels<'p>(table: &Table, places: &'p [(String, u32)]) -> Vec<&'p str> {
-        table.entries.iter().map(|place| &*places[usize::from(*place)].0).collect()
+    fn labels<'p>(table: &Table, endpoints: &'p [(String, u32)]) -> Vec<&'p str> {
+        table.entries.iter().map(|index| &*endpoints[usize::from(*index)].0).collect()
     }
 
     #[test]
     fn the_assignment_of_keys_never_changes() {
-        let places = places(&[1, 1, 1, 2]);
-        let table = table(&places);
+        let endpoints = endpoints(&[1, 1, 1, 2]);
+        let table = table(&endpoints);
         let first: Vec<usize> = (0..12).map(|hash| table.at(hash)).collect();
         assert_eq!(first, [3, 0, 2, 3, 1, 2, 3, 3, 0, 3, 1, 3]);
     }
 
     #[test]
     fn the_same_endpoints_reuse_the_table() {
-        let (some, others) = (places(&[1, 2]), places(&[2, 1]));
+        let (some, others) = (endpoints(&[1, 2]), endpoints(&[2, 1]));
         let first = table(&some);
-        let build = |places: &[(String, u32)]| {
-            Table::build(places.iter().map(|(label, weight)| (&**label, *weight)), [&first].into_iter())
+        let build = |endpoints: &[(String, u32)]| {
+            Table::build(endpoints.iter().map(|(label, weight)| (&**label, *weight)), [&first].into_iter())
         };
         assert!(Arc::ptr_eq(&first, &build(&some)) && !Arc::ptr_eq(&first, &build(&others)));
     }
@@ -160,11 +160,11 @@ mod tests {
         #[test]
         fn shares_follow_the_weights_in_any_order(weights in proptest::collection::vec(0_u32..20, 1..12)) {
             prop_assume!(weights.iter().any(|weight| *weight > 0));
-            let some = places(&weights);
+            let some = endpoints(&weights);
             let table_of_some = table(&some);
             let total: u32 = weights.iter().sum();
             for (at, weight) in weights.iter().enumerate() {
-                let count = table_of_some.entries.iter().filter(|place| usize::from(**place) == at).count();
+                let count = table_of_some.entries.iter().filter(|index| usize::from(**index) == at).count();
                 let want = SIZE as f64 * f64::from(*weight) / f64::from(total);
                 prop_assert!((count as f64 - want).abs() <= SIZE as f64 / 100.0, "{count} of {want}");
             }
@@ -175,7 +175,7 @@ mod tests {
         #[test]
         fn few_keys_move_when_an_endpoint_is_removed(count in 2_usize..20, removed in 0_usize..20) {
             let removed = removed % count;
-            let before = places(&vec![1; count]);
+            let before = endpoints(&vec![1; count]);
             let mut after = before.clone();
             let (label, _) = after.remove(removed);
             let (old, new) = (table(&before), table(&after));

@@ -109,10 +109,10 @@ async fn keep_resolved(resolving: Rc<Resolving>, watched: Weak<WatchedName>) {
     let mut failures: u32 = 0;
     while let Some(name) = watched.upgrade() {
         let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
-        let pause = resolved.unwrap_or(BACKOFF.max);
+        let delay = resolved.unwrap_or(BACKOFF.max);
         // Holding the name during the backoff would keep it in use.
         drop(name);
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
     resolving.names.remove_unused();
     if failures > 0 {
