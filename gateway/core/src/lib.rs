@@ -2,7 +2,6 @@
 //!
 //! Each module uses only those after it: [`observe`], [`client`], [`tls`], [`message`], [`support`].
 
-#![allow(missing_docs)]
 #![warn(clippy::too_many_lines)]
 
 pub mod client;

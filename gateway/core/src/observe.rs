@@ -17,6 +17,7 @@ use crate::message::reason::Reason;
 /// How a request has ended.
 #[derive(Debug, Clone, Copy)]
 pub struct Outcome {
+    /// The status that the client got.
     pub status: StatusCode,
     /// Why the gateway itself refused or failed the request, if it did.
     pub reason: Option<Reason>,

@@ -37,7 +37,9 @@ pub struct Client {
     /// How many threads have a client: the workers, and the thread of the sinks.
     pub worker_count: usize,
     pub(crate) limits: Limits,
+    /// The deadlines of this worker's requests.
     pub deadlines: Rc<Deadlines>,
+    /// This worker's open connections to targets.
     pub pools: Pools,
     /// The memory of request bodies that are kept for retries.
     pub(crate) kept_bytes: KeptBytes,
@@ -77,6 +79,7 @@ impl Destination<'_> {
 }
 
 impl Client {
+    /// Creates the client of the worker with this number, without connections.
     pub fn new(
         (number, worker_count): (usize, usize),
         limits: Limits,

@@ -1,9 +1,9 @@
 //! Sends requests to upstreams. The modules are layers, and each uses only those below it:
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
 //! | [`health`] | runs active health checks, and reports the health of targets |
-//! | [`forward`](mod@forward) | forwards a request or a TCP connection, with retries, hedges and mirrors |
+//! | [`mod@forward`] | forwards a request or a TCP connection, with retries, hedges and mirrors |
 //! | [`attempt`] | sends a request to one target, and waits for the response |
 //! | [`client`] | the client of one worker: opens connections, or takes them from its pools |
 //! | [`balance`] | chooses the endpoint for an attempt |
@@ -13,7 +13,6 @@
 //! | [`retry`] | the rules and the budget for retries |
 //! | [`names`] | resolves DNS names |
 
-#![allow(missing_docs)]
 #![warn(clippy::too_many_lines)]
 
 pub mod attempt;

@@ -1,6 +1,6 @@
 //! Resolves the DNS names of targets, and reports changes.
 //!
-//! A separate thread sends the DNS queries ([`lookup`]); workers never wait for them. Compiling an
+//! A separate thread sends the DNS queries; workers never wait for them. Compiling an
 //! upstream starts to watch its names, and the upstream is compiled again when a name resolves to
 //! other addresses.
 

@@ -124,6 +124,7 @@ impl Watch {
         }
     }
 
+    /// Starts the time in which the gateway still reads after it has closed its side.
     pub fn begin_lingering(&self) {
         self.linger_since_ms.store(timer::now_ms(), Relaxed);
     }
@@ -159,7 +160,9 @@ pub struct Connection {
     pub secure: bool,
     /// The port of the listener.
     pub port: u16,
+    /// The progress of the client, from which timeouts are detected.
     pub watch: Arc<Watch>,
+    /// The cached `Host` of the last request.
     pub host: LastHost,
     /// The result of the TLS handshake.
     handshake: OnceCell<Box<Handshake>>,

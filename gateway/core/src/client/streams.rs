@@ -113,6 +113,7 @@ impl Streams {
         exceeded
     }
 
+    /// Adds a new request. `rate_min` is the lowest allowed rate in bytes per second.
     pub fn open(&self, rate_min: u64) -> Rc<Stream> {
         let mut open = self.open.borrow_mut();
         let stream = Rc::new(Stream { index: Cell::new(open.len()), rate_min, ..Stream::default() });
@@ -121,6 +122,7 @@ impl Streams {
         stream
     }
 
+    /// Removes a request that has ended. Must be called once for each stream.
     pub fn close(&self, stream: &Stream) {
         let mut open = self.open.borrow_mut();
         let index = stream.index.get();

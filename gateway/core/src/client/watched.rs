@@ -25,6 +25,7 @@ pub struct Watched<S> {
 }
 
 impl<S> Watched<S> {
+    /// Reports the writes on this socket to `watch`.
     pub fn new(io: S, watch: Arc<Watch>) -> Self {
         Self { io, watch, shut: false, lingered_bytes: 0 }
     }

@@ -41,6 +41,7 @@ const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
 /// An HTTP/1.1 client connection. Reading and writing are independent of each other.
 pub struct Wire {
+    /// The socket. It must not stay borrowed while a request body is polled.
     pub io: RefCell<Io>,
     incoming: RefCell<Incoming>,
     watch: Arc<Watch>,
@@ -98,6 +99,7 @@ pub enum NextRequest {
 }
 
 impl Wire {
+    /// Creates a connection before its first request. Reads are reported to `watch`.
     pub fn new(io: Io, watch: Arc<Watch>) -> Self {
         Self { io: RefCell::new(io), incoming: RefCell::default(), watch }
     }

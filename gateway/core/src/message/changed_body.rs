@@ -21,10 +21,13 @@ const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
 /// The kind of content in a body, by its `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContentKind {
+    /// A type that ends with `/json` or `+json`.
     Json,
+    /// Another type that begins with `text/`.
     Text,
     /// The message has no `Content-Type`.
     Unknown,
+    /// Any other type.
     Other,
 }
 

@@ -30,6 +30,7 @@ struct Lists {
 /// The value of a header.
 #[derive(Debug)]
 pub enum HeaderText {
+    /// The same value for every message.
     Fixed(HeaderValue),
     /// A text with expressions in braces.
     Expressions(Box<Template>),
@@ -237,6 +238,7 @@ impl HeaderText {
     }
 }
 
+/// Parses a header name in the config. Names that the gateway sets itself are violations.
 pub fn header_name(name: &str, path: String, violations: &mut Violations) -> Option<HeaderName> {
     match HeaderName::from_bytes(name.as_bytes()) {
         Ok(name) if PROTECTED_HEADERS.contains(&name.as_str()) => {
@@ -251,6 +253,7 @@ pub fn header_name(name: &str, path: String, violations: &mut Violations) -> Opt
     }
 }
 
+/// Parses a header with a fixed value in the config, with the rules of [`header_name`].
 pub fn header(
     name: &str,
     value: &str,

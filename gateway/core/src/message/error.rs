@@ -59,8 +59,11 @@ const CLOSE: HeaderValue = HeaderValue::from_static("close");
 /// no names of upstreams and no internal error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ErrorResponse {
+    /// The HTTP status.
     pub status: StatusCode,
+    /// The kind of the error, which determines the gRPC status.
     pub code: Code,
+    /// The reason in logs and metrics.
     pub reason: Reason,
     title: &'static str,
     detail: Cow<'static, str>,

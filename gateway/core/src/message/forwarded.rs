@@ -13,7 +13,9 @@ use crate::message::{
 
 /// `X-Forwarded-For`.
 pub const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+/// `X-Forwarded-Proto`.
 pub const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+/// `X-Forwarded-Host`.
 pub const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const HTTP: HeaderValue = HeaderValue::from_static("http");
 const HTTPS: HeaderValue = HeaderValue::from_static("https");
@@ -120,6 +122,7 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
+    /// Chooses a random prefix.
     pub fn new() -> Self {
         use std::hash::{BuildHasher, Hasher};
         // The random keys of the standard library make prefixes unique. They need not be secret.

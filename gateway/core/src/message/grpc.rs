@@ -20,7 +20,9 @@ use crate::message::{
     header_map,
 };
 
+/// The header or trailer with the status of a call, as a number.
 pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+/// The header or trailer with the percent-encoded error message of a call.
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const CONTENT_TYPE: &[u8] = b"application/grpc";
@@ -95,6 +97,7 @@ fn timeout(headers: &HeaderMap) -> Option<Duration> {
 pub struct WithStatus<B>(Option<B>);
 
 impl<B> WithStatus<B> {
+    /// Wraps the body of a response to a gRPC call.
     pub fn new(body: B) -> Self {
         Self(Some(body))
     }

@@ -3,7 +3,8 @@
 //! A [`HeaderMap`] panics above 24,576 names, or above 6,553 if the sender makes their hashes collide.
 //! The limits of its sources keep every message below that:
 //!
-//! - A client or target sends at most [`Limits::HEADERS_MAX`](gateway::Limits::HEADERS_MAX) lines.
+//! - A client or target sends at most
+//!   [`Limits::HEADERS_MAX`](crate::support::limits::Limits::HEADERS_MAX) lines.
 //! - A route has at most 32 policies. The route and each policy add at most twice [`CONFIGURED_MAX`] names.
 //!
 //! Code that reads headers from any other source must limit their number first, as [`parse`] does.

@@ -67,6 +67,7 @@ impl Arrival {
 /// A compiled match of a route.
 #[derive(Debug)]
 pub struct CompiledMatch {
+    /// The condition for the path.
     pub path: PathPattern,
     /// All other conditions. Boxed because most matches have none, which makes them smaller.
     others: Option<Box<OtherConditions>>,

@@ -13,6 +13,7 @@ use crate::{
 /// A compiled path rewrite.
 #[derive(Debug)]
 pub enum CompiledRewrite {
+    /// Replaces the whole path.
     Full(Box<str>),
     /// Replaces the matched prefix. Has no trailing slash.
     Prefix(Box<str>),
@@ -79,6 +80,7 @@ fn after_segments<'p>(path: &'p str, matched: &str) -> &'p str {
 /// The parts of a request that its redirect depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct RedirectedRequest<'a> {
+    /// The method as the client sent it.
     pub method: &'a str,
     /// `http` or `https`.
     pub scheme: &'a str,
@@ -86,6 +88,7 @@ pub struct RedirectedRequest<'a> {
     pub authority: &'a str,
     /// The normalised path.
     pub path: &'a str,
+    /// The query without its `?`.
     pub query: Option<&'a str>,
 }
 

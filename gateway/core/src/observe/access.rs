@@ -74,6 +74,7 @@ pub struct Log {
 }
 
 impl Log {
+    /// Creates an empty buffer for `writer`. Dropped lines are counted in `metrics`.
     pub fn new(json: bool, writer: SyncSender<Lines>, metrics: Arc<Metrics>) -> Self {
         Self { json, buffer: RefCell::default(), count: Cell::new(0), writer, metrics }
     }

@@ -41,10 +41,12 @@ impl Count {
         self.0.store(self.0.load(Relaxed).wrapping_add(more), Relaxed);
     }
 
+    /// Subtracts from a counter that is used as a gauge.
     pub fn sub(&self, less: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_sub(less), Relaxed);
     }
 
+    /// Returns the current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
@@ -69,18 +71,30 @@ pub struct Metrics {
     duration_us: Count,
     refusals: Refusals,
     limits: [Count; Limit::ALL.len()],
+    /// Connections closed because of invalid framing.
     pub framing_refusals: Count,
+    /// Open client connections.
     pub connections: Count,
+    /// Accepted client connections.
     pub connections_total: Count,
+    /// Connections closed at once because of `connections_max`.
     pub connections_refused: Count,
+    /// Upgraded connections.
     pub tunnels: Count,
     pub(crate) access_log_dropped: Count,
+    /// Connections closed because of a missing or invalid PROXY header.
     pub proxy_header_failures: Count,
+    /// Successful TLS handshakes.
     pub tls_handshakes: Count,
+    /// TLS handshakes that resumed a session.
     pub tls_resumptions: Count,
+    /// Failed TLS handshakes, without timeouts.
     pub tls_handshake_failures: Count,
+    /// TLS handshakes for a host without a certificate.
     pub tls_no_certificate: Count,
+    /// Connections that used HTTP/2.
     pub http2_connections_total: Count,
+    /// HTTP/2 connections closed because of too many cancelled requests.
     pub http2_floods: Count,
     /// Counts of connections of TCP routes.
     pub tcp: tcp::Counts,
@@ -234,6 +248,7 @@ impl Counts for Metrics {
     }
 }
 
+/// Creates a metric from its name, its help text and its values.
 pub fn family((name, help): (&str, &str), kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
     let mut family = MetricFamily::default();
     family.set_name(name.into());
@@ -243,6 +258,7 @@ pub fn family((name, help): (&str, &str), kind: MetricType, metrics: Vec<Metric>
     family
 }
 
+/// Converts pairs of a name and a value to labels.
 pub fn labels(labels: &[(&str, &str)]) -> Vec<LabelPair> {
     let pair = |(name, value): &(&str, &str)| {
         let mut pair = LabelPair::default();
@@ -253,6 +269,7 @@ pub fn labels(labels: &[(&str, &str)]) -> Vec<LabelPair> {
     labels.iter().map(pair).collect()
 }
 
+/// Creates the value of a counter with these labels.
 pub fn counter(label_pairs: &[(&str, &str)], value: u64) -> Metric {
     let mut metric = Metric::from_label(labels(label_pairs));
     let mut counter = ProtoCounter::default();
@@ -261,6 +278,7 @@ pub fn counter(label_pairs: &[(&str, &str)], value: u64) -> Metric {
     metric
 }
 
+/// Creates the value of a gauge with these labels.
 pub fn gauge(label_pairs: &[(&str, &str)], value: f64) -> Metric {
     let mut metric = Metric::from_label(labels(label_pairs));
     let mut gauge = Gauge::default();

@@ -20,8 +20,11 @@ const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>();
 /// The kind of data in a chunk. Spools store the numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
+    /// OTLP spans.
     Spans = 1,
+    /// OTLP log records.
     LogRecords = 2,
+    /// Syslog messages, each after its length.
     SyslogMessages = 3,
 }
 
@@ -38,11 +41,13 @@ impl Content {
 /// Spans or log lines in the form in which they are sent.
 #[derive(Debug)]
 pub struct Chunk {
+    /// The format of the bytes.
     pub content: Content,
     /// The number of spans or lines.
     pub count: u64,
     /// When it was made, in milliseconds since 1970.
     pub(crate) at_ms: u64,
+    /// The encoded spans or lines.
     pub bytes: Box<[u8]>,
     _memory: Option<Permit>,
 }
@@ -83,6 +88,7 @@ impl Chunk {
 /// the same name.
 #[derive(Debug, Default)]
 pub struct Queue {
+    /// The chunks that wait for the sender, the oldest first.
     pub chunks: SegQueue<Chunk>,
     sent: AtomicU64,
     dropped: AtomicU64,
@@ -141,6 +147,7 @@ impl Queue {
         self.oldest_ms.store(chunks.iter().map(|chunk| chunk.at_ms).min().unwrap_or(0), Relaxed);
     }
 
+    /// Records the current size of the spool.
     pub fn set_spool_bytes(&self, bytes: u64) {
         self.spool_bytes.store(bytes, Relaxed);
     }

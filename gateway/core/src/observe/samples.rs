@@ -81,6 +81,7 @@ struct Sample {
 }
 
 impl Sampler {
+    /// Creates a sampler that adds its samples to `to` at each flush.
     pub fn new(to: Arc<Samples>) -> Self {
         Self {
             routed: SamplingRate::default(),

@@ -1,5 +1,6 @@
-//! Taps: people watch requests as they end. The node that got their request reads the tap on each node
-//! several times a second ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
+//! Taps: people watch requests as they end. The node that got their request reads the tap on
+//! each node several times a second
+//! ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
 
 mod capture;
 
@@ -107,6 +108,7 @@ struct Seen {
 }
 
 impl Taps {
+    /// Creates an empty list of taps. Their conditions can read `policy_fields`.
     pub fn new(has_access_log: bool, policy_fields: Vec<LogField>) -> Self {
         Self {
             all: ArcSwap::default(),

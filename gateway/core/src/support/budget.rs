@@ -32,6 +32,7 @@ pub struct Budget {
 }
 
 impl Budget {
+    /// Creates a budget of `bytes_max` bytes of `memory`, for the computation that `waiter` awaits.
     pub fn new(memory: Arc<Memory>, bytes_max: usize, waiter: &Waiter) -> Self {
         let reserved = RefCell::new(memory.reserve(None));
         Self { memory, reserved, bytes_max, shortage: Cell::new(None), waiter: waiter.clone() }

@@ -134,17 +134,29 @@ fn check_timeout(time: Duration) -> Result<Duration, String> {
 /// A limit that a client has exceeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Limit {
+    /// The head or the trailers are too large.
     HeadBytes,
+    /// The URL is too long.
     TargetBytes,
+    /// The request has too many header lines.
     Headers,
+    /// The request body is too large.
     BodyBytes,
+    /// The node has too many connections.
     Connections,
+    /// The client's address has too many connections.
     ConnectionsByAddress,
+    /// The TLS handshake took too long.
     HandshakeTimeout,
+    /// The head took too long to arrive.
     HeaderTimeout,
+    /// The connection had no request for too long.
     IdleTimeout,
+    /// The client sent or read nothing for too long.
     StallTimeout,
+    /// The client sent or read too slowly.
     ClientRate,
+    /// The client cancelled too many requests.
     Http2Resets,
 }
 

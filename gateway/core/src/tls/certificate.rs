@@ -100,6 +100,7 @@ pub struct ServerCertificate {
     pub(crate) default: bool,
     /// The end of the validity, in seconds since the Unix epoch.
     pub(crate) not_after_s: u64,
+    /// The chain with its private key.
     pub key: Arc<CertifiedKey>,
     /// The requirements for client certificates.
     pub context: ClientAuthContext,

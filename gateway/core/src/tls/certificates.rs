@@ -27,6 +27,7 @@ type Candidates = Arc<[Arc<ServerCertificate>]>;
 /// All server certificates of a Plan. Clones share their data.
 #[derive(Clone)]
 pub struct Certificates {
+    /// The session tickets, which all certificates share.
     pub tickets: Arc<Tickets>,
     by_name: OrdMap<Name, Arc<ServerCertificate>>,
     exact: Map<Box<str>, Candidates>,
@@ -38,6 +39,7 @@ pub struct Certificates {
 }
 
 impl Certificates {
+    /// Creates an empty set. `hasher` hashes the host names.
     pub fn new(tickets: Arc<Tickets>, hasher: RandomState) -> Self {
         Self {
             tickets,

@@ -36,7 +36,7 @@ pub(super) fn to_text(name: &X509Name<'_>) -> String {
     parts.join(",")
 }
 
-/// Converts a name that a user has written to the form of [`to_text`]. Spaces around separators,
+/// Converts a name that a user has written to the form of certificates. Spaces around separators,
 /// the kind of escapes and the case of attribute types are ignored. Returns `None` if the text is
 /// not a distinguished name.
 pub fn canonical(text: &str) -> Option<String> {

@@ -93,6 +93,7 @@ pub struct ServerVerifier {
 }
 
 impl ServerVerifier {
+    /// Accepts a trusted certificate with one of `names`, or with the SNI name if there are none.
     pub fn new(trusted: Trusted, names: Vec<ExpectedName>) -> Self {
         Self { trusted: Some(trusted), names: names.into() }
     }

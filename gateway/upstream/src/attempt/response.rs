@@ -30,7 +30,9 @@ pub struct Lease {
 
 /// The response of a target.
 pub struct TargetResponse {
+    /// The head, with the body that is still to be read.
     pub response: Response<RawBody>,
+    /// Must be kept until the body has ended.
     pub lease: Lease,
     /// The id of the target.
     pub target: u64,

@@ -51,6 +51,7 @@ pub struct Transport {
     /// Settings for HTTP/2 connections.
     pub(crate) http2: Http2,
     pub(crate) tls: Option<Tls>,
+    /// The version of the PROXY header with which each connection begins.
     pub proxy_protocol: Option<ProxyProtocol>,
 }
 

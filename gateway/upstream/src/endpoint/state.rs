@@ -19,8 +19,8 @@ pub struct TargetState {
     /// The end of the ejection, in milliseconds of [`timer::now_ms`]. 0 if the
     /// target is not ejected.
     pub ejected_until_ms: AtomicU64,
-    /// When the target became available, or will do so, in milliseconds of the same clock. Must be set
-    /// when a target is ejected or recovers, because slow start begins at this time.
+    /// When the target became available, or will do so, in milliseconds of the same clock. Must be
+    /// set when a target is ejected or recovers, because slow start begins at this time.
     pub in_use_since_ms: AtomicU64,
     /// True if its health checks fail.
     pub unhealthy: AtomicBool,

@@ -25,6 +25,7 @@ pub struct TargetBody {
 }
 
 impl TargetBody {
+    /// Wraps a body. `in_flight` is released when the body is dropped.
     pub fn new(body: RawBody, timeout: BodyTimeout, in_flight: (Lease, Option<InFlight>)) -> Self {
         Self { body, timeout, _in_flight: in_flight }
     }

@@ -28,9 +28,11 @@ use crate::{
 /// The upstream, the target and the attempts of a connection, for the access log.
 #[derive(Debug, Default)]
 pub struct ConnectionRecord {
+    /// The upstream that the route chose.
     pub upstream: Option<Name>,
     /// The last target that was tried.
     pub target: Option<Box<str>>,
+    /// The number of attempts to connect.
     pub attempts: u32,
     /// How long the last attempt took.
     pub took: Option<Duration>,
@@ -38,6 +40,7 @@ pub struct ConnectionRecord {
 
 /// An open connection to a target.
 pub struct TargetStream {
+    /// The socket, on which nothing was sent yet.
     pub stream: TcpStream,
     /// The header of the PROXY protocol, to be sent first. Empty if the upstream does not use it.
     pub proxy_header: Vec<u8>,

@@ -32,6 +32,7 @@ pub struct DnsMetrics {
 }
 
 impl DnsMetrics {
+    /// Registers the metrics. Fails if the registry already has them.
     pub fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
         let failures = "DNS queries for names of targets that failed.";
         let metrics = Self {

@@ -35,6 +35,7 @@ pub struct Resolver {
 
 /// The answer to a query.
 pub struct Answer {
+    /// The addresses, sorted. There is at least one.
     pub addresses: Arc<[ResolvedAddress]>,
     /// How long the answer is valid.
     pub(crate) ttl: Duration,

@@ -164,6 +164,7 @@ pub struct WithFirstBytes {
 }
 
 impl WithFirstBytes {
+    /// Creates a stream that returns `first` before it reads from `io`.
     pub fn new(first: BytesMut, io: Io) -> Self {
         let mut rewound = Self { first, io };
         rewound.release_buffer();

@@ -21,6 +21,7 @@ const ADDED_LINES: usize = 6;
 pub struct Head {
     /// Boxed because it is moved often.
     pub parts: Box<Parts>,
+    /// The decoder for the body that follows.
     pub decoder: Decoder,
     /// True if the client may send another request on the connection.
     pub keep_alive: bool,

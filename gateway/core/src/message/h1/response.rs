@@ -13,7 +13,9 @@ const ADDED_LINES: usize = 4;
 /// A parsed head, with the framing of the body.
 #[derive(Debug)]
 pub struct Head {
+    /// The status and the headers.
     pub parts: Parts,
+    /// The decoder for the body that follows.
     pub decoder: Decoder,
     /// True if the connection can carry another request after this response.
     pub keep_alive: bool,

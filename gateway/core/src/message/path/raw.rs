@@ -33,7 +33,7 @@ const STEPS: [fn(&str) -> String; 10] = [
 /// The path of a request for a route with `raw_path`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawPath {
-    /// The path in the form of [`equivalent`].
+    /// The path with unreserved characters decoded, and all other escapes in upper case.
     pub equivalent: String,
     /// The path as targets may read it.
     readings: Vec<String>,
@@ -113,7 +113,7 @@ pub(super) fn equivalent(path: &str) -> Result<String, BadPath> {
     Ok(equivalent)
 }
 
-/// Converts a position in the [`equivalent`] of a path to the position in the path itself.
+/// Converts a position in the equivalent form of a path to the position in the path itself.
 pub fn original_position(path: &str, position: usize) -> usize {
     (0..position).fold(0, |at, _| match path.as_bytes().get(at..) {
         Some([b'%', rest @ ..]) if leading_hex(rest).is_some_and(is_unreserved) => at + 3,

@@ -18,9 +18,11 @@ pub struct Address {
 /// How many requests of an [`Address`] meet a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Coverage {
+    /// No request meets it.
     None,
     /// Some requests meet it, or that is not known.
     Part,
+    /// Every request meets it.
     All,
 }
 

@@ -26,7 +26,7 @@ const PERCENT_MASK: &str = "~percent~";
 const SEMICOLON_MASK: &str = "~semicolon~";
 
 /// The different values of a part, at least one. `None` stands for a missing value. A list with more
-/// than [`READINGS_MAX`] values is incomplete.
+/// than `READINGS_MAX` values is incomplete.
 #[derive(Debug)]
 pub struct Values<'r> {
     first: Option<Cow<'r, [u8]>>,

@@ -193,6 +193,7 @@ impl ExchangeRecord {
         }
     }
 
+    /// Takes the entry when the request ends. Nothing is recorded after that.
     pub fn take(&mut self) -> Option<Box<Entry>> {
         self.0.take()
     }

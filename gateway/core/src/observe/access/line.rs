@@ -19,17 +19,19 @@ macro_rules! fields {
         /// A field that the proxy itself writes. `docs/recipes/operations.md` explains each of them.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Field {
-            $($field,)*
+            $(#[doc = concat!("`", $name, "`")] $field,)*
         }
 
         impl Field {
             /// All fields, in their order in a line.
             pub const ALL: &[Self] = &[$(Self::$field,)*];
 
+            /// Returns the name in JSON lines and in conditions.
             pub const fn name(self) -> &'static str {
                 match self { $(Self::$field => $name,)* }
             }
 
+            /// Returns the field with this name.
             pub fn from_name(name: &str) -> Option<Self> {
                 match name {
                     $($name => Some(Self::$field),)*
@@ -97,12 +99,14 @@ pub struct Fields<'a> {
 }
 
 impl Fields<'static> {
+    /// All fields of the proxy and of policies.
     pub const ALL: Self = Self { bits: u64::MAX, omitted: &[] };
     /// The fields in the access log of a node.
     pub(super) const ACCESS_LOG: Self = Self::ALL.without(Field::Code).without(Field::Revision);
 }
 
 impl Fields<'_> {
+    /// Returns the set without this field.
     pub const fn without(self, field: Field) -> Self {
         Self { bits: self.bits & !(1 << field as u32), ..self }
     }
@@ -142,6 +146,7 @@ pub struct Line<'e> {
 }
 
 impl<'e> Line<'e> {
+    /// Combines the record of a request with its outcome.
     pub fn new(entry: &'e Entry, outcome: &'e Outcome) -> Self {
         Self { entry, outcome, unix_us: OnceCell::new() }
     }

@@ -27,7 +27,9 @@ const UNKNOWN: u8 = 2;
 pub enum LogRule {
     /// The setting of the node decides.
     OfNode,
+    /// Requests are logged, unless a condition of the route excludes them.
     On,
+    /// No request is logged.
     Off,
 }
 

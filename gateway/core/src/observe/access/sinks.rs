@@ -12,8 +12,11 @@ use super::{
 /// Which requests a sink gets.
 #[derive(Debug)]
 pub struct SinkRules {
+    /// The protocol of the sink.
     pub kind: SinkType,
+    /// `None` if the sink gets no traces.
     pub traces: Option<TraceRule>,
+    /// `None` if the sink gets no log lines.
     pub logs: Option<LineRule>,
 }
 
@@ -31,9 +34,11 @@ pub struct TraceRule {
 pub struct LineRule {
     /// `None`: all requests.
     pub when: Option<Condition>,
+    /// The fields of the proxy that the sink gets.
     pub fields: Fields<'static>,
     /// The fields of policies that the sink does not get.
     pub omitted: Vec<&'static str>,
+    /// The request headers that the sink gets.
     pub headers: Vec<HeaderName>,
 }
 

@@ -16,7 +16,9 @@ const SPANS_MAX: usize = 20;
 /// The log record of one step of a composition.
 #[derive(Debug, Clone, Serialize)]
 pub struct StepLine {
+    /// The name of the step.
     pub step: Box<str>,
+    /// The upstream that the step calls.
     pub upstream: Name,
     /// `ok`, `absent`, `skipped`, `failed` or `unfinished`.
     pub outcome: &'static str,
@@ -26,11 +28,13 @@ pub struct StepLine {
     /// The status of the last response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
+    /// The duration of the step in milliseconds.
     pub ms: f64,
     /// The size of all response bodies.
     pub bytes: u64,
     /// How many requests the step has sent, without retries.
     pub requests: u32,
+    /// How many retries these requests needed.
     pub retries: u32,
     /// `None` if the step has not begun.
     #[serde(skip)]
@@ -40,6 +44,7 @@ pub struct StepLine {
 /// The fields of a step that only its span has.
 #[derive(Debug, Clone)]
 pub struct StepTrace {
+    /// When the step began.
     pub began: Instant,
     /// `None` if the step was dropped, because a required step has failed.
     pub ended: Option<Instant>,

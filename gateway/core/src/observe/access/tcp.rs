@@ -7,6 +7,7 @@ use super::{format, line::Item};
 /// The fields of a line for a TCP connection. Fields without a value are omitted.
 #[derive(Debug)]
 pub struct TcpLine<'p> {
+    /// The client's address.
     pub client: IpAddr,
     /// The listener's name.
     pub listener: &'p str,
@@ -18,9 +19,13 @@ pub struct TcpLine<'p> {
     pub bytes_in: u64,
     /// The number of bytes from the target.
     pub bytes_out: u64,
+    /// How long the connection was open.
     pub took: Duration,
+    /// The TCP route that matched.
     pub route: Option<&'p str>,
+    /// The upstream that the route chose.
     pub upstream: Option<&'p str>,
+    /// The last target that was tried.
     pub target: Option<&'p str>,
     /// How long it took to connect to the target.
     pub target_took: Option<Duration>,
@@ -62,7 +67,7 @@ impl TcpLine<'_> {
         }
     }
 
-    /// Returns the fields that have a name in both formats. Three of the names depend on the format.
+    /// Returns the fields that both formats write with a name. Three names depend on the format.
     fn fields(
         &self,
         [bytes_in, bytes_out, took]: [&'static str; 3],

@@ -39,6 +39,7 @@ pub struct CountedResponse<'c> {
     /// The counters of the route, or `None` before the route is known.
     pub counts: Option<&'c ResponseCounts>,
     began: Instant,
+    /// The status that will be counted.
     pub status: StatusCode,
 }
 
@@ -64,6 +65,7 @@ impl Drop for CountedResponse<'_> {
 pub struct Responses([u64; COUNTS]);
 
 impl Responses {
+    /// Adds the current counts of one worker.
     pub fn add(&mut self, counts: &ResponseCounts) {
         for (sum, count) in self.0.iter_mut().zip(&counts.0) {
             *sum = sum.wrapping_add(count.get());
@@ -83,7 +85,9 @@ impl Responses {
 pub struct Families {
     /// The label with the name of the route or upstream.
     pub label: &'static str,
+    /// The name and help text of the counter by status class.
     pub responses: (&'static str, &'static str),
+    /// The name and help text of the histogram.
     pub duration: (&'static str, &'static str),
 }
 

@@ -52,6 +52,7 @@ pub struct Exported<C> {
 }
 
 impl<C: Counts> Exported<C> {
+    /// Exports the sums of these workers. Fails if a metric or label has an invalid name.
     pub fn new(workers: Vec<Arc<C>>) -> Result<Self, prometheus::Error> {
         let workers = Workers(workers);
         let desc = |family: MetricFamily| {
