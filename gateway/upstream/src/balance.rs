@@ -123,14 +123,10 @@ impl<'u> Choice<'u> {
     fn choose_available(&self) -> Option<usize> {
         let (endpoints, spec) = (&self.upstream.endpoints, &self.upstream.spec);
         if let Some(shares) = endpoints.shares() {
-            let health = endpoints.levels().iter().map(|level| LevelHealth {
-                available: endpoints
-                    .in_level(level)
-                    .iter()
-                    .filter(|first| is_available(first))
-                    .map(|first| u64::from(first.weight))
-                    .sum(),
-                all: level.weight,
+            let health = endpoints.levels().iter().map(|level| {
+                let available = endpoints.in_level(level).iter().filter(|endpoint| is_available(endpoint));
+                let available = available.map(|endpoint| u64::from(endpoint.weight)).sum();
+                LevelHealth { available, all: level.weight }
             });
             shares.refresh(spec.panic_percent, health);
         }
@@ -186,11 +182,8 @@ impl<'u> Choice<'u> {
                 // Each of the two must be chosen among the available endpoints.
                 (first, second) = (first_of(&mut at_random())?, first_of(&mut at_random())?);
             }
-            Some(if first == second || is_better(&endpoints[first], &endpoints[second]) {
-                first
-            } else {
-                second
-            })
+            let is_first = first == second || is_better(&endpoints[first], &endpoints[second]);
+            Some(if is_first { first } else { second })
         };
         let index = match (&self.upstream.spec.balance, self.affinity.hash, &level.table) {
             (Balance::Maglev(_), Some(hash), Some(table)) => {

@@ -92,10 +92,8 @@ fn make_private(headers: &mut HeaderMap) {
         !name.eq_ignore_ascii_case("public") && !name.eq_ignore_ascii_case("s-maxage") && !name.is_empty()
     };
     let kept: Vec<&str> = directives.iter().filter(is_kept).copied().chain(["private"]).collect();
-    match HeaderValue::try_from(kept.join(", ")) {
-        Ok(value) => drop(headers.insert(header::CACHE_CONTROL, value)),
-        Err(_) => drop(headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private"))),
-    }
+    let value = HeaderValue::try_from(kept.join(", ")).unwrap_or(HeaderValue::from_static("private"));
+    headers.insert(header::CACHE_CONTROL, value);
 }
 
 /// Updates the headers of a request for a new body of this length.

@@ -52,12 +52,8 @@ impl CompiledHeaders {
         if *spec == HeaderChanges::default() {
             return Self(None);
         }
-        header_map::check_count(
-            spec.set.len() + spec.add.len(),
-            header_map::CONFIGURED_MAX,
-            path,
-            violations,
-        );
+        let count = spec.set.len() + spec.add.len();
+        header_map::check_count(count, header_map::CONFIGURED_MAX, path, violations);
         let mut remove = Vec::with_capacity(spec.remove.len());
         for (index, name) in spec.remove.iter().enumerate() {
             remove.extend(header_name(name, format!("{path}.remove[{index}]"), violations));

@@ -132,17 +132,11 @@ impl CompiledMatch {
         let (listener, port) = (spec.listener, spec.port);
         let has_connection = scheme.is_some() || listener.is_some() || port.is_some();
         let has_more = has_connection || !(methods.is_empty() && headers.is_empty() && query.is_empty());
-        let others = || {
-            Box::new(OtherConditions {
-                scheme,
-                listener,
-                port,
-                methods,
-                headers: headers.into(),
-                query: query.into(),
-            })
-        };
-        Some(Self { path: pattern?, others: has_more.then(others) })
+        let others = has_more.then(|| {
+            let (headers, query) = (headers.into(), query.into());
+            Box::new(OtherConditions { scheme, listener, port, methods, headers, query })
+        });
+        Some(Self { path: pattern?, others })
     }
 
     /// Returns the rank of this match among matches with equally specific host and path. Lower
@@ -225,12 +219,10 @@ impl OtherConditions {
             let method = reading.method(head.method.as_str(), head.query, head.headers);
             self.methods.iter().any(|want| want.as_str() == method)
         };
+        let mut query = self.query.iter();
         (self.methods.is_empty() || has_method())
             && self.matches_sender(head, reading)
-            && self
-                .query
-                .iter()
-                .all(|(name, value)| value.matches(reading.parameter(head.query, name).as_deref()))
+            && query.all(|(name, value)| value.matches(reading.parameter(head.query, name).as_deref()))
     }
 
     /// True if the conditions for the connection and the headers are met.
@@ -262,21 +254,15 @@ impl OtherConditions {
         for (name, value) in &self.headers {
             let have = reading.header(head.headers, name.as_str());
             if !value.matches(have.as_deref()) {
-                return Some(format!(
-                    "header {name}: want {}, have {}",
-                    value.describe(name.as_str(), role),
-                    format_value(have)
-                ));
+                let want = value.describe(name.as_str(), role);
+                return Some(format!("header {name}: want {want}, have {}", format_value(have)));
             }
         }
         for (name, value) in &self.query {
             let have = reading.parameter(head.query, name);
             if !value.matches(have.as_deref()) {
-                return Some(format!(
-                    "query {name}: want {}, have {}",
-                    value.describe(name, role),
-                    format_value(have)
-                ));
+                let want = value.describe(name, role);
+                return Some(format!("query {name}: want {want}, have {}", format_value(have)));
             }
         }
         None

@@ -233,7 +233,9 @@ async fn try_connect(
     let name = match &tls.sni {
         Sni::Name(name) => Some(name.clone()),
         Sni::Target => transport::server_name(&target.authority),
-        Sni::Host => reservation.as_ref().and_then(|reserved| transport::server_name(reserved.host.as_deref()?)),
+        Sni::Host => {
+            reservation.as_ref().and_then(|reserved| transport::server_name(reserved.host.as_deref()?))
+        }
     };
     let name = name.ok_or(ConnectError::NoServerName)?;
     let config = if offer == Offer::Http1 { &tls.http1 } else { &tls.config };

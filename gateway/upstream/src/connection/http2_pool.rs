@@ -159,7 +159,7 @@ pub(crate) struct Http2Connections {
 }
 
 /// A connection that is being opened, with the requests that wait for it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Opening {
     reservation: Option<Box<Reservation>>,
     waiting: Cell<usize>,
@@ -264,12 +264,8 @@ impl Http2Connections {
 
     /// Announces that a connection is being opened, until the guard is dropped.
     pub(crate) fn open(&self, reservation: Option<&Reservation>) -> OpeningGuard<'_> {
-        let opening = Rc::new(Opening {
-            reservation: reservation.cloned().map(Box::new),
-            waiting: Cell::new(0),
-            failed: Cell::new(None),
-            ended: Notify::new(),
-        });
+        let reservation = reservation.cloned().map(Box::new);
+        let opening = Rc::new(Opening { reservation, ..Opening::default() });
         self.openings.borrow_mut().push(opening.clone());
         OpeningGuard(self, opening)
     }

@@ -23,11 +23,13 @@ pub(crate) struct IdleLimit {
     learned_at_ms: Cell<u64>,
 }
 
-impl IdleLimit {
-    pub(crate) fn new() -> Self {
+impl Default for IdleLimit {
+    fn default() -> Self {
         Self { idle_ms_max: Cell::new(u64::MAX), learned_at_ms: Cell::new(0) }
     }
+}
 
+impl IdleLimit {
     /// True if the target may soon close a connection that has been idle for this long.
     pub(crate) fn is_exceeded(&self, idle_ms: u64) -> bool {
         idle_ms > self.idle_ms_max.get()

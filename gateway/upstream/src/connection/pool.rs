@@ -77,7 +77,7 @@ pub struct Pools {
 
 /// The connections of a worker to one target. The idle connection that was used last is last in the
 /// list.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pool {
     idle: RefCell<Vec<Idle>>,
     idle_max: usize,
@@ -118,16 +118,7 @@ impl Pools {
         if let Some(pool) = self.by_target.borrow().get(&(target, transport)) {
             return pool.clone();
         }
-        let pool = Rc::new(Pool {
-            idle: RefCell::default(),
-            idle_max: self.idle_max,
-            idle_limit: IdleLimit::new(),
-            http2: Http2Connections::default(),
-            warned_at_ms: Cell::new(0),
-            waiting: Cell::new(0),
-            returned: Notify::new(),
-            returned_count: Cell::new(0),
-        });
+        let pool = Rc::new(Pool { idle_max: self.idle_max, ..Pool::default() });
         self.by_target.borrow_mut().insert((target, transport), pool.clone());
         pool
     }

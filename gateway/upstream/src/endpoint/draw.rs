@@ -19,14 +19,11 @@ impl WeightedChoice {
     /// Items with weight 0 are never chosen, unless all weights are 0.
     pub(crate) fn new(weights: impl Iterator<Item = u32> + Clone) -> Self {
         let first = weights.clone().next().unwrap_or(0);
-        let mut total = 0_u64;
-        let sums: Vec<u64> = weights
-            .clone()
-            .map(|weight| {
-                total += u64::from(weight);
-                total
-            })
-            .collect();
+        let (mut sums, mut total) = (Vec::new(), 0_u64);
+        for weight in weights.clone() {
+            total += u64::from(weight);
+            sums.push(total);
+        }
         let count = sums.len();
         if weights.clone().all(|weight| weight == first) {
             return Self { count, total: count as u64, sums: Box::default() };

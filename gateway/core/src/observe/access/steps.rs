@@ -85,11 +85,9 @@ impl ExchangeRecord {
     /// Creates an empty entry for one step of this request. Returns no entry if the request has no
     /// line in the log.
     pub fn for_step(&self) -> Self {
-        Self(
-            self.0
-                .as_ref()
-                .map(|entry| Box::new(Entry::new(entry.client, entry.id.clone(), entry.revision, false))),
-        )
+        let empty =
+            |entry: &Entry| Box::new(Entry::new(entry.client, entry.id.clone(), entry.revision, false));
+        Self(self.0.as_deref().map(empty))
     }
 
     /// Returns how often the request was sent again.
@@ -108,13 +106,8 @@ impl ExchangeRecord {
         let span = trace.span_of_step(step, has_span.then_some(count));
         trace.set_parent(span, headers);
         has_span.then(|| {
-            requests.push(StepRequest {
-                span,
-                step,
-                method: method.clone(),
-                began: Instant::now(),
-                end: None,
-            });
+            let (method, began) = (method.clone(), Instant::now());
+            requests.push(StepRequest { span, step, method, began, end: None });
             requests.len() - 1
         })
     }
