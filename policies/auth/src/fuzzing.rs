@@ -1,10 +1,10 @@
 //! Functions that only the fuzz targets in `fuzz/` need.
 
-use crate::jwt::{
+pub use crate::login::fuzzing::Logins;
+use crate::token::{
+    Token,
     key_set::{KeySet, Signature},
-    token::Token,
 };
-pub use crate::oidc::fuzzing::Logins;
 
 /// True if the token has a valid signature of a key in this set, and its claims can be read.
 #[must_use]

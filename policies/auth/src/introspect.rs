@@ -36,8 +36,8 @@ use self::{
 };
 use crate::{
     identity::{Identity, WithShared},
-    jwt::{self, token::Token},
     provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers},
+    token::{self, Token},
 };
 
 /// The longest token, in bytes.
@@ -137,11 +137,11 @@ impl Authenticator for Introspect {
 
     fn fit(&self, exchange: &Exchange<'_>) -> Fit {
         let Ok(token) = credential_source::find(&self.sources, exchange) else { return Fit::Foreign };
-        match jwt::token::issuer(&token) {
+        match token::issuer(&token) {
             // A provider can also introspect its JWTs.
             Some(issuer) if issuer == *self.issuer => Fit::Related,
             Some(_) => Fit::Foreign,
-            None if jwt::token::is_similar(&token) => Fit::Related,
+            None if token::is_similar(&token) => Fit::Related,
             None => Fit::Good,
         }
     }
@@ -177,7 +177,7 @@ impl Introspect {
         };
         // Some providers describe a refresh token like an access token, but mark it in its own claims.
         let own_claims = Token::read(&token).and_then(|mut token| token.claims());
-        if own_claims.is_ok_and(|claims| jwt::token::is_refresh_or_event(&claims.0)) {
+        if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
             return self.refuse(exchange, Reason::TokenUnsupported);
         }
         let Some(request) = self.question(&token) else {
@@ -263,7 +263,7 @@ impl Introspect {
         if claims.member("iss").is_some_and(|issuer| !is(&issuer, &self.issuer)) {
             return Some(Reason::TokenIssuer);
         }
-        if jwt::token::is_refresh_or_event(claims) {
+        if token::is_refresh_or_event(claims) {
             return Some(Reason::TokenUnsupported);
         }
         if self.audience.is_empty() {
@@ -279,7 +279,7 @@ impl Introspect {
     fn finish(&self, exchange: &mut Exchange<'_>, answer: &Answer) -> Result<Verdict, Refusal> {
         let outcome = match answer {
             Answer::Refused(reason) => Err(*reason),
-            Answer::Accepted { expires_s, .. } if jwt::token::is_expired(*expires_s, exchange.now_s()) => {
+            Answer::Accepted { expires_s, .. } if token::is_expired(*expires_s, exchange.now_s()) => {
                 Err(Reason::TokenExpired)
             }
             Answer::Accepted { identity, .. } => self.identity.accept(exchange, identity, &self.sources),

@@ -1,15 +1,12 @@
 //! Policy `jwt`: accepts only requests with a JSON Web Token of an identity provider (RFC 7519, RFC
 //! 8725), and finds out who the caller is.
 
-pub(crate) mod cache;
 pub(super) mod check;
 mod explain;
-pub(crate) mod key_set;
 pub(crate) mod resource;
 mod spec;
 #[cfg(test)]
 mod tests;
-pub(crate) mod token;
 
 use std::sync::{
     Arc,
@@ -33,16 +30,11 @@ use policy::{
     stats::PolicyStats,
 };
 
-use self::{
-    cache::CheckedToken,
-    check::Problem,
-    key_set::KeySet,
-    spec::Spec,
-    token::{Expected, LEEWAY_S, Token},
-};
+use self::{check::Problem, spec::Spec};
 use crate::{
     identity::{self, Identity, WithShared},
     provider::{Provider, Providers, Refresh},
+    token::{self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet},
 };
 
 /// How often the token of a request is checked again because the keys have changed.

@@ -13,8 +13,9 @@ pub mod fuzzing;
 mod identity;
 mod introspect;
 mod jwt;
-mod oidc;
+mod login;
 mod provider;
+mod token;
 mod token_issuer;
 
 use policy::Catalog;
@@ -30,7 +31,7 @@ pub fn register(catalog: Catalog) -> Catalog {
         .with::<basic::Basic>()
         .with::<jwt::JwtPolicy>()
         .with::<introspect::IntrospectPolicy>()
-        .with::<oidc::LoginPolicy>()
+        .with::<login::LoginPolicy>()
         .with::<any_of::AnyOf>()
         .with::<forward_auth::ForwardAuthPolicy>()
         .with::<authorize::Authorize>()

@@ -40,7 +40,7 @@ use self::{
     own_token::OwnToken,
     refresh::{Answers, RefreshJob},
 };
-use crate::jwt::{cache::TokenCache, key_set::KeySet};
+use crate::token::{cache::TokenCache, key_set::KeySet};
 
 /// The shortest time between two fetches because of unknown keys, and after a fetch has failed.
 const PAUSE_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));

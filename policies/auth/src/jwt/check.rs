@@ -7,11 +7,12 @@ use expression::Value;
 use gateway_core::message::reason::Reason;
 use policy::caller::AccessToken;
 
-use super::{
-    Jwt, Keys,
+use super::{Jwt, Keys};
+use crate::token::{
+    Claims, TOKEN_BYTES_MAX, Token,
     cache::CheckedToken,
+    is_expired, is_refresh_or_event,
     key_set::{Algorithm, KeySet, Signature},
-    token::{Claims, TOKEN_BYTES_MAX, Token, is_expired, is_refresh_or_event},
 };
 
 /// Why a token is not accepted.

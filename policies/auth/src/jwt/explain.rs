@@ -9,14 +9,11 @@ use policy::{
     sentence::{list, quoted, span},
 };
 
-use super::{
-    Jwt, Keys,
-    check::may_verify,
-    has_valid_key,
-    key_set::Algorithm,
-    token::{Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event},
+use super::{Jwt, Keys, check::may_verify, has_valid_key};
+use crate::{
+    identity::Binding,
+    token::{Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::Algorithm},
 };
-use crate::identity::Binding;
 
 impl Jwt {
     /// Says why the token of a request was refused.

@@ -14,13 +14,12 @@ use serde_json::{Map, Value, json};
 
 use super::{
     Keys, Rules,
-    key_set::KeySet,
     resource::{self, MetadataLocation},
-    token::{Expected, is_scope},
 };
 use crate::{
     identity::OwnFields,
     provider::{KeySource, Providers, TlsSpec},
+    token::{Expected, is_scope, key_set::KeySet},
     token_issuer::{self, keys::published},
 };
 

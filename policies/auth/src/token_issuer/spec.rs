@@ -10,7 +10,7 @@ use model::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use crate::jwt::token::is_scope;
+use crate::token::is_scope;
 
 /// The maximum number of audiences, and of scopes.
 const ENTRIES_MAX: usize = 64;

@@ -12,9 +12,9 @@ use base64::{
 use serde_json::{Value, json};
 
 use super::{Signer, encode};
-use crate::jwt::{
+use crate::token::{
+    Token,
     key_set::{Algorithm, KeySet, Signature},
-    token::Token,
 };
 
 /// The examples of RFC 7515 (appendix A) and RFC 7519 (sections 3.1 and 6.1).

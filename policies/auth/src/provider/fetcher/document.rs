@@ -7,8 +7,8 @@ use serde::Deserialize;
 
 use super::http::{Client, FetchError};
 use crate::{
-    jwt::key_set::{KeySet, SkippedKey},
     provider::{Endpoints, KeySource},
+    token::key_set::{KeySet, SkippedKey},
 };
 
 /// What a provider publishes about itself.

@@ -31,8 +31,8 @@ use upstream::{
 };
 
 use crate::{
-    jwt::key_set::KeySetError,
     provider::{ProviderRequest, WAIT_MAX},
+    token::key_set::KeySetError,
 };
 
 /// The maximum size of a document, in bytes.

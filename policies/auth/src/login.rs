@@ -65,11 +65,9 @@ use self::{
 };
 use crate::{
     identity::{self, Identity, WithShared, random_id},
-    jwt::{
-        check::Problem,
-        token::{Claims, Expected, Token},
-    },
+    jwt::check::Problem,
     provider::{Endpoints, Provider, Providers, Refresh, client::Credentials, logouts, refresh_owner},
+    token::{Claims, Expected, Token},
 };
 
 /// How often a token is checked again because the keys have changed.

@@ -1,12 +1,15 @@
 //! JSON Web Tokens: their form, their head and their claims. Signatures are checked by
-//! [`KeySet`](super::key_set::KeySet).
+//! [`KeySet`](key_set::KeySet).
+
+pub(crate) mod cache;
+pub(crate) mod key_set;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
 use gateway_core::message::reason::Reason;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
-use super::key_set::Algorithm;
+use self::key_set::Algorithm;
 
 /// The longest token, in bytes. A token of Entra with 200 groups has some 12 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 * 1024;
@@ -196,7 +199,7 @@ pub(crate) fn is_expired(expires_s: u64, now_s: u64) -> bool {
 /// True for the types of access tokens (RFC 9068, section 4). The prefix `application/` can be left
 /// out (RFC 7515, section 4.1.9). Other tokens of the same provider, such as logout tokens, must not
 /// pass for access tokens.
-pub(super) fn is_access_token(media_type: &str) -> bool {
+pub(crate) fn is_access_token(media_type: &str) -> bool {
     let lower = media_type.to_ascii_lowercase();
     matches!(lower.strip_prefix("application/").unwrap_or(&lower), "jwt" | "at+jwt")
 }

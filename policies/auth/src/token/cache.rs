@@ -12,7 +12,7 @@ use base::clock;
 use compact_str::CompactString;
 use moka::{Expiry, sync::Cache};
 
-use super::token::LEEWAY_S;
+use super::LEEWAY_S;
 use crate::identity::ClaimedIdentity;
 
 /// The memory for checked tokens on a node.
@@ -24,16 +24,16 @@ const OVERHEAD_BYTES: usize = 512;
 
 /// A token with a valid signature, and the identity in its claims.
 #[derive(Debug)]
-pub(super) struct CheckedToken {
-    pub(super) identity: ClaimedIdentity,
+pub(crate) struct CheckedToken {
+    pub(crate) identity: ClaimedIdentity,
     /// When the token expires, in seconds since the Unix epoch.
-    pub(super) expires_s: u64,
+    pub(crate) expires_s: u64,
     /// The API key for which the cluster has issued the token.
-    pub(super) key: Option<CompactString>,
+    pub(crate) key: Option<CompactString>,
     /// The version of the key set that the token was checked with.
-    pub(super) keys_version: u64,
+    pub(crate) keys_version: u64,
     /// The length of the token.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl CheckedToken {
@@ -118,7 +118,7 @@ impl TokenCache {
     }
 
     /// Returns a token that the policy with this number has checked with the keys of this version.
-    pub(super) fn get(&self, policy: u64, token: &str, keys_version: u64) -> Option<Arc<CheckedToken>> {
+    pub(crate) fn get(&self, policy: u64, token: &str, keys_version: u64) -> Option<Arc<CheckedToken>> {
         let is_current = |checked: &Arc<CheckedToken>| checked.keys_version == keys_version;
         RECENT.with_borrow_mut(|recent| {
             recent.get(policy, token).filter(is_current).or_else(|| {
@@ -130,7 +130,7 @@ impl TokenCache {
     }
 
     /// Stores a token that the policy with this number has checked.
-    pub(super) fn insert(&self, policy: u64, token: &str, checked: Arc<CheckedToken>) {
+    pub(crate) fn insert(&self, policy: u64, token: &str, checked: Arc<CheckedToken>) {
         self.0.insert(digest(policy, token), checked);
     }
 }

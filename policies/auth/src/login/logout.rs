@@ -23,7 +23,7 @@ use policy::{
 use super::{Login, is_get, page, redirect, site::Site};
 use crate::{
     identity,
-    jwt::token::{Claims, LEEWAY_S, is_expired},
+    token::{Claims, LEEWAY_S, is_expired},
 };
 
 /// The largest form with a logout token, in bytes.

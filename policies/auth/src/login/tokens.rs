@@ -11,7 +11,7 @@ use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize;
 
 use super::{Login, session::Grant};
-use crate::jwt::token::Claims;
+use crate::token::Claims;
 
 /// Errors of the token endpoint that are not about one session (RFC 6749, section 5.2).
 const GENERAL_ERRORS: [&str; 5] = [

@@ -14,8 +14,8 @@ use serde::Deserialize;
 use super::{Login, Warnings, cookies::Cookies, refresh::Refreshes, seal::Sealer, session::Rules};
 use crate::{
     identity::{Identity, OwnFields},
-    jwt::token::Expected,
     provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
+    token::Expected,
 };
 
 /// The maximum number of scopes, and of claims.
