@@ -304,7 +304,7 @@ impl Introspect {
     }
 
     fn refuse(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Result<Verdict, Refusal> {
-        self.identity.refuse(exchange, crate::jwt::refusal(reason))
+        self.identity.refuse(exchange, token::refusal(reason))
     }
 
     /// Says why the token of a request was refused.

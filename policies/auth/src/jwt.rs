@@ -1,9 +1,9 @@
 //! Policy `jwt`: accepts only requests with a JSON Web Token of an identity provider (RFC 7519, RFC
 //! 8725), and finds out who the caller is.
 
-pub(super) mod check;
+mod check;
 mod explain;
-pub(crate) mod resource;
+mod resource;
 mod spec;
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ use gateway_core::{
 };
 use http::{HeaderName, HeaderValue, header};
 use model::{
-    Code, Config, Name,
+    Config, Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
@@ -30,11 +30,11 @@ use policy::{
     stats::PolicyStats,
 };
 
-use self::{check::Problem, spec::Spec};
+use self::spec::Spec;
 use crate::{
-    identity::{self, Identity, WithShared},
+    identity::{Identity, WithShared},
     provider::{Provider, Providers, Refresh},
-    token::{self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet},
+    token::{self, Expected, LEEWAY_S, Token, cache::CheckedToken, key_set::KeySet, verify::Problem},
 };
 
 /// How often the token of a request is checked again because the keys have changed.
@@ -229,7 +229,7 @@ impl Jwt {
 
     /// Refuses a request. The response tells the client where to get a token.
     fn refuse(&self, exchange: &mut Exchange<'_>, reason: Reason) -> Result<Verdict, Refusal> {
-        let mut refusal = refusal(reason);
+        let mut refusal = token::refusal(reason);
         for (_, challenge) in refusal.headers.iter_mut().filter(|(name, _)| *name == header::WWW_AUTHENTICATE)
         {
             let extended = self.rules.metadata.as_deref().and_then(|with| resource::extend(challenge, with));
@@ -258,31 +258,4 @@ impl Jwt {
 /// True if the config has this API key, and it has not expired.
 fn has_valid_key(exchange: &Exchange<'_>, id: &str) -> bool {
     exchange.directory.key_named(id).is_some_and(|key| !key.is_expired(exchange.now_s()))
-}
-
-/// Returns the refusal for a reason. All invalid tokens get the same response, so that attackers
-/// learn nothing. The log has the reason.
-pub(super) fn refusal(reason: Reason) -> Refusal {
-    let (code, text, challenge) = match reason {
-        Reason::TokenMissing => (Code::Unauthenticated, "The request needs an access token.", "Bearer"),
-        Reason::TokenRepeated => {
-            let text = "The request has more than one access token. Send one.";
-            (Code::Invalid, text, r#"Bearer error="invalid_request""#)
-        }
-        Reason::KeysUnavailable => {
-            let text = "Access tokens can't be checked at the moment. Try again later.";
-            return identity::unavailable(reason, text);
-        }
-        Reason::ConsumerUnknown
-        | Reason::ConsumerDisabled
-        | Reason::ConsumerDiffers
-        | Reason::GroupsOmitted => return identity::denied(reason),
-        _ => {
-            let text = "The access token is not valid, or has expired.";
-            (Code::Unauthenticated, text, r#"Bearer error="invalid_token""#)
-        }
-    };
-    let mut refusal = Refusal::new(code, reason, text);
-    refusal.headers.push((header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge)));
-    refusal
 }

@@ -1,4 +1,10 @@
 //! The policies for authentication and authorization.
+//!
+//! Each policy type is a module with its name. The types build on these modules, from top to bottom:
+//!
+//! - `provider`: identity providers, and the thread that sends requests to them.
+//! - `token`: JSON Web Tokens and key sets.
+//! - `identity`: the shared config fields, and the caller that a credential names.
 
 #![warn(clippy::too_many_lines)]
 

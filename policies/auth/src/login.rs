@@ -65,9 +65,8 @@ use self::{
 };
 use crate::{
     identity::{self, Identity, WithShared, random_id},
-    jwt::check::Problem,
     provider::{Endpoints, Provider, Providers, Refresh, client::Credentials, logouts, refresh_owner},
-    token::{Claims, Expected, Token},
+    token::{Claims, Expected, Token, verify::Problem},
 };
 
 /// How often a token is checked again because the keys have changed.

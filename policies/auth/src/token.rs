@@ -3,6 +3,8 @@
 
 pub(crate) mod cache;
 pub(crate) mod key_set;
+mod refusal;
+pub(crate) mod verify;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
@@ -10,6 +12,7 @@ use gateway_core::message::reason::Reason;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
 use self::key_set::Algorithm;
+pub(crate) use self::refusal::refusal;
 
 /// The longest token, in bytes. A token of Entra with 200 groups has some 12 KiB.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 * 1024;

@@ -9,10 +9,12 @@ use policy::{
     sentence::{list, quoted, span},
 };
 
-use super::{Jwt, Keys, check::may_verify, has_valid_key};
+use super::{Jwt, Keys, has_valid_key};
 use crate::{
     identity::Binding,
-    token::{Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::Algorithm},
+    token::{
+        Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::Algorithm, verify::may_verify,
+    },
 };
 
 impl Jwt {

@@ -8,7 +8,7 @@ use aws_lc_rs::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::header::{AUTHORIZATION, COOKIE};
-use model::Kind;
+use model::{Code, Kind};
 use policy::Policy;
 use serde_json::{Value, json};
 use testkit::{caller, config, run, run_in, waits};

@@ -1,0 +1,34 @@
+//! The responses for refused access tokens (RFC 6750, section 3).
+
+use gateway_core::message::{reason::Reason, refusal::Refusal};
+use http::{HeaderValue, header};
+use model::Code;
+
+use crate::identity;
+
+/// Returns the refusal for a reason. All invalid tokens get the same response, so that attackers
+/// learn nothing. The log has the reason.
+pub(crate) fn refusal(reason: Reason) -> Refusal {
+    let (code, text, challenge) = match reason {
+        Reason::TokenMissing => (Code::Unauthenticated, "The request needs an access token.", "Bearer"),
+        Reason::TokenRepeated => {
+            let text = "The request has more than one access token. Send one.";
+            (Code::Invalid, text, r#"Bearer error="invalid_request""#)
+        }
+        Reason::KeysUnavailable => {
+            let text = "Access tokens can't be checked at the moment. Try again later.";
+            return identity::unavailable(reason, text);
+        }
+        Reason::ConsumerUnknown
+        | Reason::ConsumerDisabled
+        | Reason::ConsumerDiffers
+        | Reason::GroupsOmitted => return identity::denied(reason),
+        _ => {
+            let text = "The access token is not valid, or has expired.";
+            (Code::Unauthenticated, text, r#"Bearer error="invalid_token""#)
+        }
+    };
+    let mut refusal = Refusal::new(code, reason, text);
+    refusal.headers.push((header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge)));
+    refusal
+}
