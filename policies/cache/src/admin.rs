@@ -1,5 +1,8 @@
 //! The admin operations of the cache: purges cached responses, and says what the nodes have stored.
 
+mod explain;
+pub(crate) mod invalidation;
+
 use std::sync::Arc;
 
 use model::{
@@ -19,7 +22,10 @@ use policy::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{address::PageAddress, node::NodeCache, purges::Mark};
+use crate::{
+    node::NodeCache,
+    purges::{Mark, address::PageAddress},
+};
 
 /// The maximum number of names in one purge.
 const NAMES_MAX: usize = 1_000;

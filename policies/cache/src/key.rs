@@ -1,6 +1,8 @@
 //! The key of a page: everything in a request that decides which response it gets, apart from the
 //! headers that the response names in `Vary`.
 
+pub(crate) mod query;
+
 use gateway_core::message::headers::is_same_for_some;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use model::{Name, route::Scheme};
@@ -35,7 +37,7 @@ const ADDRESSED: [&str; 20] = [
 
 /// The caller or header for which a response is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(crate) enum Owner {
     Consumer,
     Group,
     Subject,
@@ -44,14 +46,14 @@ pub(super) enum Owner {
 
 impl Owner {
     /// True if the copy is for a known caller.
-    pub(super) fn is_caller(&self) -> bool {
+    pub(crate) fn is_caller(&self) -> bool {
         !matches!(self, Self::Header(_))
     }
 }
 
 /// The bytes of a key. Each part begins with its length, so that different requests never have the
 /// same bytes.
-pub(super) type KeyBytes = SmallVec<[u8; 256]>;
+pub(crate) type KeyBytes = SmallVec<[u8; 256]>;
 
 /// Writes a part.
 fn write(part: &[u8], key: &mut KeyBytes) {
@@ -61,7 +63,7 @@ fn write(part: &[u8], key: &mut KeyBytes) {
 
 /// Returns the key for a request. `version` is the version of the rest of the route. `None` if the
 /// response would be stored for a caller, and the caller is not known.
-pub(super) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Option<KeyBytes> {
+pub(crate) fn key(exchange: &Exchange<'_>, version: u64, owners: &[Owner]) -> Option<KeyBytes> {
     let (mut key, headers) = (KeyBytes::new(), &*exchange.headers);
     key.extend_from_slice(&version.to_le_bytes());
     write(exchange.route.as_str().as_bytes(), &mut key);
@@ -106,18 +108,18 @@ fn write_groups(groups: &[Name], key: &mut KeyBytes) -> Option<()> {
 
 /// The URL in a key, and the route.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct KeyUrl<'k> {
-    pub(super) route: &'k str,
-    pub(super) is_https: bool,
+pub(crate) struct KeyUrl<'k> {
+    pub(crate) route: &'k str,
+    pub(crate) is_https: bool,
     /// The `Host` header.
-    pub(super) host: &'k str,
-    pub(super) path: &'k str,
-    pub(super) query: Option<&'k str>,
+    pub(crate) host: &'k str,
+    pub(crate) path: &'k str,
+    pub(crate) query: Option<&'k str>,
 }
 
 impl<'k> KeyUrl<'k> {
     /// Reads the beginning of a key.
-    pub(super) fn read(key: &'k [u8]) -> Option<Self> {
+    pub(crate) fn read(key: &'k [u8]) -> Option<Self> {
         let mut rest = key.get(8..)?;
         let byte = |rest: &mut &'k [u8]| {
             let (byte, after) = rest.split_first()?;

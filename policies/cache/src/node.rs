@@ -1,5 +1,8 @@
 //! The cache of a node, which all policies of the type `cache` share.
 
+pub(crate) mod metrics;
+pub(crate) mod outcome;
+
 use std::{
     sync::{
         Arc, OnceLock,
@@ -13,11 +16,13 @@ use gateway_core::support::{limits::Limits, memory::Memory, timer};
 use policy::InstalledPolicies;
 use tokio::sync::mpsc;
 
-use super::{
-    entry::{Entry, Page},
-    fetch::Fetches,
+use crate::{
     purges::{Mark, Purged, Purges},
-    store::Store,
+    store::{
+        Store,
+        entry::{Entry, Page},
+        fetch::Fetches,
+    },
 };
 
 /// How often the number of purges is checked.
@@ -30,20 +35,20 @@ const UNSTORABLE_MS: u64 = 120_000;
 /// The cache of a node.
 #[derive(Debug)]
 pub struct NodeCache {
-    pub(super) store: Store,
-    pub(super) bytes_max: u64,
+    pub(crate) store: Store,
+    pub(crate) bytes_max: u64,
     /// The policies that use the cache, for its statistics.
-    pub(super) policies: InstalledPolicies,
-    pub(super) fetches: Arc<Fetches>,
+    pub(crate) policies: InstalledPolicies,
+    pub(crate) fetches: Arc<Fetches>,
     /// The purges that this node knows.
     pub purges: Purges,
     /// Gets the pages that clients have changed, for the other nodes. Empty outside a cluster.
-    pub(super) changed_pages: OnceLock<mpsc::Sender<Mark>>,
+    pub(crate) changed_pages: OnceLock<mpsc::Sender<Mark>>,
     /// The memory for all bodies: stored, arriving, and removed but still read by clients.
-    pub(super) memory: Arc<Memory>,
+    pub(crate) memory: Arc<Memory>,
     is_on: bool,
     /// How long a request waits for the response to another request.
-    pub(super) wait_ms: u64,
+    pub(crate) wait_ms: u64,
     /// Ends the thread that removes purged entries. It starts when something is stored.
     maintenance: OnceLock<Option<Sender<()>>>,
 }
@@ -58,7 +63,7 @@ impl Default for NodeCache {
 
 impl NodeCache {
     /// Creates a cache.
-    pub(super) fn new(limits: &Limits, policies: InstalledPolicies) -> Self {
+    pub(crate) fn new(limits: &Limits, policies: InstalledPolicies) -> Self {
         // An eighth is for bodies that arrive, or that clients still read.
         let bytes = limits.cache_memory;
         let bytes_max = bytes - bytes / 8;
@@ -77,12 +82,12 @@ impl NodeCache {
     }
 
     /// True if something can be stored.
-    pub(super) fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.is_on
     }
 
     /// Stores a response, unless it was purged on its way.
-    pub(super) fn insert(self: &Arc<Self>, key: &[u8], entry: Arc<Entry>) {
+    pub(crate) fn insert(self: &Arc<Self>, key: &[u8], entry: Arc<Entry>) {
         if entry.purged(&self.purges) == Purged::Hard {
             return;
         }
@@ -96,18 +101,18 @@ impl NodeCache {
     }
 
     /// Counts the memory of a page again, after its entries have grown.
-    pub(super) fn weigh(&self, key: &[u8]) {
+    pub(crate) fn weigh(&self, key: &[u8]) {
         self.store.update(key, |page| page.cloned());
     }
 
     /// Removes a response, unless it was replaced.
-    pub(super) fn remove(&self, key: &[u8], entry: &Arc<Entry>) {
+    pub(crate) fn remove(&self, key: &[u8], entry: &Arc<Entry>) {
         self.store.update(key, |page| page?.without(entry));
     }
 
     /// Remembers why a response can't be stored, unless other responses for its URL are still in use.
     /// `is_for_all` is true if the reason does not depend on the request.
-    pub(super) fn remember(&self, key: &[u8], reason: Unstorable, is_for_all: bool, now_ms: u64) {
+    pub(crate) fn remember(&self, key: &[u8], reason: Unstorable, is_for_all: bool, now_ms: u64) {
         let is_kept = |page: &Page| match *page {
             Page::Variants(ref variants) => {
                 variants.iter().any(|entry| entry.purged(&self.purges) != Purged::Hard)

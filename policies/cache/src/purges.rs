@@ -7,6 +7,8 @@
 //! the newest purge from before its request was sent. So a response that was under way during a purge
 //! is not used.
 
+pub(crate) mod address;
+
 use std::{
     collections::{HashMap, VecDeque},
     sync::{
@@ -21,7 +23,7 @@ use siphasher::sip128::SipHasher13;
 /// How many purges are remembered. Older responses are dropped when they are forgotten.
 const PURGES_MAX: usize = 65_536;
 /// A purge can name a prefix with up to this many segments.
-pub(super) const SEGMENTS_MAX: usize = 16;
+pub(crate) const SEGMENTS_MAX: usize = 16;
 
 /// Something that a purge can name, as a hash that is the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,13 +38,13 @@ impl Mark {
 
     /// A page with all its variants and queries, over HTTP and HTTPS. `host` is in lower case without a
     /// port, and `path` is normalized.
-    pub(super) fn url(host: &str, path: &str) -> Self {
+    pub(crate) fn url(host: &str, path: &str) -> Self {
         Self::new(b'u', &[host, &path::equivalent(path)])
     }
 
     /// All pages of a host whose path begins with this one, which ends with a slash. Returns `None` if it
     /// has too many segments.
-    pub(super) fn prefix(host: &str, path: &str) -> Option<Self> {
+    pub(crate) fn prefix(host: &str, path: &str) -> Option<Self> {
         let slashes = path.bytes().filter(|byte| *byte == b'/').count();
         (slashes <= SEGMENTS_MAX).then(|| Self::new(b'p', &[host, path]))
     }
@@ -75,7 +77,7 @@ impl Mark {
     }
 
     /// Returns the marks of a response to a request for this URL.
-    pub(super) fn of_response(route: &str, host: &str, path: &str, tags: &[String]) -> Box<[Self]> {
+    pub(crate) fn of_response(route: &str, host: &str, path: &str, tags: &[String]) -> Box<[Self]> {
         let page = Self::url(host, path);
         let path = path::equivalent(path);
         let slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').take(SEGMENTS_MAX);
@@ -96,7 +98,7 @@ pub enum PurgeKind {
 
 /// Whether a stored response may still be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purged {
+pub(crate) enum Purged {
     No,
     Soft,
     Hard,
@@ -148,12 +150,12 @@ impl Purges {
     }
 
     /// Returns the number of the newest purge. It counts as known for requests that are sent later.
-    pub(super) fn newest(&self) -> u64 {
+    pub(crate) fn newest(&self) -> u64 {
         self.newest.load(SeqCst)
     }
 
     /// Returns whether a purge after the one with the number `since` fits a response with these marks.
-    pub(super) fn check(&self, marks: &[Mark], since: u64) -> Purged {
+    pub(crate) fn check(&self, marks: &[Mark], since: u64) -> Purged {
         if since == self.newest() {
             return Purged::No;
         }

@@ -1,5 +1,7 @@
 //! The config of `cache` policies.
 
+mod ttl;
+
 use std::time::Duration;
 
 use cache::{Cookies, Rules};
@@ -8,12 +10,11 @@ use http::HeaderName;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 
-use super::{
-    Settings,
-    key::Owner,
-    query::QueryRules,
-    ttl::{Ttl, seconds},
-};
+use self::ttl::{Ttl, seconds};
+use crate::key::{Owner, query::QueryRules};
+
+/// The name of the policy type.
+pub(crate) const TYPE_NAME: &str = "cache";
 
 const MIB: u64 = 1 << 20;
 /// The largest `max`.
@@ -22,6 +23,25 @@ const BYTES_MAX: u64 = 1 << 30;
 const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
 /// The maximum number of entries in a list.
 const LIST_MAX: usize = 64;
+
+/// The compiled settings of a policy.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) rules: Rules,
+    /// For whom copies are stored. Empty: there is one copy for all.
+    pub(crate) owners: Vec<Owner>,
+    pub(crate) query: QueryRules,
+    /// Response headers with tags.
+    pub(crate) tags: Vec<HeaderName>,
+    /// The largest body that is stored.
+    pub(crate) bytes_max: u64,
+    /// True if clients can ask for a new response.
+    pub(crate) honors_clients: bool,
+    /// Without a confirmation of the config that is at most this old, stored responses must be validated
+    /// before each use.
+    pub(crate) confirmed_within: Option<Duration>,
+    pub(crate) has_status_header: bool,
+}
 
 /// Stores responses, and answers requests with them.
 #[derive(Deserialize, JsonSchema)]
@@ -234,7 +254,7 @@ impl Spec {
     }
 
     /// Compiles the config. Errors are reported below this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Settings {
+    pub(crate) fn compile(self, path: &str, violations: &mut Violations) -> Settings {
         self.check(path, violations);
         let ttl = self.ttl.compile(&format!("{path}.ttl"), violations);
         let mut name = |text: &str, path: String| changes::header_name(text, path, violations);

@@ -1,5 +1,9 @@
 //! The memory in which responses are stored. Only this file knows the crate that holds them.
 
+pub(crate) mod content;
+pub(crate) mod entry;
+pub(crate) mod fetch;
+
 use std::{
     ops::Deref,
     sync::{
@@ -11,7 +15,7 @@ use std::{
 use ahash::RandomState;
 use quick_cache::{Lifecycle, OptionsBuilder, Weighter, sync::Cache};
 
-use super::entry::Page;
+use self::entry::Page;
 
 /// The store has up to this many parts with a lock of their own. A page must fit into a part.
 const PARTS_MAX: usize = 8;
@@ -21,11 +25,11 @@ const PART_BYTES_MIN: usize = 64 << 20;
 const CHANGES: usize = 64;
 
 /// The key of a page.
-pub(super) type Key = Box<[u8]>;
+pub(crate) type Key = Box<[u8]>;
 
 /// The stored pages of a node.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(crate) struct Store {
     pages: Cache<Key, PageRef, StoredBytes, RandomState, TakeEvicted>,
     /// Each page is changed by one thread at a time.
     changes: [Mutex<()>; CHANGES],
@@ -35,7 +39,7 @@ pub(super) struct Store {
 
 /// A page in the store.
 #[derive(Debug, Clone)]
-pub(super) struct PageRef(Arc<Slot>);
+pub(crate) struct PageRef(Arc<Slot>);
 
 #[derive(Debug)]
 struct Slot {
@@ -76,7 +80,7 @@ impl Lifecycle<Key, PageRef> for TakeEvicted {
 
 impl Store {
     /// Creates a store for this many bytes.
-    pub(super) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(bytes_max: usize) -> Self {
         let parts = (bytes_max / PART_BYTES_MIN).clamp(1, PARTS_MAX);
         let mut options = OptionsBuilder::new();
         // The crate rounds up to a power of two.
@@ -91,13 +95,13 @@ impl Store {
     }
 
     /// Returns the page with this key.
-    pub(super) fn get(&self, key: &[u8]) -> Option<PageRef> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<PageRef> {
         self.pages.get(key)
     }
 
     /// Replaces the page with this key. `change` gets the current page, and returns the new one, or
     /// `None` to remove it. No other change of this key happens in between.
-    pub(super) fn update(&self, key: &[u8], change: impl FnOnce(Option<&Page>) -> Option<Page>) {
+    pub(crate) fn update(&self, key: &[u8], change: impl FnOnce(Option<&Page>) -> Option<Page>) {
         // Old pages are dropped after the lock is free.
         let (mut evicted, current);
         let lock = usize::try_from(self.hasher.hash_one(key) % CHANGES as u64).unwrap_or(0);
@@ -118,22 +122,22 @@ impl Store {
     }
 
     /// Returns all pages with their keys. This takes a time that grows with their number.
-    pub(super) fn pages(&self) -> impl Iterator<Item = (Key, PageRef)> {
+    pub(crate) fn pages(&self) -> impl Iterator<Item = (Key, PageRef)> {
         self.pages.iter()
     }
 
     /// Returns roughly the number of bytes in use.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.pages.weight()
     }
 
     /// Returns the number of pages.
-    pub(super) fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.pages.len() as u64
     }
 
     /// Returns how many pages were removed because there was no room for them.
-    pub(super) fn evictions(&self) -> u64 {
+    pub(crate) fn evictions(&self) -> u64 {
         self.evictions.load(Relaxed)
     }
 }

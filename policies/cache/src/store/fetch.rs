@@ -11,7 +11,7 @@ use std::{
 use ahash::RandomState;
 use tokio::sync::watch;
 
-use super::{entry::Entry, store::Key};
+use super::{Key, entry::Entry};
 
 /// Fetches are spread over this many locks.
 const SHARDS: usize = 16;
@@ -20,7 +20,7 @@ const REFRESHES_MAX: usize = 1024;
 
 /// The state of a fetch that other requests wait for.
 #[derive(Debug, Clone)]
-pub(super) enum Progress {
+pub(crate) enum Progress {
     /// The target has not answered yet.
     Waiting,
     /// The response will be stored. Its body can already be read.
@@ -33,7 +33,7 @@ pub(super) enum Progress {
 
 /// The fetches of a node.
 #[derive(Debug)]
-pub(super) struct Fetches {
+pub(crate) struct Fetches {
     shards: [Mutex<HashMap<Key, watch::Receiver<Progress>, RandomState>>; SHARDS],
     hasher: RandomState,
     /// The number of requests that wait.
@@ -44,7 +44,7 @@ pub(super) struct Fetches {
 
 /// The role of a request when several requests need the same response.
 #[derive(Debug)]
-pub(super) enum FetchRole {
+pub(crate) enum FetchRole {
     /// This request fetches the response.
     First(Fetch),
     /// Another request fetches it, and this request can wait for the result.
@@ -53,14 +53,14 @@ pub(super) enum FetchRole {
 
 /// A fetch. When it is dropped, a waiting request takes its place, or finds the stored response.
 #[derive(Debug)]
-pub(super) struct Fetch {
+pub(crate) struct Fetch {
     fetches: Arc<Fetches>,
     key: Key,
     progress: watch::Sender<Progress>,
 }
 
 impl Fetches {
-    pub(super) fn new() -> Arc<Self> {
+    pub(crate) fn new() -> Arc<Self> {
         let shards = std::array::from_fn(|_| Mutex::default());
         Arc::new(Self {
             shards,
@@ -76,7 +76,7 @@ impl Fetches {
     }
 
     /// Begins a fetch, or joins one.
-    pub(super) fn join(self: &Arc<Self>, key: &[u8]) -> FetchRole {
+    pub(crate) fn join(self: &Arc<Self>, key: &[u8]) -> FetchRole {
         let mut shard = self.shard(key);
         if let Some(fetch) = shard.get(key) {
             return FetchRole::Later(fetch.clone());
@@ -87,24 +87,24 @@ impl Fetches {
     }
 
     /// Returns a fetch that another request has begun.
-    pub(super) fn find(&self, key: &[u8]) -> Option<watch::Receiver<Progress>> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<watch::Receiver<Progress>> {
         self.shard(key).get(key).cloned()
     }
 
     /// Counts a request without a client until the returned guard is dropped. Returns `None` if there
     /// are too many.
-    pub(super) fn start_refresh(self: &Arc<Self>) -> Option<Refresh> {
+    pub(crate) fn start_refresh(self: &Arc<Self>) -> Option<Refresh> {
         let refresh = Refresh(self.clone());
         (self.refreshes.fetch_add(1, Relaxed) < REFRESHES_MAX).then_some(refresh)
     }
 
     /// Returns the number of requests that wait.
-    pub(super) fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Relaxed)
     }
 
     /// Waits until the target has answered. Returns `None` if the fetch has ended before.
-    pub(super) async fn wait(self: Arc<Self>, mut fetch: watch::Receiver<Progress>) -> Option<Progress> {
+    pub(crate) async fn wait(self: Arc<Self>, mut fetch: watch::Receiver<Progress>) -> Option<Progress> {
         self.waiting.fetch_add(1, Relaxed);
         let _counted = Waiting(&self);
         let found = fetch.wait_for(|progress| !matches!(progress, Progress::Waiting)).await;
@@ -114,7 +114,7 @@ impl Fetches {
 
 /// Counts a request without a client.
 #[derive(Debug)]
-pub(super) struct Refresh(Arc<Fetches>);
+pub(crate) struct Refresh(Arc<Fetches>);
 
 impl Drop for Refresh {
     fn drop(&mut self) {
@@ -133,7 +133,7 @@ impl Drop for Waiting<'_> {
 
 impl Fetch {
     /// Tells the waiting requests the state of the fetch.
-    pub(super) fn tell(&self, progress: Progress) {
+    pub(crate) fn tell(&self, progress: Progress) {
         self.progress.send_replace(progress);
     }
 }

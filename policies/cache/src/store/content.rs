@@ -12,12 +12,15 @@ use base::budget::Permit;
 use bytes::Bytes;
 use cache::Unstorable;
 use futures::future::poll_fn;
-use gateway_core::message::body::ResponseBody;
-use http::HeaderMap;
+use gateway_core::message::{
+    body::ResponseBody,
+    encoded::Form,
+    header_map::{self, AppendLine},
+};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt;
 
-pub(super) use self::reader::Reader;
-use super::{encoded::EncodedForms, entry::copy_headers};
+pub(crate) use self::reader::Reader;
 
 /// The longest part of a stored body, in bytes.
 const PART_BYTES_MAX: usize = 64 * 1024;
@@ -31,14 +34,14 @@ type Part = (u64, Bytes);
 
 /// The body of a response that is stored, or will be.
 #[derive(Debug)]
-pub(super) struct Content {
+pub(crate) struct Content {
     /// The length, if the target has announced it.
     announced: Option<u64>,
     /// The parts of a complete body.
     complete: OnceLock<Complete>,
     arriving: Mutex<Arriving>,
     /// The same body as `compress` policies have encoded it.
-    pub(super) encoded: EncodedForms,
+    pub(crate) encoded: EncodedForms,
 }
 
 #[derive(Debug)]
@@ -100,7 +103,7 @@ fn part_at(parts: &[Part], position: u64) -> Option<Bytes> {
 
 impl Content {
     /// Creates a body that will arrive.
-    pub(super) fn arriving(announced: Option<u64>) -> Arc<Self> {
+    pub(crate) fn arriving(announced: Option<u64>) -> Arc<Self> {
         Arc::new(Self {
             announced,
             complete: OnceLock::new(),
@@ -110,12 +113,12 @@ impl Content {
     }
 
     /// Returns the length, if it is known.
-    pub(super) fn length(&self) -> Option<u64> {
+    pub(crate) fn length(&self) -> Option<u64> {
         self.complete.get().map(|complete| complete.length).or(self.announced)
     }
 
     /// Returns the memory that the body needs with all its forms, in bytes.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.length().unwrap_or(0) + self.encoded.bytes()
     }
 
@@ -129,7 +132,7 @@ impl Content {
     }
 
     /// Returns all of the body. Returns `None` if its beginning is gone.
-    pub(super) fn whole(self: &Arc<Self>) -> Option<ResponseBody> {
+    pub(crate) fn whole(self: &Arc<Self>) -> Option<ResponseBody> {
         match self.single() {
             Some(bytes) => Some(ResponseBody::full(bytes)),
             None => self.reader(0, None).map(ResponseBody::stream),
@@ -142,7 +145,7 @@ impl Content {
 
     /// Returns a reader of the bytes from `start` to `end`. Returns `None` if the beginning is gone,
     /// because the body is not stored.
-    pub(super) fn reader(self: &Arc<Self>, start: u64, end: Option<u64>) -> Option<Reader> {
+    pub(crate) fn reader(self: &Arc<Self>, start: u64, end: Option<u64>) -> Option<Reader> {
         let mut reader =
             Reader { content: self.clone(), slot: None, position: start, end, has_sent_trailers: false };
         if self.complete.get().is_none() {
@@ -173,7 +176,7 @@ impl Content {
     /// # Errors
     /// Why the body must not be stored. Its readers get all of it nevertheless, except if it is
     /// incomplete.
-    pub(super) async fn fill(
+    pub(crate) async fn fill(
         &self,
         mut body: ResponseBody,
         bytes_max: u64,
@@ -252,6 +255,51 @@ impl Content {
         })
         .await
     }
+}
+
+/// The encoded forms of a body: at most one for each encoding.
+#[derive(Debug, Default)]
+pub(crate) struct EncodedForms(Mutex<Vec<(Form, Arc<Content>)>>);
+
+impl EncodedForms {
+    fn lock(&self) -> MutexGuard<'_, Vec<(Form, Arc<Content>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the memory of all forms, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.lock().iter().filter_map(|(_, body)| body.length()).sum()
+    }
+
+    pub(crate) fn find(&self, form: Form) -> Option<Arc<Content>> {
+        self.lock().iter().find(|(known, _)| *known == form).map(|(_, body)| body.clone())
+    }
+
+    pub(crate) fn insert(&self, form: Form, body: Arc<Content>) {
+        let mut forms = self.lock();
+        forms.retain(|(known, _)| known.encoding != form.encoding);
+        forms.push((form, body));
+    }
+
+    pub(crate) fn remove(&self, body: &Arc<Content>) {
+        self.lock().retain(|(_, known)| !Arc::ptr_eq(known, body));
+    }
+}
+
+/// Copies some headers into memory of their own. The values of a received message are slices of the
+/// connection's read buffer, so a clone would keep the whole buffer alive.
+pub(crate) fn copy_headers(headers: &HeaderMap, is_kept: impl Fn(&HeaderName) -> bool) -> HeaderMap {
+    let kept: Vec<_> = headers.iter().filter(|(name, _)| is_kept(name)).collect();
+    let values: Vec<&[u8]> = kept.iter().map(|(_, value)| value.as_bytes()).collect();
+    let mut values = Bytes::from(values.concat());
+    let mut copy = header_map::with_capacity(kept.len());
+    for (name, value) in kept {
+        if let Ok(mut own) = HeaderValue::from_maybe_shared(values.split_to(value.len())) {
+            own.set_sensitive(value.is_sensitive());
+            copy.append_line(name.clone(), own);
+        }
+    }
+    copy
 }
 
 /// Joins short parts, and removes spare memory.

@@ -7,13 +7,13 @@ use model::{
     Config,
     api::{ExplainRequest, Explanation, NotStored, STORED_PAGES_MAX, StoredPage, StoredVariant},
 };
-use policy::PolicyType;
 
-use super::{
-    CachePolicy, NodeCache, PageAddress,
-    entry::{Entry, Page},
+use crate::{
     key::KeyUrl,
-    purges::Purged,
+    node::NodeCache,
+    purges::{Purged, address::PageAddress},
+    spec::TYPE_NAME,
+    store::entry::{Entry, Page},
 };
 
 impl NodeCache {
@@ -103,7 +103,7 @@ fn find_obstacle(config: &Config, found: Explanation) -> (String, Option<NotStor
         );
     };
     let mut policies = route.spec.policies.iter().filter_map(|name| config.policies.get(name));
-    let has_cache = policies.any(|policy| policy.spec.kind == CachePolicy::NAME);
+    let has_cache = policies.any(|policy| policy.spec.kind == TYPE_NAME);
     let why = format!("a GET request without headers takes the route {name}, which has no `cache` policy");
     (name.to_string(), (!has_cache).then(|| NotStored { reason: "no-policy".into(), why }))
 }

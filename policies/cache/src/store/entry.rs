@@ -5,24 +5,17 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use bytes::Bytes;
 use cache::{
     Freshness, Unstorable, condition,
     range::{self, Part},
     status::CACHE_STATUS,
     variant,
 };
-use gateway_core::message::{
-    body::ResponseBody,
-    header_map::{self, AppendLine},
-    headers,
-};
+use gateway_core::message::{body::ResponseBody, header_map, headers};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 
-use super::{
-    content::Content,
-    purges::{Mark, Purged, Purges},
-};
+use super::content::Content;
+use crate::purges::{Mark, Purged, Purges};
 
 /// The maximum number of variants of a page.
 const VARIANTS_MAX: usize = 16;
@@ -35,29 +28,29 @@ const HEADER_BYTES: usize = 112;
 
 /// A stored response. Its body may still arrive.
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) status: StatusCode,
-    pub(super) headers: HeaderMap,
-    pub(super) content: Arc<Content>,
-    pub(super) freshness: Freshness,
+pub(crate) struct Entry {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) content: Arc<Content>,
+    pub(crate) freshness: Freshness,
     /// True if callers who identify themselves may get it too.
-    pub(super) is_public: bool,
+    pub(crate) is_public: bool,
     /// The request headers on which the response depends, and their values in a form that can be
     /// compared.
-    pub(super) vary: Box<[HeaderName]>,
-    pub(super) selected_by: Box<[u8]>,
+    pub(crate) vary: Box<[HeaderName]>,
+    pub(crate) selected_by: Box<[u8]>,
     /// The language of the body, if all clients that prefer it can get the response.
-    pub(super) language: Option<Box<str>>,
-    pub(super) marks: Arc<[Mark]>,
+    pub(crate) language: Option<Box<str>>,
+    pub(crate) marks: Arc<[Mark]>,
     /// The tags, for people.
-    pub(super) tags: Arc<[String]>,
+    pub(crate) tags: Arc<[String]>,
     /// The number of the newest purge that has been compared with the marks.
-    pub(super) checked: AtomicU64,
+    pub(crate) checked: AtomicU64,
 }
 
 /// The stored responses of a page, or why there are none.
 #[derive(Debug, Clone)]
-pub(super) enum Page {
+pub(crate) enum Page {
     /// The newest variant is first.
     Variants(Vec<Arc<Entry>>),
     /// The last response could not be stored.
@@ -72,7 +65,7 @@ pub(super) enum Page {
 
 impl Entry {
     /// True if the response answers a request with these headers.
-    pub(super) fn fits(&self, request: &HeaderMap) -> bool {
+    pub(crate) fn fits(&self, request: &HeaderMap) -> bool {
         if self.vary.is_empty() {
             return true;
         }
@@ -82,7 +75,7 @@ impl Entry {
     }
 
     /// Returns whether a purge fits the response.
-    pub(super) fn purged(&self, purges: &Purges) -> Purged {
+    pub(crate) fn purged(&self, purges: &Purges) -> Purged {
         let newest = purges.newest();
         let found = purges.check(&self.marks, self.checked.load(Relaxed));
         if found == Purged::No {
@@ -92,12 +85,12 @@ impl Entry {
     }
 
     /// True if the response may replace an error of the target now.
-    pub(super) fn covers_error(&self, purges: &Purges, now_ms: u64) -> bool {
+    pub(crate) fn covers_error(&self, purges: &Purges, now_ms: u64) -> bool {
         self.freshness.covers_error(now_ms) && self.purged(purges) != Purged::Hard
     }
 
     /// Returns roughly the memory that the response needs, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let lines = self.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         let headers = self.headers.capacity().max(self.headers.len()) * HEADER_BYTES + lines.sum::<usize>();
         let body = usize::try_from(self.content.bytes()).unwrap_or(usize::MAX);
@@ -108,7 +101,7 @@ impl Entry {
 
     /// Returns the response for a request with this method and these headers. Returns `None` if the
     /// beginning of the body is gone.
-    pub(super) fn respond(
+    pub(crate) fn respond(
         &self,
         method: &Method,
         request: &HeaderMap,
@@ -162,7 +155,7 @@ impl Entry {
 }
 
 /// True if a response with this status can have a `Content-Length` (RFC 9110, section 8.6).
-pub(super) fn may_have_length(status: StatusCode) -> bool {
+pub(crate) fn may_have_length(status: StatusCode) -> bool {
     !status.is_informational() && status != StatusCode::NO_CONTENT
 }
 
@@ -173,36 +166,20 @@ fn insert(headers: &mut HeaderMap, name: HeaderName, value: &str) {
 }
 
 /// True for the headers that are stored. `Cache-Status` tells what another cache has done for one request.
-pub(super) fn is_stored_header(name: &HeaderName) -> bool {
+pub(crate) fn is_stored_header(name: &HeaderName) -> bool {
     !matches!(*name, header::AGE | header::TRAILER)
         && *name != CACHE_STATUS
         && !name.as_str().starts_with("proxy-auth")
 }
 
-/// Copies some headers into memory of their own. The values of a received message are slices of the
-/// connection's read buffer, so a clone would keep the whole buffer alive.
-pub(super) fn copy_headers(headers: &HeaderMap, is_kept: impl Fn(&HeaderName) -> bool) -> HeaderMap {
-    let kept: Vec<_> = headers.iter().filter(|(name, _)| is_kept(name)).collect();
-    let values: Vec<&[u8]> = kept.iter().map(|(_, value)| value.as_bytes()).collect();
-    let mut values = Bytes::from(values.concat());
-    let mut copy = header_map::with_capacity(kept.len());
-    for (name, value) in kept {
-        if let Ok(mut own) = HeaderValue::from_maybe_shared(values.split_to(value.len())) {
-            own.set_sensitive(value.is_sensitive());
-            copy.append_line(name.clone(), own);
-        }
-    }
-    copy
-}
-
 impl Page {
     /// Returns the newest variant that answers a request with these headers.
-    pub(super) fn find(&self, request: &HeaderMap, needs_consent: bool) -> Option<&Arc<Entry>> {
+    pub(crate) fn find(&self, request: &HeaderMap, needs_consent: bool) -> Option<&Arc<Entry>> {
         self.variants().iter().find(|entry| (entry.is_public || !needs_consent) && entry.fits(request))
     }
 
     /// Returns the variants.
-    pub(super) fn variants(&self) -> &[Arc<Entry>] {
+    pub(crate) fn variants(&self) -> &[Arc<Entry>] {
         match self {
             Self::Variants(variants) => variants,
             Self::Unstorable { .. } => &[],
@@ -210,7 +187,7 @@ impl Page {
     }
 
     /// Returns the page with another variant. It replaces the variant that answers the same requests.
-    pub(super) fn with(&self, new: Arc<Entry>) -> Self {
+    pub(crate) fn with(&self, new: Arc<Entry>) -> Self {
         let others = self.variants().iter();
         let others = others.filter(|old| old.vary != new.vary || old.selected_by != new.selected_by);
         let variants = [new.clone()].into_iter().chain(others.cloned()).take(VARIANTS_MAX);
@@ -218,20 +195,23 @@ impl Page {
     }
 
     /// Returns the page without a variant, or `None` if it was the last one.
-    pub(super) fn without(&self, old: &Arc<Entry>) -> Option<Self> {
+    pub(crate) fn without(&self, old: &Arc<Entry>) -> Option<Self> {
         let left: Vec<_> = self.variants().iter().filter(|entry| !Arc::ptr_eq(entry, old)).cloned().collect();
         (!left.is_empty()).then_some(Self::Variants(left))
     }
 
     /// Returns roughly the memory that the page needs, in bytes.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         PAGE_BYTES + self.variants().iter().map(|entry| entry.bytes()).sum::<usize>()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+    use crate::store::content::copy_headers;
 
     #[test]
     fn copied_headers_do_not_keep_the_read_buffer_alive() {

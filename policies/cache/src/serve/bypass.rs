@@ -15,9 +15,11 @@ use policy::{
 };
 use smallvec::SmallVec;
 
-use super::{
-    Cache, CacheOutcome, NodeCache, PageAddress, key,
-    purges::{Mark, PurgeKind},
+use super::Cache;
+use crate::{
+    key,
+    node::{NodeCache, outcome::CacheOutcome},
+    purges::{Mark, PurgeKind, address::PageAddress},
 };
 
 impl Cache {

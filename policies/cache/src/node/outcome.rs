@@ -2,7 +2,7 @@
 
 /// What the cache has done for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum CacheOutcome {
+pub(crate) enum CacheOutcome {
     /// A fresh response was stored.
     Hit,
     /// The client got a stale response.
@@ -19,11 +19,11 @@ pub(super) enum CacheOutcome {
 
 impl CacheOutcome {
     /// All outcomes. The number of an outcome is its index.
-    pub(super) const ALL: [Self; 6] =
+    pub(crate) const ALL: [Self; 6] =
         [Self::Hit, Self::Stale, Self::Revalidated, Self::Joined, Self::Miss, Self::Bypass];
 
     /// Returns the name in metrics and in the access log.
-    pub(super) fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Hit => "hit",
             Self::Stale => "stale",

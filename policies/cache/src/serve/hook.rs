@@ -28,13 +28,18 @@ use panics::Operation;
 use policy::hooks::{ResponseFacts, ResponseHook};
 
 use super::{
-    Cache, CacheOutcome, NodeCache,
-    content::Content,
-    entry::{self, Entry},
-    fetch::{Fetch, Progress},
-    purges::Mark,
+    Cache,
     repeat::{Repeat, Repeated},
     request::Request,
+};
+use crate::{
+    node::{NodeCache, outcome::CacheOutcome},
+    purges::Mark,
+    store::{
+        content::{Content, copy_headers},
+        entry::{self, Entry},
+        fetch::{Fetch, Progress},
+    },
 };
 
 /// Stores the response to a request, if the rules allow it.
@@ -289,8 +294,7 @@ impl StoreResponse {
         let settings = &self.policy.settings;
         let is_stripped =
             |name: &HeaderName| settings.rules.cookies == Cookies::Strip && name == header::SET_COOKIE;
-        let mut headers =
-            entry::copy_headers(headers, |name| entry::is_stored_header(name) && !is_stripped(name));
+        let mut headers = copy_headers(headers, |name| entry::is_stored_header(name) && !is_stripped(name));
         tags::remove(&mut headers, &settings.tags);
         if !headers.contains_key(header::DATE) {
             // A cache adds the date of the response (RFC 9110, section 6.6.1).

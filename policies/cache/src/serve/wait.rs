@@ -11,12 +11,14 @@ use http::HeaderMap;
 use policy::exchange::{Exchange, Verdict};
 use tokio::sync::watch;
 
-use super::{
-    Cache, CacheOutcome, NodeCache,
-    entry::{Entry, Page},
-    fetch::Progress,
+use super::{Cache, request::Request};
+use crate::{
+    node::{NodeCache, outcome::CacheOutcome},
     purges::{Purged, Purges},
-    request::Request,
+    store::{
+        entry::{Entry, Page},
+        fetch::Progress,
+    },
 };
 
 /// How often a request waits. A fetch can end without a response for others.

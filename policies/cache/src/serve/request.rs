@@ -7,10 +7,10 @@ use gateway_core::message::{headers, reading};
 use http::{HeaderValue, header};
 use policy::{exchange::Exchange, remaining_chain::Effect};
 
-use super::{
-    Cache,
-    entry::Entry,
+use super::Cache;
+use crate::{
     key::{self, KeyBytes},
+    store::entry::Entry,
 };
 
 /// A request that the cache handles.

@@ -22,14 +22,14 @@ use policy::{
     remaining_chain::BackgroundRequest,
 };
 
-use super::{
-    Cache, CacheOutcome,
-    entry::{Entry, Page},
-    fetch::{Fetch, FetchRole},
-    hook::StoreResponse,
+use super::{Cache, hook::StoreResponse, repeat::Repeat, request::Request};
+use crate::{
+    node::outcome::CacheOutcome,
     purges::Purged,
-    repeat::Repeat,
-    request::Request,
+    store::{
+        entry::{Entry, Page},
+        fetch::{Fetch, FetchRole},
+    },
 };
 
 /// The stored response for a request.
@@ -43,7 +43,7 @@ enum StoredResponse {
 
 impl Cache {
     /// Decides about a request.
-    pub(super) fn request(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    pub(crate) fn request(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         if !matches!(*exchange.method, Method::GET | Method::HEAD) {
             return Ok(self.bypass_method(exchange));
         }

@@ -7,19 +7,19 @@ use gateway_core::message::query_edit::{self, PARAMETERS_READ_MIN};
 /// The parameters that distinguish responses. The target gets only these too. Otherwise a client could
 /// have its own values of the others stored for everyone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct QueryRules {
+pub(crate) struct QueryRules {
     /// The names of parameters that do not count. A name can end with `*`.
-    pub(super) ignore: Vec<String>,
+    pub(crate) ignore: Vec<String>,
     /// If this is not empty, only these parameters count.
-    pub(super) only: Vec<String>,
+    pub(crate) only: Vec<String>,
     /// True if the order has no meaning.
-    pub(super) sort: bool,
+    pub(crate) sort: bool,
 }
 
 impl QueryRules {
     /// Returns the query with the parameters that count. Names are decoded, or `ten%61nt=a` could pass a
     /// rule for `tenant` and then be removed.
-    pub(super) fn apply<'q>(&self, query: &'q str) -> Cow<'q, str> {
+    pub(crate) fn apply<'q>(&self, query: &'q str) -> Cow<'q, str> {
         if self.ignore.is_empty() && self.only.is_empty() && !self.sort {
             return Cow::Borrowed(query);
         }

@@ -3,7 +3,7 @@
 use std::{
     pin::Pin,
     rc::Rc,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -20,36 +20,11 @@ use http::{HeaderMap, Response};
 use http_body::{Body, Frame, SizeHint};
 use panics::Operation;
 
-use super::{NodeCache, content::Content, entry::Entry, request::Request, store::Key};
-
-/// The encoded forms of a body: at most one for each encoding.
-#[derive(Debug, Default)]
-pub(super) struct EncodedForms(Mutex<Vec<(Form, Arc<Content>)>>);
-
-impl EncodedForms {
-    fn lock(&self) -> MutexGuard<'_, Vec<(Form, Arc<Content>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the memory of all forms, in bytes.
-    pub(super) fn bytes(&self) -> u64 {
-        self.lock().iter().filter_map(|(_, body)| body.length()).sum()
-    }
-
-    fn find(&self, form: Form) -> Option<Arc<Content>> {
-        self.lock().iter().find(|(known, _)| *known == form).map(|(_, body)| body.clone())
-    }
-
-    fn insert(&self, form: Form, body: Arc<Content>) {
-        let mut forms = self.lock();
-        forms.retain(|(known, _)| known.encoding != form.encoding);
-        forms.push((form, body));
-    }
-
-    fn remove(&self, body: &Arc<Content>) {
-        self.lock().retain(|(_, known)| !Arc::ptr_eq(known, body));
-    }
-}
+use super::request::Request;
+use crate::{
+    node::NodeCache,
+    store::{Key, content::Content, entry::Entry},
+};
 
 /// A stored body, for which a `compress` policy can find or keep an encoded form.
 struct StoredBody {

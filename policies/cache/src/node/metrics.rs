@@ -14,7 +14,7 @@ use gateway_core::{
 };
 use prometheus::proto::{Metric, MetricType};
 
-use super::{CacheOutcome, NodeCache};
+use super::{NodeCache, outcome::CacheOutcome};
 
 const REQUESTS: (&str, &str) = (
     "phalanx_cache_requests_total",
@@ -39,7 +39,7 @@ const WAITING: (&str, &str) =
 
 /// The counts of one policy.
 #[derive(Debug, Default)]
-pub(super) struct CacheCounts([Stripe; STRIPES]);
+pub(crate) struct CacheCounts([Stripe; STRIPES]);
 
 #[derive(Debug, Default)]
 #[repr(align(64))]
@@ -50,7 +50,7 @@ struct Stripe {
 
 impl CacheCounts {
     /// Counts what the cache has done for a request, and how many bytes it has sent from its memory.
-    pub(super) fn count(&self, outcome: CacheOutcome, sent_bytes: u64) {
+    pub(crate) fn count(&self, outcome: CacheOutcome, sent_bytes: u64) {
         let stripe = &self.0[stripes::thread_number() % STRIPES];
         stripe.requests[outcome as usize].fetch_add(1, Relaxed);
         if sent_bytes > 0 {
@@ -79,7 +79,7 @@ impl NodeCache {
     }
 
     /// Registers the metrics.
-    pub(super) fn register_metrics(self: &Arc<Self>, registry: &Registry) -> Result<(), prometheus::Error> {
+    pub(crate) fn register_metrics(self: &Arc<Self>, registry: &Registry) -> Result<(), prometheus::Error> {
         let add = |kind, metric, labels: &[&str], read: fn(&Self) -> Vec<Metric>| {
             let cache = self.clone();
             registry.add(kind, metric, labels, move || read(&cache))

@@ -6,15 +6,15 @@ use gateway_core::message::{
 };
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 
-use super::purges::{Mark, SEGMENTS_MAX};
+use super::{Mark, SEGMENTS_MAX};
 
 /// The address of a page, without its query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PageAddress {
     /// In lower case, without a port.
-    pub(super) host: String,
+    pub(crate) host: String,
     /// The path in its normal form, and unchanged for routes with `raw_path`. At least one.
-    pub(super) paths: Vec<String>,
+    pub(crate) paths: Vec<String>,
 }
 
 impl PageAddress {
@@ -52,7 +52,7 @@ impl PageAddress {
 
     /// Reads a reference in the response to a request for this page, as in `Location`. Returns `None` if
     /// it leads to another host, whose pages a target can't change (RFC 9111, section 4.4).
-    pub(super) fn referred(reference: &str, host: &str, path: &str) -> Option<Self> {
+    pub(crate) fn referred(reference: &str, host: &str, path: &str) -> Option<Self> {
         let start = reference.split(['/', '?', '#']).next().unwrap_or_default();
         let url = if let Some(url) = reference.strip_prefix("//") {
             url.to_owned()

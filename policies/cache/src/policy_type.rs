@@ -1,0 +1,86 @@
+//! The policy type `cache`, as the gateway sees it.
+
+use std::sync::Arc;
+
+use gateway_core::{
+    message::{changed_body::ChangeVersion, error::Error, refusal::Refusal},
+    observe::access::LogField,
+    support::violations::Violations,
+};
+use model::Name;
+use policy::{
+    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext, StateMap,
+    admin::Endpoint,
+    cluster::{Cluster, ControlPlane},
+    exchange::{Exchange, Verdict},
+    stats::PolicyStats,
+};
+
+use crate::{
+    admin::{self, invalidation},
+    node::NodeCache,
+    serve::{Cache, OUTCOME},
+    spec::{Spec, TYPE_NAME},
+};
+
+/// The policy itself. Requests hold it, because its Plan may end before them.
+#[derive(Debug)]
+pub(crate) struct CachePolicy(Arc<Cache>);
+
+impl PolicyType for CachePolicy {
+    const NAME: &'static str = TYPE_NAME;
+    const STAGE: Stage = Stage::Cache;
+    const IS_FOR_STEPS: bool = true;
+    const IS_ONE_PER_ROUTE: bool = true;
+    const LOG_FIELDS: &'static [LogField] = &[OUTCOME];
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let mut violations = Violations::default();
+        let settings = spec.compile(&format!("policies.{name}"), &mut violations);
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        let stats = context.stats();
+        let version = ChangeVersion::new(&context.fields_json()).number();
+        let (counts, node) = (stats.extension(), context.state());
+        Ok(Arc::new(CachePolicy(Arc::new(Cache {
+            name: name.clone(),
+            version,
+            settings,
+            stats,
+            counts,
+            node,
+        }))))
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        let cache = Arc::new(NodeCache::new(node.limits, node.policies.clone()));
+        node.state.insert(cache.clone());
+        Ok(cache.register_metrics(node.registry)?)
+    }
+
+    fn connect(state: &StateMap, cluster: &Arc<dyn Cluster>, control: &mut ControlPlane) {
+        let cache = state.get().unwrap_or_default();
+        admin::add_responders(&mut control.responders, &cache, cluster);
+        invalidation::connect(cache, cluster.clone(), control);
+    }
+
+    fn endpoints() -> Vec<Endpoint> {
+        admin::endpoints()
+    }
+}
+
+impl Policy for CachePolicy {
+    fn name(&self) -> &Name {
+        &self.0.name
+    }
+
+    fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        self.0.request(exchange)
+    }
+
+    fn stats(&self) -> Option<&Arc<PolicyStats>> {
+        Some(&self.0.stats)
+    }
+}

@@ -1,0 +1,36 @@
+//! Handles the requests of a policy. [`lookup`] decides about a request, and [`hook`] about its
+//! response.
+
+mod bypass;
+mod encoded;
+mod hook;
+mod lookup;
+mod repeat;
+mod request;
+mod wait;
+
+use std::sync::Arc;
+
+use gateway_core::observe::access::LogField;
+use model::Name;
+use policy::stats::PolicyStats;
+
+use crate::{
+    node::{NodeCache, metrics::CacheCounts},
+    spec::Settings,
+};
+
+/// The log field with the outcome of a request, such as `hit`.
+pub(crate) const OUTCOME: LogField = LogField::Text("cache");
+
+/// A compiled policy.
+#[derive(Debug)]
+pub(crate) struct Cache {
+    pub(crate) name: Name,
+    /// A digest of the settings.
+    pub(crate) version: u64,
+    pub(crate) settings: Settings,
+    pub(crate) stats: Arc<PolicyStats>,
+    pub(crate) counts: Arc<CacheCounts>,
+    pub(crate) node: Arc<NodeCache>,
+}
