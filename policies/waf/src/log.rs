@@ -1,5 +1,8 @@
 //! What the firewalls of a node have found.
 
+mod counts;
+mod tune;
+
 use std::{
     sync::{
         Arc, OnceLock,
@@ -21,7 +24,7 @@ use model::{
 };
 use prometheus::proto::{Counter, Metric, MetricType};
 
-use super::counts::RuleCounts;
+use self::counts::RuleCounts;
 
 /// The number of findings that a node keeps.
 const FINDINGS_MAX: usize = 10_000;

@@ -6,7 +6,7 @@ use model::Name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{inspection::Exceptions, programs::PARANOIA_MAX};
+use crate::{firewall::Exceptions, programs::PARANOIA_MAX};
 
 /// The largest `max`.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;

@@ -19,7 +19,7 @@ use gateway_core::{
 };
 use tokio::sync::Semaphore;
 
-use super::programs::with_scratch;
+use crate::programs::with_scratch;
 
 /// The time after which an inspection lets other requests run. Most need only the first turn. Later
 /// turns are shorter, since a thread that wakes up on the same core can have to wait for their end.

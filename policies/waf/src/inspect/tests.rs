@@ -3,10 +3,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::HeaderValue;
 use model::credential::HIDDEN;
+use policy::BuildContext;
 use testkit::{World, config, run_under};
 
 use super::*;
-use crate::KIT;
+use crate::{KIT, log::AttackLog};
 
 /// Runs the policy on a request with this query, header and body. Returns the kind of the answer.
 fn run(policy: &dyn Policy, query: &str, header: (&'static str, &str), body: &[u8]) -> Option<(Reason, u16)> {

@@ -11,8 +11,8 @@ use http::{HeaderMap, header};
 use model::api::WafOutcome;
 use policy::exchange::Exchange;
 
-use super::{
-    Waf,
+use crate::{
+    firewall::Waf,
     log::{self, AttackLog, Finding},
 };
 

@@ -14,10 +14,10 @@ use gateway_core::{
     support::memory::Memory,
 };
 
-use super::{
-    Waf,
+use super::turns::{self, Reading, SMALL_BYTES_MAX, Turn};
+use crate::{
+    firewall::{Engine, Waf},
     log::Finding,
-    turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
 
 /// The longest head that a worker thread inspects itself, in bytes.
@@ -36,21 +36,6 @@ const COPIES: usize = 5;
 const VALUE_BYTES: usize = 250;
 /// The tag of the rules of CRS that only sum up the scores of the others.
 const SUM_TAG: &str = "anomaly-evaluation";
-
-/// What finds attacks.
-#[derive(Debug, Clone)]
-pub(super) enum Engine {
-    /// The rules that need no rule set.
-    BuiltIn,
-    Rules(Arc<Program>),
-}
-
-/// Exceptions, in the form for each engine.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Exceptions {
-    pub built_in: Arc<[::waf::Exception]>,
-    pub of_rules: Arc<[rules::Exception]>,
-}
 
 /// Why a request can't be inspected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

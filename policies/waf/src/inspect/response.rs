@@ -25,10 +25,12 @@ use policy::{
 };
 
 use super::{
-    Waf,
     inspection::{charge, charge_transformations, decompressing_max, findings_of},
-    log::{self, AttackLog},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
+};
+use crate::{
+    firewall::Waf,
+    log::{self, AttackLog},
 };
 
 /// The longest body that a worker thread inspects itself, in bytes.

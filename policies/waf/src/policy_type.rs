@@ -1,0 +1,94 @@
+//! The policy type `waf`, as the gateway sees it.
+
+use std::sync::Arc;
+
+use gateway_core::{message::error::Error, observe::access::LogField, support::violations::Violations};
+use model::{Config, Kind, Name, policy::Reference};
+use policy::{
+    BuildContext, BuildResult, Explain, PolicyType, RequestUse, Stage, StartContext, StateMap,
+    admin::Endpoint,
+    cluster::{Cluster, ControlPlane},
+};
+
+use crate::{
+    admin,
+    firewall::{Engine, Waf},
+    inspect::{RULE, SCORE},
+    log::AttackLog,
+    programs::{self, Use},
+    spec::Spec,
+};
+
+impl PolicyType for Waf {
+    const NAME: &'static str = "waf";
+    const STAGE: Stage = Stage::Inspect;
+    const OVERRIDABLE: &'static [&'static str] = &["shadow", "threshold"];
+    const LOG_FIELDS: &'static [LogField] = &[RULE, SCORE];
+    const EXPLAIN: Explain = Explain::Run;
+    type Spec = Spec;
+
+    fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
+        let path = format!("policies.{name}");
+        let mut violations = Violations::default();
+        let exceptions = spec.check(&path, &mut violations);
+        if violations.len() > 0 {
+            return Err(violations.into_vec());
+        }
+        let engine = match &spec.rules {
+            None => Engine::BuiltIn,
+            Some(rules) => {
+                let set = context.config.and_then(|config| config.rule_sets.get(rules));
+                // A missing rule set is reported elsewhere.
+                let Some(set) = set else { return Err(Vec::new()) };
+                let usage = Use { paranoia: spec.paranoia.unwrap_or(1), has_responses: spec.responses };
+                Engine::Rules(programs::program(&set.spec, usage).map_err(|problems| {
+                    problems.iter().for_each(|problem| {
+                        violations.add(format!("{path}.rules"), format!("{rules}: {problem}"));
+                    });
+                    violations.into_vec()
+                })?)
+            }
+        };
+        Ok(Arc::new(Waf {
+            name: name.clone(),
+            engine,
+            is_shadow: spec.shadow,
+            threshold: spec.threshold,
+            exceptions,
+            bytes_max: usize::try_from(spec.max).unwrap_or(usize::MAX),
+            passes_larger: spec.passes_larger(),
+            inspects_responses: spec.responses,
+            stats: context.stats(),
+            attacks: context.state(),
+        }))
+    }
+
+    fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {
+        RequestUse::CONTENT
+    }
+
+    fn check_object(kind: Kind, name: &Name, config: &Config, violations: &mut Violations) {
+        let set = config.rule_sets.get(name).filter(|_| kind == Kind::RuleSet);
+        for problem in set.and_then(|entry| programs::check(&entry.spec).err()).into_iter().flatten() {
+            violations.add(format!("rule_sets.{name}"), problem);
+        }
+    }
+
+    fn start(node: &mut StartContext<'_>) -> Result<(), Error> {
+        let attacks = Arc::<AttackLog>::default();
+        node.state.insert(attacks.clone());
+        Ok(attacks.register_metrics(node.registry)?)
+    }
+
+    fn connect(state: &StateMap, _: &Arc<dyn Cluster>, control: &mut ControlPlane) {
+        admin::add_responders(&mut control.responders, &state.get().unwrap_or_default());
+    }
+
+    fn endpoints() -> Vec<Endpoint> {
+        admin::endpoints()
+    }
+
+    fn references(spec: &Spec) -> Vec<Reference> {
+        spec.rules.iter().map(|rules| Reference::new("rules", Kind::RuleSet, rules)).collect()
+    }
+}
