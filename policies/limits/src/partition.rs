@@ -415,7 +415,7 @@ mod tests {
             ("red, route b", "x-team \"red, route b\", route all"),
             ("a\"b\t", "x-team \"a\\\"b\\t\", route all"),
         ] {
-            let passes = KIT.policy(r#"{"type":"ip","allow":["127.0.0.1"]}"#).unwrap();
+            let passes = KIT.policy(r#"{"type":"body-limit","max":"1KiB"}"#).unwrap();
             let ran = run(&*passes, |exchange| {
                 exchange.headers.insert("x-team", HeaderValue::from_static(value));
                 let described = describe(&by, exchange);

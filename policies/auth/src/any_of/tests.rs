@@ -40,8 +40,8 @@ fn only_policies_that_check_credentials_can_be_in_the_list() {
         (list(json!(["callers"])), "policies.x.policies[0]: callers has the type any-of, which"),
         (list(json!(["x"])), "policies.x.policies[0]: x has the type any-of, which"),
         (
-            vec![put("keys", json!({"type": "ip", "deny": ["::/0"]}))],
-            "policies.callers.policies[0]: keys has the type ip, which",
+            vec![put("keys", json!({"type": "authorize", "deny": [{"addresses": ["::/0"]}]}))],
+            "policies.callers.policies[0]: keys has the type authorize, which",
         ),
     ] {
         let found = violations(ops);

@@ -28,7 +28,7 @@ fn compile(fields: &str) -> ForwardAuth {
 #[test]
 fn the_service_decides_and_its_headers_replace_those_of_the_client() {
     let plan = KIT.plan().install(&config(&[])).unwrap();
-    let any = KIT.policy(r#"{"type": "request-id"}"#).unwrap();
+    let any = KIT.policy(r#"{"type": "authorize", "deny": [{"methods": ["TRACE"]}]}"#).unwrap();
     let strict = compile(r#""take": ["x-user", "x-roles"]"#);
     let shadow = compile(r#""take": ["x-user", "x-roles"], "shadow": true"#);
     for (outcome, want) in [
@@ -80,7 +80,7 @@ fn copy(response: &Response<ResponseBody>) -> Response<ResponseBody> {
 #[test]
 fn an_acceptance_counts_for_equal_requests_only() {
     let plan = KIT.plan().install(&config(&[])).unwrap();
-    let any = KIT.policy(r#"{"type": "request-id"}"#).unwrap();
+    let any = KIT.policy(r#"{"type": "authorize", "deny": [{"methods": ["TRACE"]}]}"#).unwrap();
     let policy = compile(
         r#""send": ["cookie", "x-a"], "cache": {"by": ["cookie", "x-a", "method", "path"], "ttl": "10s"}"#,
     );
