@@ -96,9 +96,7 @@ impl PolicyType for AnyOf {
                 Err(problem) => violations.add(format!("{path}[{at}]"), problem),
             }
         }
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         let mut reads: Vec<HeaderName> = policies.iter().flat_map(|policy| policy.reads()).cloned().collect();
         reads.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         reads.dedup();

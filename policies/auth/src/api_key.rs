@@ -87,15 +87,8 @@ impl PolicyType for ApiKey {
             );
         }
         let identity = shared.compile(name, context, &mut violations);
-        match source {
-            Some(source) if violations.len() == 0 => Ok(Arc::new(ApiKey {
-                reads: source.header(),
-                sources: [source],
-                allow: spec.allow,
-                identity,
-            })),
-            _ => Err(violations.into_vec()),
-        }
+        let source = violations.require(source)?;
+        Ok(Arc::new(ApiKey { reads: source.header(), sources: [source], allow: spec.allow, identity }))
     }
 
     fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {

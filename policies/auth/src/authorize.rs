@@ -81,8 +81,8 @@ pub(crate) struct Authorize {
 struct Rule {
     groups: Option<BTreeSet<Name>>,
     consumers: Option<BTreeSet<Name>>,
-    methods: Option<Box<[Method]>>,
-    addresses: Option<Box<[Cidr]>>,
+    methods: Option<Vec<Method>>,
+    addresses: Option<Vec<Cidr>>,
     scopes: Box<[Box<str>]>,
     when: Option<Program>,
 }
@@ -111,9 +111,7 @@ impl PolicyType for Authorize {
         };
         let deny = compile(spec.deny, "deny");
         let allow = spec.allow.map(|rules| compile(rules, "allow"));
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         let stats = context.stats();
         let reads_method = deny.iter().chain(allow.iter().flatten()).any(Rule::reads_method);
         Ok(Arc::new(Authorize {
@@ -174,36 +172,19 @@ impl RuleSpec {
         if self.when.is_none() && lengths.iter().all(|(_, length)| length.is_none()) {
             violations.add(path.to_owned(), "matches every request: add a condition".to_owned());
         }
-        let mut addresses = |texts: Vec<String>| {
-            let parse = |(index, text): (usize, &String)| {
-                let address = text.parse::<Cidr>();
-                address
-                    .map_err(|error| violations.add(format!("{path}.addresses[{index}]"), error.to_string()))
-                    .ok()
-            };
-            texts.iter().enumerate().filter_map(parse).collect()
+        let addresses = self
+            .addresses
+            .map(|texts| violations.parse_each(&format!("{path}.addresses"), &texts, str::parse::<Cidr>));
+        let parse_method = |text: &str| {
+            let method =
+                Method::from_bytes(text.as_bytes()).ok().filter(|_| text == text.to_ascii_uppercase());
+            method.ok_or_else(|| format!("{text:?} is not a method: write for example GET"))
         };
-        let addresses = self.addresses.map(&mut addresses);
-        let mut methods = |texts: Vec<String>| {
-            let parse = |(index, text): (usize, &String)| {
-                let method =
-                    Method::from_bytes(text.as_bytes()).ok().filter(|_| *text == text.to_ascii_uppercase());
-                if method.is_none() {
-                    let message = format!("{text:?} is not a method: write for example GET");
-                    violations.add(format!("{path}.methods[{index}]"), message);
-                }
-                method
-            };
-            texts.iter().enumerate().filter_map(parse).collect()
-        };
-        let methods = self.methods.map(&mut methods);
+        let methods =
+            self.methods.map(|texts| violations.parse_each(&format!("{path}.methods"), &texts, parse_method));
         let when = self.when.and_then(|text| {
-            let problems = match Program::compile(&text, head_scope()) {
-                Ok(program) => return Some(program),
-                Err(problems) => problems,
-            };
-            violations.add_problems(&format!("{path}.when"), &problems);
-            None
+            let program = Program::compile(&text, head_scope());
+            program.map_err(|problems| violations.add_problems(&format!("{path}.when"), &problems)).ok()
         });
         let scopes = self.scopes.unwrap_or_default().into_iter().map(Box::from).collect();
         Rule { groups: self.groups, consumers: self.consumers, methods, addresses, scopes, when }

@@ -52,7 +52,8 @@ impl PolicyType for Basic {
     fn build(name: &Name, WithShared(Spec {}, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let identity = shared.compile(name, context, &mut violations);
-        if violations.len() > 0 { Err(violations.into_vec()) } else { Ok(Arc::new(Basic(identity))) }
+        violations.into_result()?;
+        Ok(Arc::new(Basic(identity)))
     }
 
     fn credentials(_: &Name, _: &Self::Spec) -> CredentialUse {

@@ -90,9 +90,7 @@ impl PolicyType for ClientCertificatePolicy {
             allow.subjects =
                 allow.subjects.iter().filter_map(|text| distinguished_name::canonical(text)).collect();
         }
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         Ok(Arc::new(ClientCertificatePolicy {
             name: name.clone(),
             allow: spec.allow,

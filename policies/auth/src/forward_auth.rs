@@ -80,12 +80,8 @@ impl PolicyType for ForwardAuthPolicy {
         let mut violations = Violations::default();
         let compiled = spec.compile(&format!("policies.{name}"), &mut violations);
         let identity = shared.compile(name, context, &mut violations);
-        match compiled {
-            Some((service, decisions)) if violations.len() == 0 => {
-                Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
-            }
-            _ => Err(violations.into_vec()),
-        }
+        let (service, decisions) = violations.require(compiled)?;
+        Ok(Arc::new(ForwardAuthPolicy(Arc::new(ForwardAuth { identity, service, decisions }))))
     }
 
     fn request_use(_: &serde_json::Map<String, serde_json::Value>) -> RequestUse {

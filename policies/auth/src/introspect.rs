@@ -75,8 +75,7 @@ impl PolicyType for IntrospectPolicy {
         let mut violations = Violations::default();
         let identity = shared.compile(name, context, &mut violations);
         let introspect = spec.compile(name, identity, context, &mut violations);
-        let introspect = introspect.ok_or_else(|| violations.into_vec())?;
-        Ok(Arc::new(IntrospectPolicy(Arc::new(introspect))))
+        Ok(Arc::new(IntrospectPolicy(Arc::new(violations.require(introspect)?))))
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {

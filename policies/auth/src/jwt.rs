@@ -90,7 +90,7 @@ impl PolicyType for JwtPolicy {
         let shared = if spec.is_own_issuer() { shared.with_consumer("claims.sub") } else { shared };
         let identity = shared.compile(name, context, &mut violations);
         let rules = spec.compile(&format!("policies.{name}"), &providers, context.config, &mut violations);
-        let Some(rules) = rules else { return Err(violations.into_vec()) };
+        let rules = violations.require(rules)?;
         let number = NEXT_NUMBER.fetch_add(1, Relaxed);
         Ok(Arc::new(JwtPolicy(Arc::new(Jwt { number, rules, identity, providers }))))
     }

@@ -134,10 +134,8 @@ impl PolicyType for LoginPolicy {
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let identity = shared.compile(name, context, &mut violations);
-        match spec.compile(name, identity, context, &mut violations) {
-            Some(login) if violations.len() == 0 => Ok(Arc::new(LoginPolicy(Arc::new(login)))),
-            _ => Err(violations.into_vec()),
-        }
+        let login = spec.compile(name, identity, context, &mut violations);
+        Ok(Arc::new(LoginPolicy(Arc::new(violations.require(login)?))))
     }
 
     fn references(WithShared(spec, _): &Self::Spec) -> Vec<Reference> {

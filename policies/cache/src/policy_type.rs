@@ -38,9 +38,7 @@ impl PolicyType for CachePolicy {
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
         let mut violations = Violations::default();
         let settings = spec.compile(&format!("policies.{name}"), &mut violations);
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         let stats = context.stats();
         let version = ChangeVersion::new(&context.fields_json()).number();
         let (counts, node) = (stats.extension(), context.state());

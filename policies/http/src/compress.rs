@@ -107,9 +107,7 @@ impl PolicyType for Compress {
             Some(types) => Types::compile(types, &format!("{path}.types"), &mut violations),
             None => Types::default_types(),
         };
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         let Spec { encodings, levels, min_size, .. } = spec;
         let settings = Arc::new(Settings { encodings, levels, types, min_size, budgets: context.state() });
         Ok(Arc::new(Compress { name: name.clone(), settings }))

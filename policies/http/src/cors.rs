@@ -157,9 +157,7 @@ impl PolicyType for Cors {
             let message = "\"*\" has no effect with credentials: list the headers that pages may read";
             violations.add(format!("{path}.expose"), message.to_owned());
         }
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         let settings = CorsSettings {
             origins,
             methods: Allowed::new(methods, any(&spec.methods)),

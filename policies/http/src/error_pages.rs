@@ -105,9 +105,7 @@ impl PolicyType for ErrorPages {
                     .add(place, "is not an error status: write for example 404, 4xx or 5xx".to_owned()),
             }
         }
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         Ok(Arc::new(ErrorPages { name: name.clone(), pages: Arc::new(pages) }))
     }
 }

@@ -181,18 +181,15 @@ impl PolicyType for FaultInjection {
             violations.add(format!("{path}.delay.duration"), "must be 5m or less".to_owned());
         }
         let abort = spec.abort.and_then(|abort| abort.compile(&format!("{path}.abort"), &mut violations));
-        match when {
-            Some(when) if violations.len() == 0 => Ok(Arc::new(FaultInjection {
-                name: name.clone(),
-                when,
-                delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
-                abort,
-                panic: spec.panic,
-                stats: context.stats(),
-                delays: context.state(),
-            })),
-            _ => Err(violations.into_vec()),
-        }
+        Ok(Arc::new(FaultInjection {
+            name: name.clone(),
+            when: violations.require(when)?,
+            delay: spec.delay.map(|delay| (delay.percent, delay.duration)),
+            abort,
+            panic: spec.panic,
+            stats: context.stats(),
+            delays: context.state(),
+        }))
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {

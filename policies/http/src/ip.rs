@@ -43,24 +43,10 @@ impl PolicyType for Ip {
         if spec.allow.is_empty() && spec.deny.is_empty() {
             violations.add(format!("policies.{name}"), "needs allow or deny, or both".to_owned());
         }
-        let mut ranges = |field: &str, texts: &[String]| {
-            let mut ranges = Vec::with_capacity(texts.len());
-            for (index, text) in texts.iter().enumerate() {
-                match text.parse::<Cidr>() {
-                    Ok(range) => ranges.push(range),
-                    Err(error) => {
-                        violations.add(format!("policies.{name}.{field}[{index}]"), error.to_string())
-                    }
-                }
-            }
-            ranges.into_boxed_slice()
-        };
-        let (allow, deny) = (ranges("allow", &spec.allow), ranges("deny", &spec.deny));
-        if violations.len() > 0 {
-            Err(violations.into_vec())
-        } else {
-            Ok(Arc::new(Ip { name: name.clone(), allow, deny }))
-        }
+        let allow = violations.parse_each(&format!("policies.{name}.allow"), &spec.allow, str::parse::<Cidr>);
+        let deny = violations.parse_each(&format!("policies.{name}.deny"), &spec.deny, str::parse::<Cidr>);
+        violations.into_result()?;
+        Ok(Arc::new(Ip { name: name.clone(), allow: allow.into(), deny: deny.into() }))
     }
 }
 

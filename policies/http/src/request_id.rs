@@ -67,12 +67,7 @@ impl PolicyType for RequestId {
             let message = "the policy would do nothing: targets always get X-Request-Id";
             violations.add(format!("{path}.response"), message.to_owned());
         }
-        match header {
-            Some(header) if violations.len() == 0 => {
-                Ok(Arc::new(RequestId { name: name.clone(), header, accept, response }))
-            }
-            _ => Err(violations.into_vec()),
-        }
+        Ok(Arc::new(RequestId { name: name.clone(), header: violations.require(header)?, accept, response }))
     }
 }
 

@@ -156,12 +156,8 @@ impl PolicyType for Concurrency {
             }
         };
         let refused = spec.refusal.compile(&format!("{path}.refusal"), &mut violations);
-        match (limit, refused) {
-            (Some(limit), Some(refused)) if violations.len() == 0 => {
-                Ok(Arc::new(Concurrency { name: name.clone(), limit, shadow: spec.shadow, refused, stats }))
-            }
-            _ => Err(violations.into_vec()),
-        }
+        let (limit, refused) = violations.require(limit.zip(refused))?;
+        Ok(Arc::new(Concurrency { name: name.clone(), limit, shadow: spec.shadow, refused, stats }))
     }
 }
 

@@ -123,9 +123,7 @@ impl PolicyType for Transcode {
             }
             None
         });
-        let Some((schema, version)) = compiled.filter(|_| violations.len() == 0) else {
-            return Err(violations.into_vec());
-        };
+        let (schema, version) = violations.require(compiled)?;
         Ok(Arc::new(Transcode {
             name: name.clone(),
             addresses: Arc::new(addresses::collect(&schema, &spec.base)),

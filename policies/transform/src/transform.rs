@@ -103,9 +103,7 @@ pub(super) fn compile(
         let path = format!("{path}.response");
         Mapping::compile(response, facts::response_scope(), &path, &stats, &mut violations)
     });
-    if violations.len() > 0 {
-        return Err(violations.into_vec());
-    }
+    violations.into_result()?;
     let description = context.fields_json();
     let versions = ["", "json", "xml", "form"]
         .map(|format| ChangeVersion::new(&[&*description, format.as_bytes()].concat()));

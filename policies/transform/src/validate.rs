@@ -83,15 +83,13 @@ impl PolicyType for Validate {
             violations.add(format!("policies.{name}.max"), message.to_owned());
         }
         let options = Options { base: spec.base, has_responses: spec.responses };
-        let contract = compile(&spec.schema, &options, context).unwrap_or_else(|problems| {
+        let compiled = compile(&spec.schema, &options, context).unwrap_or_else(|problems| {
             for problem in problems {
                 violations.add(format!("policies.{name}.schema"), problem);
             }
             None
         });
-        let Some(contract) = contract.filter(|_| violations.len() == 0) else {
-            return Err(violations.into_vec());
-        };
+        let contract = violations.require(compiled)?;
         Ok(Arc::new(Validate {
             name: name.clone(),
             contract: Arc::new(contract),

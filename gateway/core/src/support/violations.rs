@@ -34,6 +34,29 @@ impl Violations {
         self.count
     }
 
+    /// Parses the texts of the list at `path`. Adds a violation for each text that `parse` rejects.
+    pub fn parse_each<T, E: ToString>(
+        &mut self,
+        path: &str,
+        texts: &[String],
+        mut parse: impl FnMut(&str) -> Result<T, E>,
+    ) -> Vec<T> {
+        let parse_one = |(index, text): (usize, &String)| {
+            parse(text).map_err(|error| self.add(format!("{path}[{index}]"), error.to_string())).ok()
+        };
+        texts.iter().enumerate().filter_map(parse_one).collect()
+    }
+
+    /// Returns the violations as an error, if there are any.
+    pub fn into_result(self) -> Result<(), Vec<Violation>> {
+        self.require(Some(()))
+    }
+
+    /// Returns a compiled value, unless it is missing or there are violations.
+    pub fn require<T>(self, compiled: Option<T>) -> Result<T, Vec<Violation>> {
+        compiled.filter(|_| self.count == 0).ok_or(self.kept)
+    }
+
     /// Returns the violations that were kept.
     pub fn into_vec(self) -> Vec<Violation> {
         self.kept

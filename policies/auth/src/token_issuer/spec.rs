@@ -126,9 +126,7 @@ impl Spec {
         if !(LIFETIME_S_MIN..=TOKEN_LIFETIME_S_MAX).contains(&self.lifetime.as_secs()) {
             violations.add(format!("{path}.lifetime"), "must be from 10s to 24h".to_owned());
         }
-        if violations.len() > 0 {
-            return Err(violations.into_vec());
-        }
+        violations.into_result()?;
         let terms = |own: Override| Terms {
             scopes: own.scopes.unwrap_or_else(|| self.scopes.clone()),
             lifetime_s: own.lifetime.unwrap_or(self.lifetime).as_secs(),

@@ -56,18 +56,11 @@ impl Types {
         if texts.is_empty() || texts.len() > TYPES_MAX {
             violations.add(path.to_owned(), format!("must have 1 to {TYPES_MAX}"));
         }
-        let mut types = Vec::with_capacity(texts.len());
-        for (index, text) in texts.iter().enumerate() {
-            match Type::read(text) {
-                Some(one) => types.push(one),
-                None => {
-                    let message =
-                        format!("{text:?} is not a media type: write text/html, text/*, +json or */*");
-                    violations.add(format!("{path}[{index}]"), message);
-                }
-            }
-        }
-        Self(types.into())
+        let parse = |text: &str| {
+            Type::read(text)
+                .ok_or_else(|| format!("{text:?} is not a media type: write text/html, text/*, +json or */*"))
+        };
+        Self(violations.parse_each(path, texts, parse).into())
     }
 
     /// True if a body with this `Content-Type` should be compressed.

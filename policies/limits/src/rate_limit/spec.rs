@@ -293,21 +293,19 @@ impl<A> Spec<A> {
             violations.add(format!("{path}.cost"), format!("can exceed {least}, the smallest limit"));
         }
         let refusal = self.refusal.compile(&format!("{path}.refusal"), &mut violations);
-        match (cost, refusal) {
-            (Some(cost), Some(refused)) if violations.len() == 0 => Ok(RateLimit {
-                name: name.clone(),
-                group: group_with_own_counters(&by, context.group),
-                policy_header: self.headers.then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
-                by,
-                limits: limits.into(),
-                cost,
-                on_partition: self.on_partition.unwrap_or_default(),
-                shadow: self.shadow,
-                refused,
-                stats: context.stats(),
-            }),
-            _ => Err(violations.into_vec()),
-        }
+        let (cost, refused) = violations.require(cost.zip(refusal))?;
+        Ok(RateLimit {
+            name: name.clone(),
+            group: group_with_own_counters(&by, context.group),
+            policy_header: self.headers.then(|| fields::PolicyHeader::new(&limits, !by.is_empty())),
+            by,
+            limits: limits.into(),
+            cost,
+            on_partition: self.on_partition.unwrap_or_default(),
+            shadow: self.shadow,
+            refused,
+            stats: context.stats(),
+        })
     }
 }
 

@@ -159,24 +159,18 @@ impl Converter {
         for (prefix, namespace) in &spec.namespaces {
             check(format!("xml.namespaces.{prefix}"), xml.namespace(prefix, namespace));
         }
-        for (index, name) in spec.lists.iter().enumerate() {
-            check(format!("xml.lists[{index}]"), xml.list(name));
-        }
-        for (index, name) in spec.numbers.iter().enumerate() {
-            check(format!("xml.numbers[{index}]"), xml.number(name));
-        }
-        for (index, name) in spec.booleans.iter().enumerate() {
-            check(format!("xml.booleans[{index}]"), xml.boolean(name));
-        }
-        for (index, name) in fields.lists.iter().enumerate() {
-            check(format!("form.lists[{index}]"), form.list(name));
-        }
-        for (index, name) in fields.numbers.iter().enumerate() {
-            check(format!("form.numbers[{index}]"), form.number(name));
-        }
-        for (index, name) in fields.booleans.iter().enumerate() {
-            check(format!("form.booleans[{index}]"), form.boolean(name));
-        }
+        let mut add_each =
+            |field: &str, names: &[String], add: &mut dyn FnMut(&str) -> Result<(), Problem>| {
+                violations.parse_each(&format!("{path}.{field}"), names, |name| {
+                    add(name).map_err(|problem| problem.message)
+                });
+            };
+        add_each("xml.lists", &spec.lists, &mut |name| xml.list(name));
+        add_each("xml.numbers", &spec.numbers, &mut |name| xml.number(name));
+        add_each("xml.booleans", &spec.booleans, &mut |name| xml.boolean(name));
+        add_each("form.lists", &fields.lists, &mut |name| form.list(name));
+        add_each("form.numbers", &fields.numbers, &mut |name| form.number(name));
+        add_each("form.booleans", &fields.booleans, &mut |name| form.boolean(name));
         Self { xml, root: spec.root, form, is_enabled, to, soap }
     }
 
