@@ -102,6 +102,7 @@ impl Policy for ApiKey {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+        let refusal = |reason| refusal(reason, "The request needs a valid API key.", CHALLENGE);
         let found = self.identity.check_request(exchange, &self.sources);
         match found.and_then(|()| self.caller(exchange).map_err(refusal)) {
             Ok(caller) => {
@@ -150,20 +151,18 @@ impl Authenticator for ApiKey {
     }
 }
 
-/// Returns the refusal for a reason. All invalid keys get the same response, so that attackers
-/// learn nothing. The log has the reason.
-fn refusal(reason: Reason) -> Refusal {
-    if is_denied(reason) {
-        return identity::denied(reason);
+/// Returns the refusal for a reason. All invalid keys get the same `text`, so that attackers learn
+/// nothing. The log has the reason.
+pub(super) fn refusal(reason: Reason, text: &'static str, challenge: HeaderValue) -> Refusal {
+    match reason {
+        // The API key is valid, but its consumer may not send the request.
+        Reason::ConsumerDisabled | Reason::ConsumerNotAllowed | Reason::ConsumerDiffers => {
+            identity::denied(reason)
+        }
+        _ => {
+            Refusal::new(Code::Unauthenticated, reason, text).with_header(header::WWW_AUTHENTICATE, challenge)
+        }
     }
-    let mut refusal = Refusal::new(Code::Unauthenticated, reason, "The request needs a valid API key.");
-    refusal.headers.push((header::WWW_AUTHENTICATE, CHALLENGE));
-    refusal
-}
-
-/// True if the API key is valid, but its consumer may not send the request.
-pub(super) fn is_denied(reason: Reason) -> bool {
-    matches!(reason, Reason::ConsumerDisabled | Reason::ConsumerNotAllowed | Reason::ConsumerDiffers)
 }
 
 impl ApiKey {

@@ -10,7 +10,7 @@ use gateway_core::{
     support::{cidr::Cidr, violations::Violations},
 };
 use http::{HeaderValue, Method, header};
-use model::{Code, Kind, Name, policy::Reference};
+use model::{Kind, Name, policy::Reference};
 use policy::{
     BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage,
     exchange::{Exchange, Verdict},
@@ -20,6 +20,8 @@ use policy::{
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
+
+use crate::identity;
 
 /// The maximum number of rules in a list, and of values in a field of a rule.
 const ENTRIES_MAX: usize = 1_000;
@@ -349,12 +351,12 @@ impl Authorize {
 /// Returns the response for a refused request. The token lacks these `scopes` (RFC 6750,
 /// section 3.1).
 fn refusal(reason: Reason, scopes: &[Box<str>]) -> Refusal {
-    let mut refusal = Refusal::new(Code::Denied, reason, "This caller is not allowed to send this request.");
+    let mut refusal = identity::denied(reason);
     if !scopes.is_empty() {
         let challenge = format!(r#"Bearer error="insufficient_scope", scope="{}""#, scopes.join(" "));
         refusal
             .headers
-            .extend(HeaderValue::try_from(challenge).ok().map(|value| (header::WWW_AUTHENTICATE, value)));
+            .extend(HeaderValue::try_from(challenge).map(|value| (header::WWW_AUTHENTICATE, value)));
     }
     refusal
 }

@@ -9,7 +9,7 @@ use gateway_core::{
     support::violations::Violations,
 };
 use http::{HeaderName, HeaderValue, header};
-use model::{Code, Name, policy::CredentialUse};
+use model::{Name, policy::CredentialUse};
 use policy::{
     BuildContext, BuildResult, Policy, PolicyType, Stage,
     authenticator::{Authenticator, Fit},
@@ -24,7 +24,7 @@ use serde::Deserialize;
 
 use crate::{
     api_key,
-    identity::{self, Identity, OwnFields, WithShared},
+    identity::{Identity, OwnFields, WithShared},
 };
 
 const SOURCES: [CredentialSource; 1] = [CredentialSource::Basic];
@@ -141,11 +141,5 @@ fn explain(exchange: &Exchange<'_>, reason: Reason) -> Option<String> {
 
 /// Returns the refusal for a reason. A wrong user name and a wrong key get the same response.
 fn refusal(reason: Reason) -> Refusal {
-    if api_key::is_denied(reason) {
-        return identity::denied(reason);
-    }
-    let text = "The request needs a user name, and a valid API key as password.";
-    let mut refusal = Refusal::new(Code::Unauthenticated, reason, text);
-    refusal.headers.push((header::WWW_AUTHENTICATE, CHALLENGE));
-    refusal
+    api_key::refusal(reason, "The request needs a user name, and a valid API key as password.", CHALLENGE)
 }

@@ -184,7 +184,5 @@ pub(super) fn denied(reason: Reason) -> Refusal {
 
 /// Returns the response for a request whose credential can't be checked now.
 pub(super) fn unavailable(reason: Reason, text: &'static str) -> Refusal {
-    let mut refusal = Refusal::new(Code::Unavailable, reason, text);
-    refusal.headers.push((header::RETRY_AFTER, RETRY_AFTER));
-    refusal
+    Refusal::new(Code::Unavailable, reason, text).with_header(header::RETRY_AFTER, RETRY_AFTER)
 }

@@ -76,7 +76,7 @@ impl Policy for BodyDigest {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let wrong = |reason, text| Err(Refusal::new(Code::Invalid, reason, text));
+        let wrong = |reason, text: &'static str| Err(Refusal::new(Code::Invalid, reason, text));
         if let Some(body) = &*exchange.body {
             body.limit(self.bytes_max as u64).map_err(Refusal::body_too_large)?;
         }

@@ -57,19 +57,13 @@ impl Policy for Ip {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         let Some(client) = exchange.client.exact() else {
-            return Err(Refusal::new(
-                Code::Denied,
-                Reason::AddressUnreadable,
-                "Access denied: the client's address could not be determined.",
-            ));
+            let text = "Access denied: the client's address could not be determined.";
+            return Err(Refusal::new(Code::Denied, Reason::AddressUnreadable, text));
         };
         let within = |ranges: &[Cidr]| ranges.iter().any(|range| range.contains(client));
         if within(&self.deny) || !self.allow.is_empty() && !within(&self.allow) {
-            return Err(Refusal::new(
-                Code::Denied,
-                Reason::AddressDenied,
-                "Requests from this address are not allowed.",
-            ));
+            let text = "Requests from this address are not allowed.";
+            return Err(Refusal::new(Code::Denied, Reason::AddressDenied, text));
         }
         Ok(Verdict::Pass)
     }

@@ -251,9 +251,8 @@ impl Concurrency {
         self.with_retry_after(refusal)
     }
 
-    fn with_retry_after(&self, mut refusal: Refusal) -> Refusal {
-        refusal.headers.push((header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S)));
-        self.refused.customize(refusal)
+    fn with_retry_after(&self, refusal: Refusal) -> Refusal {
+        self.refused.customize(refusal.with_header(header::RETRY_AFTER, HeaderValue::from(RETRY_AFTER_S)))
     }
 }
 

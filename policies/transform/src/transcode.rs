@@ -16,7 +16,7 @@ use gateway_core::{
         grpc,
         pattern::Address,
         reason::Reason,
-        refusal::{Form, Refusal},
+        refusal::Refusal,
     },
     support::{
         helper::{self, Waiter},
@@ -235,17 +235,11 @@ impl Transcode {
             Match::Call(call) => Ok(call),
             Match::None => Err(unknown_method()),
             Match::OtherMethods(others) => {
-                let form = Form { status: Some(StatusCode::METHOD_NOT_ALLOWED), ..Form::default() };
+                let text = "This path has other methods: see the header Allow.";
                 let allow = HeaderValue::try_from(others.join(", "));
-                Err(Refusal {
-                    form: Some(Box::new(form)),
-                    headers: allow.into_iter().map(|allow| (header::ALLOW, allow)).collect(),
-                    ..Refusal::new(
-                        Code::NotFound,
-                        Reason::OperationUnknown,
-                        "This path has other methods: see the header Allow.",
-                    )
-                })
+                let mut refusal = Refusal::new(Code::NotFound, Reason::OperationUnknown, text);
+                refusal.headers.extend(allow.map(|allow| (header::ALLOW, allow)));
+                Err(refusal.with_status(StatusCode::METHOD_NOT_ALLOWED))
             }
         }
     }
@@ -346,7 +340,7 @@ fn refusal(error: &InvalidRequest, bytes_max: usize) -> Refusal {
 
 /// The refusal of a request that does not fit its method.
 fn invalid(detail: String) -> Refusal {
-    Refusal { detail: detail.into(), ..Refusal::new(Code::Invalid, Reason::ContractBroken, "") }
+    Refusal::new(Code::Invalid, Reason::ContractBroken, detail)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use gateway_core::{
         changed_body::{self, ChangeVersion},
         error::Error,
         reason::Reason,
-        refusal::{Form, Refusal},
+        refusal::Refusal,
     },
     support::{DIAGNOSTIC, helper, violations::Violations},
 };
@@ -31,6 +31,8 @@ use policy::{
     remaining_chain::Effect,
     stats::PolicyStats,
 };
+pub(crate) use spec::Spec;
+pub(super) use spec::{MappingSpec, RequestSpec};
 
 use self::{
     error::MappingError,
@@ -39,8 +41,6 @@ use self::{
     mapping::{Changes, Mapping, Work},
     soap::SoapRequest,
 };
-pub(crate) use spec::Spec;
-pub(super) use spec::{MappingSpec, RequestSpec};
 
 /// The `Accept` for targets whose responses get another format.
 const READABLE: HeaderValue = HeaderValue::from_static("application/json, application/xml;q=0.9, */*;q=0.8");
@@ -252,43 +252,37 @@ impl Transform {
 
 /// The refusal of a request whose body can't be mapped.
 fn refusal(error: MappingError) -> Refusal {
-    let text = match error {
-        MappingError::Larger(bytes_max) => return Refusal::body_too_large(bytes_max as u64),
-        MappingError::Ambiguous(why) => return why.refusal(),
+    let invalid = |text: &str| Refusal::new(Code::Invalid, Reason::TransformFailed, text.to_owned());
+    match error {
+        MappingError::Larger(bytes_max) => Refusal::body_too_large(bytes_max as u64),
+        MappingError::Ambiguous(why) => why.refusal(),
         MappingError::NoMemory => {
             let text = "The gateway has no memory left to transform the request. Try again later.";
-            return Refusal::new(Code::Unavailable, Reason::Overloaded, text);
+            Refusal::new(Code::Unavailable, Reason::Overloaded, text)
         }
         MappingError::Type => {
             let text = "This request needs a body in JSON, with Content-Type: application/json.";
-            let form = Form { status: Some(StatusCode::UNSUPPORTED_MEDIA_TYPE), ..Form::default() };
-            let refusal = Refusal::new(Code::Invalid, Reason::TransformFailed, text);
-            return Refusal { form: Some(Box::new(form)), ..refusal };
+            invalid(text).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
         }
-        MappingError::Incomplete => "The body is incomplete.",
+        MappingError::Incomplete => invalid("The body is incomplete."),
         MappingError::Encoding => {
-            "The body can't be decoded: its Content-Encoding or charset is wrong or not supported."
+            invalid("The body can't be decoded: its Content-Encoding or charset is wrong or not supported.")
         }
-        MappingError::Json(error) => {
-            let detail = Cow::Owned(format!("The body is not valid JSON: {error}."));
-            return Refusal { detail, ..Refusal::new(Code::Invalid, Reason::TransformFailed, "") };
+        MappingError::Json(error) => invalid(&format!("The body is not valid JSON: {error}.")),
+        MappingError::Xml(error) => invalid(&format!("The body is not valid XML: {error}.")),
+        MappingError::SoapFault(_) => invalid("The body is a fault."),
+        MappingError::Form(_) => {
+            invalid("The body can't become a form: it has lists or objects within others.")
         }
-        MappingError::Xml(error) => {
-            let detail = Cow::Owned(format!("The body is not valid XML: {error}."));
-            return Refusal { detail, ..Refusal::new(Code::Invalid, Reason::TransformFailed, "") };
+        MappingError::Expression(_) => {
+            invalid("The request lacks a value that is needed, or has a wrong one.")
         }
-        MappingError::SoapFault(_) => "The body is a fault.",
-        MappingError::Form(_) => "The body can't become a form: it has lists or objects within others.",
-        MappingError::Expression(_) => "The request lacks a value that is needed, or has a wrong one.",
         MappingError::TooMuchWork | MappingError::LargeResult => {
             let text =
                 "This body needs more time or memory than `max` of the policy allows. Send a smaller one.";
-            let form = Form { status: Some(StatusCode::PAYLOAD_TOO_LARGE), ..Form::default() };
-            let refusal = Refusal::new(Code::Invalid, Reason::TransformFailed, text);
-            return Refusal { form: Some(Box::new(form)), ..refusal };
+            invalid(text).with_status(StatusCode::PAYLOAD_TOO_LARGE)
         }
-    };
-    Refusal::new(Code::Invalid, Reason::TransformFailed, text)
+    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use gateway_core::{
         decoding::{BodyEncoding, DecodeError},
         reading::{Ambiguous, Reading},
         reason::Reason,
-        refusal::{Form, Refusal},
+        refusal::Refusal,
     },
     support::{DIAGNOSTIC, packed, violations::Violations},
 };
@@ -305,18 +305,11 @@ fn unknown_operation() -> Refusal {
 
 /// The refusal of a request that breaks the description. It names the places, but never the values.
 fn refusal(violations: &[contract::Violation]) -> Refusal {
-    let errors: Vec<_> = violations
-        .iter()
-        .map(|violation| json!({"place": violation.place, "expected": violation.expected}))
-        .collect();
-    let members = [("errors".to_owned(), errors.into())].into_iter().collect();
-    let form = Form { status: Some(StatusCode::BAD_REQUEST), members, ..Form::default() };
+    let errors = violations.iter().map(|one| json!({"place": one.place, "expected": one.expected}));
     let detail = violations.first().map(|first| format!("{first}.")).unwrap_or_default();
-    Refusal {
-        detail: detail.into(),
-        form: Some(Box::new(form)),
-        ..Refusal::new(Code::Invalid, Reason::ContractBroken, "")
-    }
+    let mut refusal = Refusal::new(Code::Invalid, Reason::ContractBroken, detail);
+    refusal.form.get_or_insert_default().members.insert("errors".to_owned(), errors.collect());
+    refusal.with_status(StatusCode::BAD_REQUEST)
 }
 
 #[cfg(test)]

@@ -13,11 +13,7 @@ use ::waf::{
 };
 use gateway_core::{
     client::upload::{BEGINNING_MAX, Content, Upload},
-    message::{
-        decoding::BodyEncoding,
-        reason::Reason,
-        refusal::{Form, Refusal},
-    },
+    message::{decoding::BodyEncoding, reason::Reason, refusal::Refusal},
     observe::access::LogField,
 };
 use http::{HeaderMap, StatusCode, header};
@@ -262,24 +258,25 @@ impl Waf {
     }
 
     fn refusal(&self, obstacle: Obstacle) -> Refusal {
-        let (unclear, status) = match obstacle {
-            Obstacle::TooLarge => return Refusal::body_too_large(self.bytes_max as u64),
+        match obstacle {
+            Obstacle::TooLarge => Refusal::body_too_large(self.bytes_max as u64),
             Obstacle::NoMemory => {
                 let text = "The gateway has no memory left to inspect the request. Try again later.";
-                return Refusal::new(Code::Unavailable, Reason::Overloaded, text);
+                Refusal::new(Code::Unavailable, Reason::Overloaded, text)
             }
             Obstacle::Failed => {
                 let text = "The gateway could not inspect the request. Try again later.";
-                return Refusal::new(Code::Unavailable, Reason::Internal, text);
+                Refusal::new(Code::Unavailable, Reason::Internal, text)
             }
-            Obstacle::Unclear(unclear @ Unclear::Malformed(_)) => (unclear, None),
-            Obstacle::Unclear(unclear @ Unclear::Unsupported(_)) => {
-                (unclear, Some(StatusCode::UNSUPPORTED_MEDIA_TYPE))
+            Obstacle::Unclear(unclear) => {
+                let text = format!("The gateway can't inspect this request: {unclear}.");
+                let refusal = Refusal::new(Code::Invalid, Reason::RequestUnclear, text);
+                match unclear {
+                    Unclear::Malformed(_) => refusal,
+                    Unclear::Unsupported(_) => refusal.with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE),
+                }
             }
-        };
-        let form = status.map(|status| Box::new(Form { status: Some(status), ..Form::default() }));
-        let detail = format!("The gateway can't inspect this request: {unclear}.").into();
-        Refusal { detail, form, ..Refusal::new(Code::Invalid, Reason::RequestUnclear, "") }
+        }
     }
 }
 

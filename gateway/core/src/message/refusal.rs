@@ -40,8 +40,22 @@ pub struct Form {
 
 impl Refusal {
     /// Creates a rejection without additional headers.
-    pub fn new(code: Code, reason: Reason, detail: &'static str) -> Self {
+    pub fn new(code: Code, reason: Reason, detail: impl Into<Cow<'static, str>>) -> Self {
         Self { code, reason, detail: detail.into(), headers: Vec::new(), form: None }
+    }
+
+    /// Adds a response header.
+    #[must_use]
+    pub fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {
+        self.headers.push((name, value));
+        self
+    }
+
+    /// Replaces the HTTP status that follows from the code.
+    #[must_use]
+    pub fn with_status(mut self, status: StatusCode) -> Self {
+        self.form.get_or_insert_default().status = Some(status);
+        self
     }
 
     /// The request body is too large.

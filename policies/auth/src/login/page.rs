@@ -97,10 +97,9 @@ pub(super) fn confirm_logout() -> Refusal {
     let text = "Another site has led you here. You are not logged out yet.";
     let page =
         html_with("Do you want to log out?", text, "<form method=\"post\"><button>Log out</button></form>");
-    let mut refusal = refusal(Refusal::new(Code::Denied, Reason::OriginDenied, text), page);
-    // Prevents clickjacking.
-    refusal.headers.push((header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")));
-    refusal
+    // The header prevents clickjacking.
+    refusal(Refusal::new(Code::Denied, Reason::OriginDenied, text), page)
+        .with_header(header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY"))
 }
 
 /// The cluster has not stored a logout. `provider` is the URL for the logout at the provider.
@@ -135,7 +134,5 @@ pub(super) fn redirect(to: &str) -> Option<Response<ResponseBody>> {
 pub(super) fn wrong_method(supported: &Method) -> Refusal {
     let mut refusal = Refusal::new(Code::Invalid, Reason::Invalid, "This path does not support the method.");
     refusal.headers.extend(HeaderValue::from_str(supported.as_str()).map(|value| (header::ALLOW, value)));
-    let form = Form { status: Some(StatusCode::METHOD_NOT_ALLOWED), ..Form::default() };
-    refusal.form = Some(Box::new(form));
-    refusal
+    refusal.with_status(StatusCode::METHOD_NOT_ALLOWED)
 }

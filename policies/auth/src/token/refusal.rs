@@ -28,7 +28,6 @@ pub(crate) fn refusal(reason: Reason) -> Refusal {
             (Code::Unauthenticated, text, r#"Bearer error="invalid_token""#)
         }
     };
-    let mut refusal = Refusal::new(code, reason, text);
-    refusal.headers.push((header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge)));
-    refusal
+    Refusal::new(code, reason, text)
+        .with_header(header::WWW_AUTHENTICATE, HeaderValue::from_static(challenge))
 }

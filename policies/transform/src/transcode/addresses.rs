@@ -37,7 +37,7 @@ pub(super) fn collect(schema: &Schema, base: &str) -> Addresses {
 impl Transcode {
     /// Decides whether a gRPC call may pass unchanged.
     pub(super) fn check_grpc_call(&self, exchange: &Exchange<'_>) -> Result<(), Refusal> {
-        let denied = |text| Err(Refusal::new(Code::Denied, Reason::RuleDenied, text));
+        let denied = |text: &'static str| Err(Refusal::new(Code::Denied, Reason::RuleDenied, text));
         if !self.allows_grpc {
             return denied("This route accepts only JSON requests, and no gRPC calls.");
         }
