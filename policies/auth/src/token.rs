@@ -9,9 +9,10 @@ pub(crate) mod verify;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
 use gateway_core::message::reason::Reason;
+use jsonwebtoken::Algorithm;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
-use self::key_set::Algorithm;
+use self::key_set::parse_algorithm;
 pub(crate) use self::refusal::refusal;
 
 /// The longest token, in bytes. A token of Entra with 200 groups has some 12 KiB.
@@ -87,7 +88,7 @@ impl<'t> Token<'t> {
         let (head, claims) = message.split_once('.').ok_or(malformed)?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let head: Head = serde_json::from_slice(&decode(head)?).map_err(|_| malformed)?;
-        let algorithm = Algorithm::from_name(&head.alg).ok_or(Reason::TokenUnsupported)?;
+        let algorithm = parse_algorithm(&head.alg).ok_or(Reason::TokenUnsupported)?;
         // Keys in the token itself prove nothing, and unknown extensions must not be ignored (RFC
         // 8725, section 3.10; RFC 7515, section 4.1.11).
         if head.has_extensions || head.has_key || head.has_key_set_url || head.has_certificate_url {

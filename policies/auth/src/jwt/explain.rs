@@ -13,7 +13,8 @@ use super::{Jwt, Keys, has_valid_key};
 use crate::{
     identity::Binding,
     token::{
-        Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::Algorithm, verify::may_verify,
+        Claims, TOKEN_BYTES_MAX, is_access_token, is_refresh_or_event, key_set::parse_algorithm,
+        verify::may_verify,
     },
 };
 
@@ -93,7 +94,7 @@ impl Jwt {
         let text = |name| head.member(name).and_then(|value| Some(value.as_text()?.into_owned()));
         let algorithm = text("alg").unwrap_or_default();
         let keys = self.rules.keys.current();
-        if !Algorithm::from_name(&algorithm).is_some_and(|one| may_verify(keys.as_deref(), one)) {
+        if !parse_algorithm(&algorithm).is_some_and(|one| may_verify(keys.as_deref(), one)) {
             return format!("the policy does not accept its algorithm {} (`alg`)", quoted(&algorithm));
         }
         match text("typ").filter(|kind| !is_access_token(kind)) {

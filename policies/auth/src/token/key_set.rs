@@ -11,7 +11,7 @@ use aws_lc_rs::signature::{
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{
-    DecodingKey,
+    Algorithm, DecodingKey,
     crypto::{self, aws_lc},
 };
 use serde::Deserialize;
@@ -23,75 +23,30 @@ pub(crate) const KEYS_MAX: usize = 100;
 const TRIED_KEYS_MAX: usize = 4;
 /// The sizes of RSA keys that are accepted, in bits (RFC 7518, section 3.3).
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2_048..=8_192;
+/// The algorithms of RSA keys.
+const RSA: [Algorithm; 6] = [
+    Algorithm::RS256,
+    Algorithm::RS384,
+    Algorithm::RS512,
+    Algorithm::PS256,
+    Algorithm::PS384,
+    Algorithm::PS512,
+];
+/// The algorithms of shared secrets, with the minimum length of a secret in bytes (RFC 7518,
+/// section 3.2).
+const HMAC: [(Algorithm, usize); 3] =
+    [(Algorithm::HS256, 32), (Algorithm::HS384, 48), (Algorithm::HS512, 64)];
 
-/// A signature algorithm with a public key (RFC 7518, section 3.1; RFC 8037).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Algorithm {
-    Rs256,
-    Rs384,
-    Rs512,
-    Ps256,
-    Ps384,
-    Ps512,
-    Es256,
-    Es384,
-    Ed25519,
-    Hs256,
-    Hs384,
-    Hs512,
+/// Returns the algorithm with this name in `alg` (RFC 7518, section 3.1; RFC 8037), or `None` if
+/// tokens with it are refused.
+pub(crate) fn parse_algorithm(name: &str) -> Option<Algorithm> {
+    // RFC 9864 has renamed `EdDSA`.
+    if name == "Ed25519" { Some(Algorithm::EdDSA) } else { name.parse().ok() }
 }
 
-impl Algorithm {
-    /// The algorithms of RSA keys.
-    const RSA: [Self; 6] = [Self::Rs256, Self::Rs384, Self::Rs512, Self::Ps256, Self::Ps384, Self::Ps512];
-
-    /// The algorithms of shared secrets, with the length of their shortest secrets in bytes (RFC 7518,
-    /// section 3.2).
-    const HMAC: [(Self, usize); 3] = [(Self::Hs256, 32), (Self::Hs384, 48), (Self::Hs512, 64)];
-
-    /// True for symmetric algorithms, whose verification key can also sign.
-    pub(crate) fn is_symmetric(self) -> bool {
-        matches!(self, Self::Hs256 | Self::Hs384 | Self::Hs512)
-    }
-
-    /// Returns the algorithm with this name in `alg`, or `None` if tokens with it are refused.
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
-        Some(match name {
-            "RS256" => Self::Rs256,
-            "RS384" => Self::Rs384,
-            "RS512" => Self::Rs512,
-            "PS256" => Self::Ps256,
-            "PS384" => Self::Ps384,
-            "PS512" => Self::Ps512,
-            "ES256" => Self::Es256,
-            "ES384" => Self::Es384,
-            // The name since RFC 9864, and the one before.
-            "Ed25519" | "EdDSA" => Self::Ed25519,
-            "HS256" => Self::Hs256,
-            "HS384" => Self::Hs384,
-            "HS512" => Self::Hs512,
-            _ => return None,
-        })
-    }
-}
-
-impl From<Algorithm> for jsonwebtoken::Algorithm {
-    fn from(algorithm: Algorithm) -> Self {
-        match algorithm {
-            Algorithm::Rs256 => Self::RS256,
-            Algorithm::Rs384 => Self::RS384,
-            Algorithm::Rs512 => Self::RS512,
-            Algorithm::Ps256 => Self::PS256,
-            Algorithm::Ps384 => Self::PS384,
-            Algorithm::Ps512 => Self::PS512,
-            Algorithm::Es256 => Self::ES256,
-            Algorithm::Es384 => Self::ES384,
-            Algorithm::Ed25519 => Self::EdDSA,
-            Algorithm::Hs256 => Self::HS256,
-            Algorithm::Hs384 => Self::HS384,
-            Algorithm::Hs512 => Self::HS512,
-        }
-    }
+/// True for symmetric algorithms, whose verification key can also sign.
+pub(crate) fn is_symmetric(algorithm: Algorithm) -> bool {
+    HMAC.iter().any(|(hmac, _)| *hmac == algorithm)
 }
 
 /// The public keys of an identity provider.
@@ -133,19 +88,9 @@ pub(crate) enum KeySetError {
     /// There are too many keys.
     #[error("it has {0} keys; at most {KEYS_MAX} are possible")]
     TooManyKeys(usize),
-    /// No key can be used.
+    /// No key can be used. The text says why the first key was skipped.
     #[error("it has no key for signatures that can be used{0}")]
-    Empty(FirstReason),
-}
-
-/// Why the first key of a set was skipped.
-#[derive(Debug)]
-pub(crate) struct FirstReason(Option<&'static str>);
-
-impl fmt::Display for FirstReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.map_or(Ok(()), |reason| write!(f, "; the first key {reason}"))
-    }
+    Empty(String),
 }
 
 /// A key that was left out of a set.
@@ -201,14 +146,15 @@ impl KeySet {
             }
         }
         if keys.is_empty() {
-            return Err(KeySetError::Empty(FirstReason(skipped.first().map(|key| key.reason))));
+            let first = skipped.first().map(|key| format!("; the first key {}", key.reason));
+            return Err(KeySetError::Empty(first.unwrap_or_default()));
         }
         Ok((Self::new(keys), skipped))
     }
 
     /// Creates a set with this secret, or returns `None` if the secret is too short.
     pub(crate) fn shared(secret: &[u8]) -> Option<Self> {
-        let algorithms = Algorithm::HMAC.iter().filter(|(_, bytes_min)| secret.len() >= *bytes_min);
+        let algorithms = HMAC.iter().filter(|(_, bytes_min)| secret.len() >= *bytes_min);
         let verifiers: Option<Vec<_>> =
             algorithms.map(|(one, _)| Some((*one, DecodingKey::from_secret(secret).ok()?))).collect();
         let verifiers = verifiers.filter(|verifiers| !verifiers.is_empty())?;
@@ -225,7 +171,7 @@ impl KeySet {
 
     /// True if the set is a secret that the provider shares with the gateway.
     pub(crate) fn is_shared(&self) -> bool {
-        self.keys.iter().flat_map(|key| &key.verifiers).any(|(algorithm, _)| algorithm.is_symmetric())
+        self.keys.iter().flat_map(|key| &key.verifiers).any(|(algorithm, _)| is_symmetric(*algorithm))
     }
 
     /// Returns a number that differs for each set.
@@ -252,7 +198,7 @@ impl KeySet {
         });
         let signature = URL_SAFE_NO_PAD.encode(signature);
         for (_, key) in candidates.take(TRIED_KEYS_MAX) {
-            if crypto::verify(&signature, message, key, algorithm.into()).unwrap_or(false) {
+            if crypto::verify(&signature, message, key, algorithm).unwrap_or(false) {
                 return Signature::Valid;
             }
         }
@@ -277,7 +223,7 @@ impl Key {
         }
         let mut verifiers = jwk.verifiers()?;
         if let Some(name) = &jwk.alg {
-            let algorithm = Algorithm::from_name(name).filter(|one| !one.is_symmetric());
+            let algorithm = parse_algorithm(name).filter(|one| !is_symmetric(*one));
             let algorithm = algorithm.ok_or("has an `alg` that is not supported")?;
             verifiers.retain(|(one, _)| *one == algorithm);
             if verifiers.is_empty() {
@@ -302,17 +248,17 @@ impl Jwk {
             ("EC", Some("P-256")) => {
                 let point = self.point(32)?;
                 check(&ECDSA_P256_SHA256_FIXED, &point, "is not a point of its curve")?;
-                Ok(vec![(Algorithm::Es256, DecodingKey::from_ec_der(&point))])
+                Ok(vec![(Algorithm::ES256, DecodingKey::from_ec_der(&point))])
             }
             ("EC", Some("P-384")) => {
                 let point = self.point(48)?;
                 check(&ECDSA_P384_SHA384_FIXED, &point, "is not a point of its curve")?;
-                Ok(vec![(Algorithm::Es384, DecodingKey::from_ec_der(&point))])
+                Ok(vec![(Algorithm::ES384, DecodingKey::from_ec_der(&point))])
             }
             ("OKP", Some("Ed25519")) => {
                 let key = bytes(&self.x)?;
                 check(&ED25519, &key, "is not a key of Ed25519")?;
-                Ok(vec![(Algorithm::Ed25519, DecodingKey::from_ed_der(&key))])
+                Ok(vec![(Algorithm::EdDSA, DecodingKey::from_ed_der(&key))])
             }
             ("EC" | "OKP", _) => Err("has a curve (`crv`) that is not supported"),
             _ => Err("has a type (`kty`) that is not supported"),
@@ -330,7 +276,7 @@ impl Jwk {
             return Err("is an RSA key with an unsafe exponent (`e`)");
         }
         let key = DecodingKey::from_rsa_raw_components(&n, &e);
-        Ok(Algorithm::RSA.map(|algorithm| (algorithm, key.clone())).into())
+        Ok(RSA.map(|algorithm| (algorithm, key.clone())).into())
     }
 
     /// Returns the point of a curve in its uncompressed form (SEC 1, section 2.3.3).

@@ -2,10 +2,11 @@
 
 use expression::Value;
 use gateway_core::message::reason::Reason;
+use jsonwebtoken::Algorithm;
 
 use super::{
     Claims, Token,
-    key_set::{Algorithm, KeySet, Signature},
+    key_set::{KeySet, Signature, is_symmetric},
 };
 
 /// Why a token is not accepted.
@@ -50,5 +51,5 @@ impl Token<'_> {
 /// False for HMAC if the keys are public, since everybody could sign with them, and for all other
 /// algorithms if the provider shares a secret with the gateway.
 pub(crate) fn may_verify(keys: Option<&KeySet>, algorithm: Algorithm) -> bool {
-    algorithm.is_symmetric() == keys.is_some_and(KeySet::is_shared)
+    is_symmetric(algorithm) == keys.is_some_and(KeySet::is_shared)
 }

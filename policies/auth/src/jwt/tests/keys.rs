@@ -9,12 +9,13 @@ use base64::{
     Engine,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
+use jsonwebtoken::Algorithm;
 use serde_json::{Value, json};
 
 use super::{Signer, encode};
 use crate::token::{
     Token,
-    key_set::{Algorithm, KeySet, Signature},
+    key_set::{KeySet, Signature},
 };
 
 /// The examples of RFC 7515 (appendix A) and RFC 7519 (sections 3.1 and 6.1).
@@ -89,7 +90,7 @@ fn a_shared_secret_checks_hmac_signatures_only() {
     let verify = |keys: &KeySet, algorithm| keys.verify(algorithm, None, token.message, &token.signature);
     let keys = KeySet::shared(&secret).unwrap();
     assert_eq!(verify(&keys, token.algorithm), Signature::Valid);
-    assert_eq!(verify(&keys, Algorithm::Rs256), Signature::UnknownKey);
+    assert_eq!(verify(&keys, Algorithm::RS256), Signature::UnknownKey);
     assert_eq!(verify(&KeySet::shared(&[7; 32]).unwrap(), token.algorithm), Signature::UnknownKey);
     assert!(KeySet::shared(&secret[..31]).is_none());
 }
@@ -122,7 +123,7 @@ fn unsafe_keys_are_left_out() {
         let set = json!({"keys": [key, signer.jwk("k")]}).to_string();
         let (keys, skipped) = KeySet::read(set.as_bytes()).unwrap();
         assert!(skipped.len() == 1 && skipped[0].reason.contains(want), "{skipped:?} {want}");
-        assert_eq!(keys.verify(Algorithm::Es256, Some("a"), b"", b""), Signature::UnknownKey);
+        assert_eq!(keys.verify(Algorithm::ES256, Some("a"), b"", b""), Signature::UnknownKey);
     }
     let twice = json!({"keys": [signer.jwk("k"), Signer::new().jwk("k")]}).to_string();
     assert!(KeySet::read(twice.as_bytes()).unwrap().1[0].reason.contains("another key"));
@@ -143,6 +144,6 @@ fn keys_with_padding_or_a_leading_zero_can_be_used() {
     for n in [STANDARD.encode(&modulus), encode([&[0], &*modulus].concat())] {
         let set = json!({"keys": [{"kty": "RSA", "n": n, "e": "AAEAAQ=="}]}).to_string();
         let (keys, _) = KeySet::read(set.as_bytes()).unwrap();
-        assert_eq!(keys.verify(Algorithm::Rs256, None, b"text", &signature), Signature::Valid, "{n}");
+        assert_eq!(keys.verify(Algorithm::RS256, None, b"text", &signature), Signature::Valid, "{n}");
     }
 }
