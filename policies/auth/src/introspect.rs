@@ -9,7 +9,6 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use aws_lc_rs::digest;
 use base::{log_limit::LogLimit, percent};
 use expression::Value;
 use gateway_core::{
@@ -32,11 +31,11 @@ use policy::{
 
 use self::{
     answers::{Answer, Answers, Known},
-    spec::{Client, Spec},
+    spec::Spec,
 };
 use crate::{
     identity::{Identity, WithShared},
-    provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, Providers},
+    provider::{Provider, ProviderFailure, ProviderRequest, Providers, client::Credentials},
     token::{self, Token},
 };
 
@@ -52,7 +51,9 @@ struct Introspect {
     sources: Box<[CredentialSource]>,
     reads: Vec<HeaderName>,
     provider: Arc<Provider>,
-    client: Client,
+    /// The introspection endpoint, if the config has one.
+    url: Option<Box<str>>,
+    credentials: Credentials,
     providers: Arc<Providers>,
     answers: Answers,
     /// True if the log says that the provider does not answer.
@@ -157,7 +158,7 @@ impl Authenticator for Introspect {
 impl Introspect {
     /// True if the request has a token, and the provider's discovery document is needed first.
     fn lacks_url(&self, exchange: &Exchange<'_>) -> bool {
-        self.client.url.is_none()
+        self.url.is_none()
             && self.provider.endpoints().is_none()
             && credential_source::find(&self.sources, exchange).is_ok()
     }
@@ -168,7 +169,7 @@ impl Introspect {
             Ok(_) => return self.refuse(exchange, Reason::TokenMalformed),
             Err(problem) => return self.refuse(exchange, problem.with_token()),
         };
-        let key = token_digest(&token);
+        let key = token::digest(&token);
         let last = match self.answers.get(&key) {
             Known::Fresh(answer) => return self.finish(exchange, &answer),
             Known::Stale(answer) => Some(answer),
@@ -206,12 +207,12 @@ impl Introspect {
 
     /// Returns the introspection request for a token, or `None` if the endpoint is not known yet.
     fn question(&self, token: &str) -> Option<ProviderRequest> {
-        let url = match &self.client.url {
+        let url = match &self.url {
             Some(url) => url.clone(),
             None => self.provider.endpoints()?.introspection.clone()?,
         };
         let form = format!("token={}&token_type_hint=access_token", percent::encode_component(token));
-        Some(self.provider.request(url, &self.client.credentials, form))
+        Some(self.provider.request(url, &self.credentials, form))
     }
 
     /// Writes to the log that the provider has begun or stopped to answer.
@@ -326,25 +327,15 @@ impl Introspect {
                 "the identity provider does not say whether the token is active; the log of the node has the cause"
                     .to_owned()
             }
-            _ => match self.answers.get(&token_digest(&token)) {
-                Known::Fresh(answer) | Known::Stale(answer) => match &*answer {
-                    Answer::Accepted { expires_s, .. } if reason == Reason::TokenExpired => {
-                        let ago_s = exchange.now_s().saturating_sub(*expires_s);
-                        format!("the token has expired {} ago", span(ago_s))
-                    }
-                    Answer::Accepted { identity, .. } => {
-                        return self.identity.explain(exchange, identity, reason);
-                    }
-                    Answer::Refused(_) => return None,
-                },
-                Known::Nothing => return None,
-            },
+            _ => {
+                let known = self.answers.get(&token::digest(&token));
+                let (Known::Fresh(answer) | Known::Stale(answer)) = known else { return None };
+                let Answer::Accepted { identity, expires_s, .. } = &*answer else { return None };
+                if reason != Reason::TokenExpired {
+                    return self.identity.explain(exchange, identity, reason);
+                }
+                format!("the token has expired {} ago", span(exchange.now_s().saturating_sub(*expires_s)))
+            }
         })
     }
-}
-
-fn token_digest(token: &str) -> answers::TokenDigest {
-    let mut key = answers::TokenDigest::default();
-    key.copy_from_slice(digest::digest(&digest::SHA256, token.as_bytes()).as_ref());
-    key
 }

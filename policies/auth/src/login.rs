@@ -36,7 +36,7 @@ use gateway_core::{
     },
     support::violations::Violations,
 };
-use http::{HeaderName, HeaderValue, Method, Response, header};
+use http::{HeaderName, HeaderValue, Response, header};
 use model::{
     Code, Config, Name,
     policy::{CredentialUse, Reference},
@@ -399,15 +399,15 @@ impl Login {
 
 /// Answers a request with a redirect that also sets cookies.
 fn redirect(to: &str, cookies: impl IntoIterator<Item = HeaderValue>) -> Result<Verdict, Refusal> {
-    let mut response = page::redirect(to).ok_or_else(page::unavailable)?;
+    Ok(respond(page::redirect(to).ok_or_else(page::unavailable)?, cookies))
+}
+
+/// Answers a request with a response that also sets cookies.
+fn respond(mut response: Response<ResponseBody>, cookies: impl IntoIterator<Item = HeaderValue>) -> Verdict {
     for cookie in cookies {
         response.headers_mut().append_line(header::SET_COOKIE, cookie);
     }
-    Ok(Verdict::respond(response))
-}
-
-fn is_get(method: &Method) -> bool {
-    matches!(*method, Method::GET | Method::HEAD)
+    Verdict::respond(response)
 }
 
 /// Adds the cookies of a session to the response of the target.

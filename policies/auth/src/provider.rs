@@ -318,9 +318,9 @@ impl fmt::Debug for Providers {
 impl Providers {
     /// Returns an empty registry, and the tasks for the thread that talks to the providers.
     fn new() -> (Arc<Self>, ProviderTasks) {
-        let (added, added_receiver) = mpsc::unbounded_channel();
-        let (requests, requests_receiver) = mpsc::channel(ANSWER_WAITERS_MAX.0);
-        let (own_tokens, own_tokens_receiver) = mpsc::unbounded_channel();
+        let (added, added_queue) = mpsc::unbounded_channel();
+        let (requests, request_queue) = mpsc::channel(ANSWER_WAITERS_MAX.0);
+        let (own_tokens, token_queue) = mpsc::unbounded_channel();
         let providers = Self {
             known: Mutex::default(),
             added,
@@ -333,14 +333,8 @@ impl Providers {
             waiting: Budget::new(KEY_WAITERS_MAX.0, KEY_WAITERS_MAX.1),
             asking: Budget::new(ANSWER_WAITERS_MAX.0, ANSWER_WAITERS_MAX.1),
         };
-        (
-            Arc::new(providers),
-            ProviderTasks {
-                added: added_receiver,
-                requests: requests_receiver,
-                own_tokens: own_tokens_receiver,
-            },
-        )
+        let tasks = ProviderTasks { added: added_queue, requests: request_queue, own_tokens: token_queue };
+        (Arc::new(providers), tasks)
     }
 
     /// Returns the registry of the running data plane. A check gets one whose keys nobody fetches.

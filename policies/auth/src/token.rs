@@ -6,6 +6,7 @@ pub(crate) mod key_set;
 mod refusal;
 pub(crate) mod verify;
 
+use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
 use gateway_core::message::reason::Reason;
@@ -193,6 +194,13 @@ pub(crate) fn issuer(text: &str) -> Option<String> {
 /// base64.
 pub(crate) fn is_similar(text: &str) -> bool {
     text.starts_with("eyJ") && text.contains('.')
+}
+
+/// Returns the SHA-256 digest of a text with a token, by which caches can find the token.
+pub(crate) fn digest(text: &str) -> [u8; 32] {
+    let mut bytes = [0; 32];
+    bytes.copy_from_slice(digest::digest(&digest::SHA256, text.as_bytes()).as_ref());
+    bytes
 }
 
 /// True if a token with this `exp` is no longer valid.

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     fmt,
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -16,8 +16,11 @@ use gateway_core::message::reason::Reason;
 use http::Response;
 use moka::sync::Cache;
 
-use super::{ProviderFailure, ProviderResponse};
-use crate::identity::ClaimedIdentity;
+use super::spec::CacheSpec;
+use crate::{
+    identity::ClaimedIdentity,
+    provider::{ProviderFailure, ProviderResponse},
+};
 
 /// The memory for the answers of a policy about valid tokens.
 const BYTES_MAX: u64 = 32 * 1024 * 1024;
@@ -50,21 +53,12 @@ pub(super) enum Known {
     Nothing,
 }
 
-/// How long answers are cached.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Durations {
-    pub(super) ttl: Duration,
-    pub(super) negative_ttl: Duration,
-    /// How long after `ttl` a stale answer is used while the provider can't be reached.
-    pub(super) stale_if_error: Duration,
-}
-
 /// A response that several requests wait for.
 pub(super) type Asking = Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, ProviderFailure>>>;
 
 /// The answers of a provider for one policy.
 pub(super) struct Answers {
-    durations: Durations,
+    durations: CacheSpec,
     accepted: Cache<TokenDigest, (Instant, Arc<Answer>), ahash::RandomState>,
     refused: Cache<TokenDigest, Arc<Answer>, ahash::RandomState>,
     asking: Mutex<HashMap<TokenDigest, Asking>>,
@@ -77,7 +71,7 @@ impl fmt::Debug for Answers {
 }
 
 impl Answers {
-    pub(super) fn new(durations: Durations) -> Self {
+    pub(super) fn new(durations: CacheSpec) -> Self {
         let weigh = |_: &TokenDigest, (_, answer): &(Instant, Arc<Answer>)| {
             let bytes = match &**answer {
                 Answer::Accepted { bytes, .. } => 2 * bytes,
@@ -134,12 +128,14 @@ impl Answers {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
     fn refused_tokens_take_no_memory_from_valid_ones() {
         let hour = Duration::from_secs(3_600);
-        let answers = Answers::new(Durations { ttl: hour, negative_ttl: hour, stale_if_error: hour });
+        let answers = Answers::new(CacheSpec { ttl: hour, negative_ttl: hour, stale_if_error: hour });
         answers.insert([1; 32], Arc::new(Answer::Refused(Reason::TokenInactive)));
         assert!(matches!(answers.get(&[1; 32]), Known::Fresh(_)));
         assert_eq!(answers.accepted.iter().count(), 0);

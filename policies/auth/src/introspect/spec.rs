@@ -12,16 +12,10 @@ use policy::{
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::{
-    Introspect,
-    answers::{Answers, Durations},
-};
+use super::{Introspect, answers::Answers};
 use crate::{
     identity::{Identity, OwnFields},
-    provider::{
-        KeySource, Providers, TlsSpec,
-        client::{ClientSpec, Credentials},
-    },
+    provider::{KeySource, Providers, TlsSpec, client::ClientSpec},
 };
 
 /// The maximum time for which an answer is cached.
@@ -53,19 +47,19 @@ pub(crate) struct Spec {
 }
 
 /// How long the answers of the provider are cached.
-#[derive(Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(inline)]
-struct CacheSpec {
+pub(super) struct CacheSpec {
     /// For a valid token.
     #[serde(with = "model::duration::Text")]
-    ttl: Duration,
+    pub(super) ttl: Duration,
     /// For a token that is not valid.
     #[serde(with = "model::duration::Text")]
-    negative_ttl: Duration,
+    pub(super) negative_ttl: Duration,
     /// How much longer the answer for a valid token is used while the provider can't be reached.
     #[serde(with = "model::duration::Text")]
-    stale_if_error: Duration,
+    pub(super) stale_if_error: Duration,
 }
 
 impl Default for CacheSpec {
@@ -76,14 +70,6 @@ impl Default for CacheSpec {
             stale_if_error: Duration::from_secs(300),
         }
     }
-}
-
-/// The gateway as a client of a provider.
-#[derive(Debug)]
-pub(super) struct Client {
-    /// The introspection endpoint, if the config has one.
-    pub(super) url: Option<Box<str>>,
-    pub(super) credentials: Credentials,
 }
 
 impl OwnFields for Spec {}
@@ -127,9 +113,10 @@ impl Spec {
             reads: sources.iter().filter_map(CredentialSource::header).collect(),
             sources,
             provider: providers.watch(source),
-            client: Client { url: self.url.map(Box::from), credentials },
+            url: self.url.map(Box::from),
+            credentials,
             providers,
-            answers: Answers::new(Durations { ttl, negative_ttl, stale_if_error }),
+            answers: Answers::new(self.cache),
             has_failed: AtomicBool::new(false),
             reports: LogLimit::default(),
         })

@@ -68,18 +68,13 @@ impl Jwt {
                 }
                 _ => "the token is bound to a key in a way that the gateway can't check (`cnf`)".to_owned(),
             },
-            _ => match self.own_key(&claims.0).filter(|key| !has_valid_key(exchange, key)) {
-                Some(key) => {
-                    format!("the API key `{key}`, for which the token was issued, was revoked or has expired")
-                }
-                None => {
-                    return self.identity.explain(
-                        exchange,
-                        &self.identity.read(claims.0, &expected.issuer),
-                        reason,
-                    );
-                }
-            },
+            _ => {
+                let Some(key) = self.own_key(&claims.0).filter(|key| !has_valid_key(exchange, key)) else {
+                    let found = self.identity.read(claims.0, &expected.issuer);
+                    return self.identity.explain(exchange, &found, reason);
+                };
+                format!("the API key `{key}`, for which the token was issued, was revoked or has expired")
+            }
         })
     }
 

@@ -6,11 +6,9 @@ use std::sync::Arc;
 use base::percent;
 use gateway_core::{
     client::upload::Content,
-    message::{
-        body::ResponseBody, header_map::AppendLine, matcher::parameter, reason::Reason, refusal::Refusal,
-    },
+    message::{body::ResponseBody, matcher::parameter, reason::Reason, refusal::Refusal},
 };
-use http::{Method, Response, StatusCode, header};
+use http::{Method, header};
 use model::{
     Code, Revocation,
     revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE_S, RevokedTokens},
@@ -20,7 +18,7 @@ use policy::{
     exchange::{Exchange, Verdict},
 };
 
-use super::{Login, is_get, page, redirect, site::Site};
+use super::{Login, page, redirect, respond, site::Site};
 use crate::{
     identity,
     token::{Claims, LEEWAY_S, is_expired},
@@ -36,7 +34,7 @@ const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 impl Login {
     /// Handles a request of a person who logs out: ends the session on all nodes, and at the provider.
     pub(super) fn log_out(self: &Arc<Self>, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        if !is_get(exchange.method) && *exchange.method != Method::POST {
+        if !matches!(*exchange.method, Method::GET | Method::HEAD | Method::POST) {
             return Err(page::wrong_method(&Method::GET));
         }
         if csrf::is_cross_origin(exchange) {
@@ -71,13 +69,7 @@ impl Login {
                 refusal.headers.extend(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
                 return Err(refusal);
             }
-            let Some(url) = url else {
-                let mut response = page::logged_out();
-                for cookie in cookies {
-                    response.headers_mut().append_line(header::SET_COOKIE, cookie);
-                }
-                return Ok(Verdict::respond(response));
-            };
+            let Some(url) = url else { return Ok(respond(page::logged_out(), cookies)) };
             redirect(&url, cookies)
         })
     }
@@ -123,13 +115,7 @@ impl Login {
                 Err(reason) => Err(reason),
             };
             move |_: &mut Exchange<'_>| match stored {
-                Ok(true) => {
-                    let mut response = Response::new(ResponseBody::empty());
-                    *response.status_mut() = StatusCode::OK;
-                    let no_store = http::HeaderValue::from_static("no-store");
-                    response.headers_mut().insert(header::CACHE_CONTROL, no_store);
-                    Ok(Verdict::respond(response))
-                }
+                Ok(true) => Ok(Verdict::respond(page::uncached(ResponseBody::empty()))),
                 Ok(false) | Err(Reason::KeysUnavailable) => {
                     let text = "The logout can't be stored at the moment. Try again later.";
                     Err(identity::unavailable(Reason::KeysUnavailable, text))

@@ -112,21 +112,26 @@ pub(super) fn logout_not_stored(provider: Option<&str>) -> Refusal {
     refusal(identity::unavailable(Reason::KeysUnavailable, text), page)
 }
 
+/// Returns a response that caches must not store.
+pub(super) fn uncached(body: ResponseBody) -> Response<ResponseBody> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
+    response
+}
+
 /// The page after a logout.
 pub(super) fn logged_out() -> Response<ResponseBody> {
     let body = html("You are logged out", "Close the browser if others use it, too.", "/");
-    let mut response = Response::new(ResponseBody::full(body));
+    let mut response = uncached(ResponseBody::full(body));
     response.headers_mut().insert(header::CONTENT_TYPE, HTML);
-    response.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
     response
 }
 
 /// Returns a redirect to another page.
 pub(super) fn redirect(to: &str) -> Option<Response<ResponseBody>> {
-    let mut response = Response::new(ResponseBody::empty());
+    let mut response = uncached(ResponseBody::empty());
     *response.status_mut() = StatusCode::SEE_OTHER;
     response.headers_mut().insert(header::LOCATION, HeaderValue::try_from(to).ok()?);
-    response.headers_mut().insert(header::CACHE_CONTROL, NO_STORE);
     Some(response)
 }
 

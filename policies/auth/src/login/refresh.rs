@@ -8,14 +8,16 @@ use std::{
     },
 };
 
-use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use gateway_core::message::refusal::Refusal;
 use http::Response;
 use policy::exchange::{Exchange, Verdict};
 
 use super::{Login, OpenSession, SessionProblem, page, session::Grant, tokens::GrantProblem};
-use crate::provider::refresh::{self, Answer, Answers, TokenRefresh};
+use crate::{
+    provider::refresh::{self, Answer, Answers, TokenRefresh},
+    token,
+};
 
 /// The backoff after a provider could not be reached, in seconds. Valid tokens stay in use.
 const PAUSE_S: u64 = 10;
@@ -48,9 +50,7 @@ impl Refreshes {
     where
         F: Future<Output = Option<Arc<Response<Bytes>>>> + Send + 'static,
     {
-        let mut id = [0; 32];
-        id.copy_from_slice(digest(&SHA256, access_token.as_bytes()).as_ref());
-        refresh::ask_once(&self.answers, id, ask)
+        refresh::ask_once(&self.answers, token::digest(access_token), ask)
     }
 }
 

@@ -90,12 +90,9 @@ impl Login {
         self.with_endpoints(exchange, move |login, exchange, endpoints| {
             let (now_s, site) = (exchange.now_s(), Site::new(exchange).ok_or_else(page::unavailable)?);
             let known = login.browser(exchange);
-            let cookie = match &known {
-                Some(_) => None,
-                None => Some(Browser { id: random_id(), since_s: now_s, logins: 0 }),
-            };
-            let browser = known.as_ref().or(cookie.as_ref()).map(|browser| browser.id.clone());
-            let state = State { browser: browser.unwrap_or_default(), to, since_s: now_s, attempt };
+            let is_new = known.is_none();
+            let browser = known.unwrap_or_else(|| Browser { id: random_id(), since_s: now_s, logins: 0 });
+            let state = State { browser: browser.id.clone(), to, since_s: now_s, attempt };
             let state = login.seal(Purpose::State, &site, now_s, &state);
             let proofs = state.as_ref().and_then(|state| login.sealer.proofs(state));
             let (Some(endpoint), Some(state), Some(proofs)) = (&endpoints.authorization, state, proofs)
@@ -114,7 +111,7 @@ impl Login {
                 URL_SAFE_NO_PAD.encode(challenge),
                 login.parameters,
             );
-            redirect(&url, cookie.and_then(|browser| login.browser_cookie(&site, now_s, &browser)))
+            redirect(&url, is_new.then(|| login.browser_cookie(&site, now_s, &browser)).flatten())
         })
     }
 

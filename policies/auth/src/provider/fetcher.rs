@@ -32,8 +32,9 @@ use self::{
     http::{Client, FetchError},
     store::Store,
 };
-use crate::provider::{
-    Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks, Providers,
+use crate::{
+    provider::{Provider, ProviderFailure, ProviderRequest, ProviderResponse, ProviderTasks, Providers},
+    token::key_set::SkippedKey,
 };
 
 /// The time between two fetches.
@@ -52,21 +53,19 @@ struct ProviderMetrics {
 
 impl ProviderMetrics {
     fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let (requests, fetched) = (
-            (
-                "phalanx_provider_requests_total",
-                "Requests to identity providers, for keys, logins, tokens and introspection: \
-                 `failure` if there is no answer or an error other than 400, else `success`.",
-            ),
-            (
-                "phalanx_key_set_fetched_seconds",
-                "When the keys of an identity provider were last fetched, in seconds since 1970. \
-                 Their age is `time() - phalanx_key_set_fetched_seconds`, normally below 600.",
-            ),
+        let requests = Opts::new(
+            "phalanx_provider_requests_total",
+            "Requests to identity providers, for keys, logins, tokens and introspection: \
+             `failure` if there is no answer or an error other than 400, else `success`.",
+        );
+        let fetched = Opts::new(
+            "phalanx_key_set_fetched_seconds",
+            "When the keys of an identity provider were last fetched, in seconds since 1970. \
+             Their age is `time() - phalanx_key_set_fetched_seconds`, normally below 600.",
         );
         let metrics = Self {
-            requests: IntCounterVec::new(Opts::new(requests.0, requests.1), &["issuer", "outcome"])?,
-            fetched: IntGaugeVec::new(Opts::new(fetched.0, fetched.1), &["issuer"])?,
+            requests: IntCounterVec::new(requests, &["issuer", "outcome"])?,
+            fetched: IntGaugeVec::new(fetched, &["issuer"])?,
         };
         registry.register(Box::new(metrics.requests.clone()))?;
         registry.register(Box::new(metrics.fetched.clone()))?;
@@ -272,13 +271,8 @@ impl Fetcher {
         provider.store_endpoints(documents.endpoints.clone());
         if documents.keys != known.documents.keys || provider.keys().is_none() {
             let (keys, skipped) = documents.read_keys()?;
-            for key in skipped {
-                tracing::info!(
-                    issuer,
-                    key = key.key,
-                    reason = key.reason,
-                    "skipped a key of an identity provider"
-                );
+            for SkippedKey { key, reason } in skipped {
+                tracing::info!(issuer, key, reason, "skipped a key of an identity provider");
             }
             tracing::info!(issuer, "an identity provider has new keys");
             provider.store(keys);

@@ -4,9 +4,8 @@
 //! Many providers end a session if they see a refresh token twice, and the requests of one browser can
 //! reach all nodes at once.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use aws_lc_rs::digest::{SHA256, digest};
 use base::{clock, percent};
 use bytes::Bytes;
 use futures::{
@@ -19,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{KeySource, ProviderRequest, Providers, WAIT_MAX, client::Credentials};
+use crate::token;
 
 /// How long the answers of providers are kept, for requests with the old cookies.
-pub(crate) const ANSWER_KEPT: Duration = Duration::from_secs(60);
+const ANSWER_KEPT: Duration = Duration::from_secs(60);
 /// The maximum number of cached answers.
-pub(crate) const ANSWERS_MAX: u64 = 10_000;
+const ANSWERS_MAX: u64 = 10_000;
 /// How long the responsible node may take, in which it waits for the provider.
 const OTHER_NODE_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long the gateway waits for new tokens, also after all requests have given up. A slow provider
@@ -55,7 +55,7 @@ where
     entry.into_value()
 }
 
-/// A request for new tokens of a session (RFC 6749, section 6).
+/// A request for new tokens of a session (RFC 6749, section 6). It contains secrets.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TokenRefresh {
     provider: KeySource,
@@ -64,13 +64,6 @@ pub(crate) struct TokenRefresh {
     refresh_token: Box<str>,
     /// When the present access token expires, in seconds since the Unix epoch.
     expires_s: u64,
-}
-
-/// Contains secrets.
-impl fmt::Debug for TokenRefresh {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TokenRefresh").field("issuer", &self.provider.issuer).finish_non_exhaustive()
-    }
 }
 
 impl TokenRefresh {
@@ -86,25 +79,15 @@ impl TokenRefresh {
     /// Identifies the refresh, so that it is done once. Some providers don't change the refresh token.
     pub(crate) fn id(&self) -> [u8; 32] {
         let Self { provider, refresh_token, expires_s, .. } = self;
-        let text = format!("{} {expires_s} {refresh_token}", provider.issuer);
-        let mut id = [0; 32];
-        id.copy_from_slice(digest(&SHA256, text.as_bytes()).as_ref());
-        id
+        token::digest(&format!("{} {expires_s} {refresh_token}", provider.issuer))
     }
 }
 
-/// What a provider has answered.
+/// What a provider has answered. It contains secrets.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TokenAnswer {
     status: u16,
     body: String,
-}
-
-/// Contains secrets.
-impl fmt::Debug for TokenAnswer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TokenAnswer").field("status", &self.status).finish_non_exhaustive()
-    }
 }
 
 impl TokenAnswer {
@@ -114,7 +97,6 @@ impl TokenAnswer {
 }
 
 /// Who refreshes the tokens of a session.
-#[derive(Debug)]
 pub(crate) enum Refreshed {
     /// This node is responsible for the session, and must do it.
     Here,
