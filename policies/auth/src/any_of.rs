@@ -102,11 +102,8 @@ impl PolicyType for AnyOf {
         reads.dedup();
         let headers = |except: Option<usize>| -> Arc<[HeaderName]> {
             let others = policies.iter().enumerate().filter(|(at, _)| Some(*at) != except);
-            others
-                .flat_map(|(_, policy)| authenticators(policy))
-                .flat_map(|one| one.identity_headers())
-                .cloned()
-                .collect()
+            let authenticators = others.filter_map(|(_, policy)| policy.authenticator());
+            authenticators.flat_map(|one| one.identity_headers()).cloned().collect()
         };
         let members = policies.iter().enumerate().map(|(at, policy)| {
             let sources = |policy: &Arc<dyn Policy>| -> Vec<CredentialSource> {
@@ -142,9 +139,9 @@ impl PolicyType for AnyOf {
 /// # Errors
 /// The reason why the policy can't be a member.
 fn find(name: &Name, context: BuildContext<'_>) -> Result<Arc<dyn Policy>, String> {
-    let kind = context.config.and_then(|config| Some(&*config.policies.get(name)?.spec.kind));
-    let kind = kind.ok_or_else(|| format!("there is no policy {name}"))?;
-    let is_shadow = context.config.and_then(|config| config.policies.get(name)?.spec.body.get("shadow"));
+    let spec = context.config.and_then(|config| Some(&config.policies.get(name)?.spec));
+    let spec = spec.ok_or_else(|| format!("there is no policy {name}"))?;
+    let (kind, is_shadow) = (&*spec.kind, spec.body.get("shadow"));
     if is_shadow.is_some_and(|value| *value == true) {
         return Err(format!("{name} has `shadow: true`, so any credential for it would open the route"));
     }
@@ -170,8 +167,7 @@ impl Policy for AnyOf {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let decider = self.decider(exchange).or_else(|| self.login(exchange));
-        let Some(member) = decider.and_then(|at| self.members.get(at)) else {
+        let Some(member) = self.decider(exchange).or_else(|| self.login(exchange)) else {
             return self.decide_without_credential(exchange);
         };
         // Targets must get no header and no credential that this member does not check.
@@ -189,8 +185,7 @@ impl Policy for AnyOf {
     }
 
     fn explain(&self, exchange: &Exchange<'_>, refused: Option<Reason>) -> Option<String> {
-        let decider = self.decider(exchange).or_else(|| self.login(exchange));
-        let Some(member) = decider.and_then(|at| self.members.get(at)) else {
+        let Some(member) = self.decider(exchange).or_else(|| self.login(exchange)) else {
             let sources = list(self.members.iter().flat_map(|member| &member.sources), "or");
             return Some(format!("the request has no credential in {sources}"));
         };
@@ -204,7 +199,7 @@ impl Policy for AnyOf {
 
 impl AnyOf {
     /// Returns the first member to which a credential of the request belongs.
-    fn decider(&self, exchange: &Exchange<'_>) -> Option<usize> {
+    fn decider(&self, exchange: &Exchange<'_>) -> Option<&Member> {
         let mut first: Option<usize> = None;
         for (at, member) in self.members.iter().enumerate() {
             if first.is_some_and(|first| first <= at) {
@@ -215,13 +210,13 @@ impl AnyOf {
                 first = Some(first.map_or(owner, |first| first.min(owner)));
             }
         }
-        first
+        self.members.get(first?)
     }
 
     /// Returns the member that asks the sender of a request without a credential to log in, if there is one.
-    fn login(&self, exchange: &Exchange<'_>) -> Option<usize> {
-        let asks = |member: &Member| authenticators(&member.policy).any(|one| one.asks_to_log_in(exchange));
-        self.members.iter().position(asks).filter(|_| self.otherwise == Otherwise::Refuse)
+    fn login(&self, exchange: &Exchange<'_>) -> Option<&Member> {
+        let asks = |member: &&Member| authenticators(&member.policy).any(|one| one.asks_to_log_in(exchange));
+        self.members.iter().find(asks).filter(|_| self.otherwise == Otherwise::Refuse)
     }
 
     /// Returns the member that owns the credential in `source`. `first` is the first member that
@@ -232,10 +227,7 @@ impl AnyOf {
             return first;
         }
         let fit = |at: &usize| {
-            authenticators(&self.members[*at].policy)
-                .map(|one| one.fit(exchange))
-                .max()
-                .unwrap_or(Fit::Foreign)
+            self.members[*at].policy.authenticator().map_or(Fit::Foreign, |one| one.fit(exchange))
         };
         // Of several members that fit equally well, this returns the first.
         rivals.rev().max_by_key(fit).unwrap_or(first)

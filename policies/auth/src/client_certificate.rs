@@ -127,21 +127,13 @@ fn check(name: &Name, allow: &Allow, violations: &mut Violations) {
         violations
             .add(path.clone(), "would refuse every request: name subjects, names or fingerprints".to_owned());
     }
-    for (field, list) in lists {
-        if list.len() > TEXTS_MAX {
-            violations.add(
-                format!("{path}.{field}"),
-                format!("has {} entries; at most {TEXTS_MAX} are allowed", list.len()),
-            );
-        }
+    for (field, list) in lists.into_iter().filter(|(_, list)| list.len() > TEXTS_MAX) {
+        let message = format!("has {} entries; at most {TEXTS_MAX} are allowed", list.len());
+        violations.add(format!("{path}.{field}"), message);
     }
     for text in &allow.names {
-        if !["dns:", "uri:", "email:"]
-            .iter()
-            .any(|kind| text.strip_prefix(kind).is_some_and(|rest| !rest.is_empty()))
-        {
-            let message = format!("{text:?} must begin with dns:, uri: or email:");
-            violations.add(format!("{path}.names"), message);
+        if !matches!(text.split_once(':'), Some(("dns" | "uri" | "email", rest)) if !rest.is_empty()) {
+            violations.add(format!("{path}.names"), format!("{text:?} must begin with dns:, uri: or email:"));
         }
     }
     for text in &allow.fingerprints {
@@ -153,12 +145,10 @@ fn check(name: &Name, allow: &Allow, violations: &mut Violations) {
 
 impl Allow {
     fn matches(&self, certificate: &ClientCertificate) -> bool {
+        let is_named = |name: &str| self.names.iter().any(|pattern| pattern_matches(pattern, name));
         self.fingerprints.contains(&certificate.info.fingerprint)
             || self.subjects.contains(&certificate.info.subject)
-            || certificate
-                .names
-                .iter()
-                .any(|name| self.names.iter().any(|pattern| pattern_matches(pattern, name)))
+            || certificate.names.iter().any(|name| is_named(name))
     }
 }
 
@@ -180,16 +170,16 @@ impl Policy for ClientCertificatePolicy {
     }
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
-        let refuse = |code, reason| {
-            Refusal::new(code, reason, "The request needs a client certificate that is allowed for it.")
+        let refuse = |reason| {
+            let text = "The request needs a client certificate that is allowed for it.";
+            Refusal::new(Code::Denied, reason, text)
         };
-        let certificate =
-            exchange.certificate.ok_or_else(|| refuse(Code::Denied, Reason::CertificateMissing))?;
+        let certificate = exchange.certificate.ok_or_else(|| refuse(Reason::CertificateMissing))?;
         if certificate.info.not_after_s <= exchange.now_s() {
-            return Err(refuse(Code::Denied, Reason::CertificateExpired));
+            return Err(refuse(Reason::CertificateExpired));
         }
         if self.allow.as_ref().is_some_and(|allow| !allow.matches(certificate)) {
-            return Err(refuse(Code::Denied, Reason::CertificateNotAllowed));
+            return Err(refuse(Reason::CertificateNotAllowed));
         }
         csrf::check(self.sources(), exchange)?;
         let Some(by) = self.consumer else { return Ok(Verdict::Pass) };
@@ -203,9 +193,9 @@ impl Policy for ClientCertificatePolicy {
         let found = text.and_then(|text| {
             directory.consumer(text).or_else(|| directory.consumer(&text.to_ascii_lowercase()))
         });
-        let (name, consumer) = found.ok_or_else(|| refuse(Code::Denied, Reason::ConsumerUnknown))?;
+        let (name, consumer) = found.ok_or_else(|| refuse(Reason::ConsumerUnknown))?;
         let mut caller = exchange.caller.clone().unwrap_or_default();
-        caller.identify(name, consumer).map_err(|reason| refuse(Code::Denied, reason))?;
+        caller.identify(name, consumer).map_err(refuse)?;
         exchange.set_caller(caller, self.name());
         Ok(Verdict::Pass)
     }

@@ -1,7 +1,5 @@
 //! The client credentials of a token request: the name of a consumer, and its API key.
 
-use std::borrow::Cow;
-
 use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use gateway_core::message::matcher::parameter;
@@ -22,7 +20,7 @@ pub(super) fn check(exchange: &Exchange<'_>, form: &str) -> Result<(Name, Name),
             return Err(TokenError::Request("Send the credentials once: in Authorization or in the form."));
         }
         Some(credentials) => credentials,
-        None => (of_form.0.into_owned(), of_form.1.into_owned()),
+        None => of_form,
     };
     let directory = exchange.directory;
     let known = directory.key(&secret).ok_or(TokenError::Client)?;
@@ -37,15 +35,9 @@ pub(super) fn check(exchange: &Exchange<'_>, form: &str) -> Result<(Name, Name),
 }
 
 /// Returns a field of the form, or an empty text if it is missing.
-pub(super) fn field<'f>(form: &'f str, name: &str) -> Result<Cow<'f, str>, TokenError> {
-    let invalid = |_| TokenError::Request("The form has a value that is not UTF-8.");
-    match parameter(Some(form), name) {
-        None => Ok(Cow::Borrowed("")),
-        Some(Cow::Borrowed(bytes)) => std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(invalid),
-        Some(Cow::Owned(bytes)) => {
-            String::from_utf8(bytes).map(Cow::Owned).map_err(|error| invalid(error.utf8_error()))
-        }
-    }
+pub(super) fn field(form: &str, name: &str) -> Result<String, TokenError> {
+    let value = parameter(Some(form), name).unwrap_or_default().into_owned();
+    String::from_utf8(value).map_err(|_| TokenError::Request("The form has a value that is not UTF-8."))
 }
 
 /// Returns the credentials in `Authorization: Basic`. Both parts are encoded like fields of a form
