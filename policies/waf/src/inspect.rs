@@ -49,12 +49,8 @@ impl Policy for Waf {
 
     fn request(&self, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
         exchange.hooks.settle_charges();
-        self.inspect(
-            exchange,
-            Inspection::new(self, copy_head(exchange)),
-            Part::Head,
-            Self::continue_with_body,
-        )
+        let inspection = Inspection::new(self, copy_head(exchange));
+        self.inspect(exchange, inspection, Part::Head, Self::continue_with_body)
     }
 
     fn stats(&self) -> Option<&Arc<PolicyStats>> {
@@ -210,11 +206,7 @@ impl Waf {
             }
             None => None,
         };
-        let outcome = match (&refusal, self.is_shadow) {
-            (None, _) => WafOutcome::Passed,
-            (Some(_), true) => WafOutcome::WouldRefuse,
-            (Some(_), false) => WafOutcome::Refused,
-        };
+        let outcome = self.outcome(refusal.is_some());
         self.attacks.count_searches(inspection.searches());
         if inspection.is_partial {
             self.attacks.count_uninspected();
@@ -242,6 +234,15 @@ impl Waf {
             exchange.hooks.on_response(InspectResponse::new(self, program, exchange));
         }
         Ok(Verdict::Pass)
+    }
+
+    /// Returns the outcome for a message that the inspection denies or accepts.
+    fn outcome(&self, is_denied: bool) -> WafOutcome {
+        match (is_denied, self.is_shadow) {
+            (false, _) => WafOutcome::Passed,
+            (true, true) => WafOutcome::WouldRefuse,
+            (true, false) => WafOutcome::Refused,
+        }
     }
 
     /// Describes the request for the log of findings.

@@ -47,27 +47,11 @@ pub struct AttackLog {
 #[repr(align(64))]
 struct Time(AtomicU64);
 
-/// A rule that has matched a value.
-#[derive(Debug, Clone)]
-pub(super) struct Finding {
-    /// The id of the rule.
-    pub(super) rule: u32,
-    /// The value, as exceptions name it: `ARGS:comment`. Empty if the rule looked at no single value.
-    pub(super) target: String,
-    pub(super) value: String,
-    pub(super) matched: String,
-    pub(super) score: u32,
-    /// What the rule finds.
-    pub(super) message: String,
-    /// True if the message can contain parts of the request.
-    pub(super) has_macros: bool,
-}
-
 /// A finding, and the request to which it belongs.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) inspection: Arc<Inspection>,
-    pub(super) finding: Finding,
+    pub(super) finding: ReportedFinding,
 }
 
 /// The inspection of a request.
@@ -84,12 +68,12 @@ pub(super) struct Inspection {
 
 impl AttackLog {
     /// Records the findings of an inspection.
-    pub(super) fn add(&self, inspection: Inspection, findings: Vec<Finding>) {
+    pub(super) fn add(&self, inspection: Inspection, findings: Vec<ReportedFinding>) {
         let places = self.places.get_or_init(|| (0..FINDINGS_MAX).map(|_| ArcSwapOption::empty()).collect());
         let inspection = Arc::new(inspection);
         for mut finding in findings {
             self.by_rule.add(finding.rule);
-            finding.hide_secrets();
+            hide_secrets(&mut finding);
             let place = self.next.fetch_add(1, Relaxed) % FINDINGS_MAX;
             places[place].store(Some(Arc::new(Entry { inspection: inspection.clone(), finding })));
         }
@@ -127,35 +111,25 @@ impl AttackLog {
                     reports.push(inspection.report(request_id));
                     reports.len() - 1
                 });
-            reports[at].findings.push(ReportedFinding {
-                rule: finding.rule,
-                target: finding.target.clone(),
-                value: finding.value.clone(),
-                matched: finding.matched.clone(),
-                score: finding.score,
-                message: finding.message.clone(),
-                has_macros: finding.has_macros,
-            });
+            reports[at].findings.push(finding.clone());
         }
         reports
     }
 }
 
-impl Finding {
-    /// Hides values that have the name of a credential, or contain one, as `?token=x`.
-    fn hide_secrets(&mut self) {
-        let is_secret = self.target.split_once(':').is_some_and(|(_, name)| credential::is_credential(name));
-        // Messages can quote the value.
-        if is_secret && !self.matched.is_empty() && self.message.contains(&self.matched) {
-            self.message = HIDDEN.to_owned();
-        }
-        for text in [&mut self.value, &mut self.matched] {
-            let parts = text.split(['?', '&', ';', ',', '{', ' ', '\n']);
-            let mut names = parts.filter_map(|part| part.split_once(['=', ':']));
-            let is_name = |name: &str| credential::is_credential(name.trim_matches(['"', '\'']));
-            if is_secret || names.any(|(name, _)| is_name(name)) {
-                *text = HIDDEN.to_owned();
-            }
+/// Hides values that have the name of a credential, or contain one, as `?token=x`.
+fn hide_secrets(finding: &mut ReportedFinding) {
+    let is_secret = finding.target.split_once(':').is_some_and(|(_, name)| credential::is_credential(name));
+    // Messages can quote the value.
+    if is_secret && !finding.matched.is_empty() && finding.message.contains(&finding.matched) {
+        finding.message = HIDDEN.to_owned();
+    }
+    for text in [&mut finding.value, &mut finding.matched] {
+        let parts = text.split(['?', '&', ';', ',', '{', ' ', '\n']);
+        let mut names = parts.filter_map(|part| part.split_once(['=', ':']));
+        let is_name = |name: &str| credential::is_credential(name.trim_matches(['"', '\'']));
+        if is_secret || names.any(|(name, _)| is_name(name)) {
+            *text = HIDDEN.to_owned();
         }
     }
 }

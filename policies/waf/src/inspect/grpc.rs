@@ -8,12 +8,13 @@ use ::waf::Unclear;
 use bytes::Bytes;
 use gateway_core::{client::filter::BodyFilter, message::body::BodyError};
 use http::{HeaderMap, header};
-use model::api::WafOutcome;
+use model::api::{ReportedFinding, WafOutcome};
 use policy::exchange::Exchange;
 
+use super::inspection::built_in_finding;
 use crate::{
     firewall::Waf,
-    log::{self, AttackLog, Finding},
+    log::{self, AttackLog},
 };
 
 /// The number of bytes that are checked.
@@ -30,8 +31,8 @@ pub(super) fn has_grpc_type(headers: &HeaderMap) -> bool {
 /// Has the body end with an error unless it begins as gRPC does.
 pub(super) fn check_body(policy: &Waf, exchange: &mut Exchange<'_>) {
     let Some(finding) = ::waf::unclear_body(NOT_GRPC, &policy.exceptions.built_in) else { return };
-    let outcome = if policy.is_shadow { WafOutcome::WouldRefuse } else { WafOutcome::Refused };
-    let report = Some((policy.record(exchange, outcome, finding.score), (&finding).into()));
+    let outcome = policy.outcome(true);
+    let report = Some((policy.record(exchange, outcome, finding.score), built_in_finding(&finding)));
     let attacks = policy.attacks.clone();
     if let Some(body) = exchange.body {
         body.filter(BeginningCheck { beginning: Vec::new(), report, attacks });
@@ -55,7 +56,7 @@ fn may_be_grpc(beginning: &[u8]) -> bool {
 struct BeginningCheck {
     beginning: Vec<u8>,
     /// The finding for a wrong body, until it is recorded.
-    report: Option<(log::Inspection, Finding)>,
+    report: Option<(log::Inspection, ReportedFinding)>,
     attacks: Arc<AttackLog>,
 }
 

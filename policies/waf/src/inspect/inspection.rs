@@ -13,12 +13,10 @@ use gateway_core::{
     message::decoding::{BodyEncoding, DecodeError, Decompression},
     support::memory::Memory,
 };
+use model::api::ReportedFinding;
 
 use super::turns::{self, Reading, SMALL_BYTES_MAX, Turn};
-use crate::{
-    firewall::{Engine, Waf},
-    log::Finding,
-};
+use crate::firewall::{Engine, Waf};
 
 /// The longest head that a worker thread inspects itself, in bytes.
 const WORKER_HEAD_BYTES_MAX: usize = 4 << 10;
@@ -88,7 +86,7 @@ pub(super) struct Inspection {
     /// True once the last part has begun.
     is_last_part: bool,
     /// The findings of the gateway itself, about requests that can't be inspected.
-    findings: Vec<Finding>,
+    findings: Vec<ReportedFinding>,
     pub obstacle: Option<Obstacle>,
     /// True if the body was not inspected, and the request may pass nevertheless.
     pub is_partial: bool,
@@ -272,7 +270,7 @@ impl Inspection {
             Some(_) if self.obstacle == Some(Obstacle::Unclear(unclear)) => {}
             Some(finding) => {
                 self.obstacle = Some(Obstacle::Unclear(unclear));
-                self.findings.push(Finding::from(&finding));
+                self.findings.push(built_in_finding(&finding));
             }
             None => self.is_partial = true,
         }
@@ -283,15 +281,8 @@ impl Inspection {
     fn refuse_time(&mut self) {
         let obstacle = Obstacle::Unclear(Unclear::Malformed("inspecting it would take too long"));
         if self.obstacle.replace(obstacle) != Some(obstacle) {
-            self.findings.push(Finding {
-                rule: ::waf::TOO_LARGE_RULE,
-                target: "DURATION".to_owned(),
-                value: String::new(),
-                matched: String::new(),
-                score: ::waf::CRITICAL,
-                message: "Inspecting the request would take too long".to_owned(),
-                has_macros: false,
-            });
+            let message = "Inspecting the request would take too long";
+            self.findings.push(limit_finding("DURATION", String::new(), message));
         }
     }
 
@@ -301,15 +292,9 @@ impl Inspection {
             self.is_partial = true;
         } else {
             self.obstacle = Some(Obstacle::TooLarge);
-            self.findings.push(Finding {
-                rule: ::waf::TOO_LARGE_RULE,
-                target: "REQUEST_BODY_LENGTH".to_owned(),
-                value: format!("more than {} bytes", policy.bytes_max),
-                matched: String::new(),
-                score: ::waf::CRITICAL,
-                message: "The body is too large to be inspected".to_owned(),
-                has_macros: false,
-            });
+            let size = format!("more than {} bytes", policy.bytes_max);
+            let message = "The body is too large to be inspected";
+            self.findings.push(limit_finding("REQUEST_BODY_LENGTH", size, message));
         }
     }
 
@@ -331,10 +316,10 @@ impl Inspection {
     }
 
     /// Returns the score and the findings.
-    pub(super) fn into_findings(self) -> (u32, Vec<Finding>) {
+    pub(super) fn into_findings(self) -> (u32, Vec<ReportedFinding>) {
         let (score, mut findings) = match &self.search {
             Search::BuiltIn(detection) => {
-                (total_score(detection), detection.findings().iter().map(Finding::from).collect())
+                (total_score(detection), detection.findings().iter().map(built_in_finding).collect())
             }
             Search::Rules(rules, _) => findings_of(rules),
         };
@@ -407,39 +392,44 @@ fn total_score(detection: &Detection) -> u32 {
 }
 
 /// Returns the score of an inspection by a rule set, and the findings that have led to it.
-pub(super) fn findings_of(inspection: &rules::Inspection) -> (u32, Vec<Finding>) {
+pub(super) fn findings_of(inspection: &rules::Inspection) -> (u32, Vec<ReportedFinding>) {
     let is_sum = |finding: &rules::Finding| finding.tags.iter().any(|tag| tag == SUM_TAG);
     let findings = inspection.findings().iter().filter(|finding| !is_sum(finding));
-    (points(inspection.score()), findings.map(Finding::from).collect())
+    (points(inspection.score()), findings.map(rule_set_finding).collect())
 }
 
 fn points(score: i64) -> u32 {
     u32::try_from(score.max(0)).unwrap_or(u32::MAX)
 }
 
-impl From<&::waf::Finding> for Finding {
-    fn from(finding: &::waf::Finding) -> Self {
-        let ::waf::Finding { rule, target, value, matched, score } = finding.clone();
-        let message = match rule {
-            942_100 => "SQL injection",
-            941_100 => "Cross-site scripting",
-            _ => "Applications may read the request in different ways",
-        };
-        Self { rule, target, value, matched, score, message: message.to_owned(), has_macros: false }
-    }
+/// Returns the finding for a request that exceeds a limit of the inspection.
+fn limit_finding(target: &str, value: String, message: &str) -> ReportedFinding {
+    let (rule, score) = (::waf::TOO_LARGE_RULE, ::waf::CRITICAL);
+    let (target, message) = (target.to_owned(), message.to_owned());
+    ReportedFinding { rule, target, value, matched: String::new(), score, message, has_macros: false }
 }
 
-impl From<&rules::Finding> for Finding {
-    fn from(finding: &rules::Finding) -> Self {
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Self {
-            rule: finding.rule,
-            target: finding.target.clone(),
-            value: text(&finding.value),
-            matched: text(&finding.matched),
-            score: points(finding.score),
-            message: finding.message.clone(),
-            has_macros: finding.has_macros,
-        }
+/// Converts the finding of a built-in rule.
+pub(super) fn built_in_finding(finding: &::waf::Finding) -> ReportedFinding {
+    let ::waf::Finding { rule, target, value, matched, score } = finding.clone();
+    let message = match rule {
+        942_100 => "SQL injection",
+        941_100 => "Cross-site scripting",
+        _ => "Applications may read the request in different ways",
+    };
+    ReportedFinding { rule, target, value, matched, score, message: message.to_owned(), has_macros: false }
+}
+
+/// Converts the finding of a rule in a rule set.
+fn rule_set_finding(finding: &rules::Finding) -> ReportedFinding {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    ReportedFinding {
+        rule: finding.rule,
+        target: finding.target.clone(),
+        value: text(&finding.value),
+        matched: text(&finding.matched),
+        score: points(finding.score),
+        message: finding.message.clone(),
+        has_macros: finding.has_macros,
     }
 }

@@ -21,17 +21,13 @@ use model::{Code, Name, api::WafOutcome};
 use policy::{
     exchange::Exchange,
     hooks::{ResponseFacts, ResponseHook},
-    stats::PolicyStats,
 };
 
 use super::{
     inspection::{charge, charge_transformations, decompressing_max, findings_of},
     turns::{self, Reading, SMALL_BYTES_MAX, Turn},
 };
-use crate::{
-    firewall::Waf,
-    log::{self, AttackLog},
-};
+use crate::{firewall::Waf, log};
 
 /// The longest body that a worker thread inspects itself, in bytes.
 const WORKER_BYTES_MAX: usize = 8 << 10;
@@ -41,14 +37,12 @@ const THRESHOLD: u32 = 4;
 /// Inspects the response to one request.
 #[derive(Debug)]
 pub(super) struct InspectResponse {
-    policy: Name,
+    policy: Waf,
+    program: Arc<Program>,
+    /// The score from which the response is refused.
+    threshold: u32,
     route: Name,
-    rules: Rules,
     method: Method,
-    is_shadow: bool,
-    bytes_max: usize,
-    stats: Arc<PolicyStats>,
-    attacks: Arc<AttackLog>,
     failure: Option<Failure>,
 }
 
@@ -57,13 +51,6 @@ pub(super) struct InspectResponse {
 enum Failure {
     Leak,
     NoMemory,
-}
-
-#[derive(Debug)]
-struct Rules {
-    program: Arc<Program>,
-    exceptions: Arc<[rules::Exception]>,
-    threshold: u32,
 }
 
 /// The inspection of a response, which can move to helper threads.
@@ -84,54 +71,45 @@ struct Job {
 
 impl InspectResponse {
     pub(super) fn new(policy: &Waf, program: &Arc<Program>, exchange: &Exchange<'_>) -> Self {
-        let threshold = program.response_threshold().unwrap_or(THRESHOLD);
-        let exceptions = policy.exceptions.of_rules.clone();
         Self {
-            policy: policy.name.clone(),
+            policy: policy.clone(),
+            program: program.clone(),
+            threshold: program.response_threshold().unwrap_or(THRESHOLD),
             route: exchange.route.clone(),
-            rules: Rules { program: program.clone(), exceptions, threshold },
             method: exchange.method.clone(),
-            is_shadow: policy.is_shadow,
-            bytes_max: policy.bytes_max,
-            stats: policy.stats.clone(),
-            attacks: policy.attacks.clone(),
             failure: None,
         }
     }
 
     /// Records the findings, and decides about the response.
     fn finish(&mut self, job: &Job, id: &HeaderValue, now_us: u64) {
-        if job.lacks_memory && !self.is_shadow {
+        if job.lacks_memory && !self.policy.is_shadow {
             self.failure = Some(Failure::NoMemory);
             return;
         }
         if job.is_partial || job.lacks_memory {
-            self.attacks.count_uninspected();
+            self.policy.attacks.count_uninspected();
         }
         let (score, findings) = findings_of(&job.inspection);
-        let outcome = match (job.inspection.is_denied(), self.is_shadow) {
-            (false, _) => WafOutcome::Passed,
-            (true, true) => WafOutcome::WouldRefuse,
-            (true, false) => WafOutcome::Refused,
-        };
-        self.attacks.count_searches(job.inspection.searches());
+        let outcome = self.policy.outcome(job.inspection.is_denied());
+        self.policy.attacks.count_searches(job.inspection.searches());
         if !findings.is_empty() {
             let inspection = log::Inspection {
                 id: id.clone(),
-                policy: self.policy.clone(),
+                policy: self.policy.name.clone(),
                 route: self.route.clone(),
                 at_us: now_us,
                 outcome,
                 score,
-                threshold: self.rules.threshold,
+                threshold: self.threshold,
             };
-            self.attacks.add(inspection, findings);
+            self.policy.attacks.add(inspection, findings);
         }
         match outcome {
             WafOutcome::Passed => {}
-            WafOutcome::WouldRefuse => self.stats.would_refuse(),
+            WafOutcome::WouldRefuse => self.policy.stats.would_refuse(),
             WafOutcome::Refused => {
-                self.stats.refuse();
+                self.policy.stats.refuse();
                 self.failure = Some(Failure::Leak);
             }
         }
@@ -140,14 +118,13 @@ impl InspectResponse {
 
 impl Job {
     fn new(
-        rules: &Rules,
+        hook: &InspectResponse,
         response: &Response<ResponseBody>,
         body: Bytes,
-        bytes_max: usize,
         memory: Arc<Memory>,
     ) -> Self {
-        let inspection =
-            rules::Inspection::new(rules.program.clone(), rules.exceptions.clone(), rules.threshold.into());
+        let (exceptions, bytes_max) = (hook.policy.exceptions.of_rules.clone(), hook.policy.bytes_max);
+        let inspection = rules::Inspection::new(hook.program.clone(), exceptions, hook.threshold.into());
         // `max` limits the time, and a leak must not pass because it comes late.
         let mut inspection = inspection.with_work_factor(usize::MAX);
         inspection.begin(Phase::ResponseHead);
@@ -155,7 +132,7 @@ impl Job {
         let time_max = decompressing_max(bytes_max);
         Self {
             inspection,
-            program: rules.program.clone(),
+            program: hook.program.clone(),
             request: Request {
                 response: read_head(response.status(), response.headers()),
                 ..Request::default()
@@ -226,7 +203,7 @@ impl ResponseHook for InspectResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
         let has_text =
             changed_body::has_whole_body(&self.method, response.status()) && is_text(response.headers());
-        has_text.then_some(self.bytes_max)
+        has_text.then_some(self.policy.bytes_max)
     }
 
     fn prepare<'h>(
@@ -242,18 +219,18 @@ impl ResponseHook for InspectResponse {
             None => Bytes::new(),
             Some(Ok(body)) => body.clone(),
             Some(Err(Missing::NoMemory)) => {
-                self.failure = (!self.is_shadow).then_some(Failure::NoMemory);
+                self.failure = (!self.policy.is_shadow).then_some(Failure::NoMemory);
                 return None;
             }
             Some(Err(Missing::Larger | Missing::Broken)) => {
-                self.attacks.count_uninspected();
+                self.policy.attacks.count_uninspected();
                 Bytes::new()
             }
         };
         let encoding = BodyEncoding::from_headers(response.headers());
         let is_long = body.len() > WORKER_BYTES_MAX || encoding.is_long(body.len());
         let is_large = body.len() > SMALL_BYTES_MAX || encoding.is_long(0);
-        let mut job = Box::new(Job::new(&self.rules, response, body, self.bytes_max, facts.memory.clone()));
+        let mut job = Box::new(Job::new(self, response, body, facts.memory.clone()));
         let (id, now_us) = (facts.id.clone(), (facts.now_us)());
         if !is_long && job.advance(Turn::first()) {
             self.finish(&job, &id, now_us);
@@ -262,7 +239,7 @@ impl ResponseHook for InspectResponse {
         Some(Box::pin(async move {
             match turns::take_turns(job, is_large, |job, turn| job.advance(turn)).await {
                 Some((job, _)) => self.finish(&job, &id, now_us),
-                None => self.attacks.count_uninspected(),
+                None => self.policy.attacks.count_uninspected(),
             }
         }))
     }

@@ -2,7 +2,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use http::HeaderValue;
-use model::credential::HIDDEN;
+use model::{api::ReportedFinding, credential::HIDDEN};
 use policy::BuildContext;
 use testkit::{World, config, run_under};
 
@@ -102,9 +102,9 @@ fn values_with_names_of_credentials_are_hidden() {
     assert_eq!(values, [("ARGS:comment", "<script>"), ("ARGS:password", model::credential::HIDDEN)]);
 }
 
-fn finding(target: &str, value: &str, matched: &str) -> log::Finding {
+fn finding(target: &str, value: &str, matched: &str) -> ReportedFinding {
     let (target, value, matched) = (target.to_owned(), value.to_owned(), matched.to_owned());
-    log::Finding {
+    ReportedFinding {
         rule: 942_100,
         target,
         message: format!("SQL: {matched}"),
