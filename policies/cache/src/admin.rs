@@ -62,14 +62,11 @@ pub(crate) fn add_responders(
     cluster: &Arc<dyn Cluster>,
 ) {
     responders.add(cache, |cache, GetCacheUsage| async move { Ok(cache.usage()) });
-    responders.add(
-        &(cache.clone(), cluster.clone()),
-        |(cache, cluster), GetCachedPages { url }| async move {
-            let lookup =
-                move || cache.explain_url(url, &cluster.config(), |request| cluster.explain(request));
-            panics::spawn_blocking(lookup).await.map_err(|error| error.to_string())?
-        },
-    );
+    let shared = (cache.clone(), cluster.clone());
+    responders.add(&shared, |(cache, cluster), GetCachedPages { url }| async move {
+        let lookup = move || cache.explain_url(url, &cluster.config(), |request| cluster.explain(request));
+        panics::spawn_blocking(lookup).await.map_err(|error| error.to_string())?
+    });
 }
 
 async fn purge(call: Call<PurgeCache>) -> Result<PurgeResult, Failure> {
@@ -110,7 +107,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
         marks.extend(PageAddress::parse(prefix)?.folder()?);
     }
     marks.extend(routes.iter().map(|route| Mark::route(route.as_str())));
-    Ok(marks.into_iter().map(|mark| Purge { mark: mark.to_bytes(), is_soft: *soft }).collect())
+    Ok(marks.into_iter().map(|mark| Purge { mark: mark.0, is_soft: *soft }).collect())
 }
 
 async fn usage(call: Call<GetCacheReport>) -> Result<CacheReport, Failure> {

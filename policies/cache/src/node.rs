@@ -14,7 +14,7 @@ use std::{
 use cache::Unstorable;
 use gateway_core::support::{limits::Limits, memory::Memory, timer};
 use policy::InstalledPolicies;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
     purges::{Mark, Purged, Purges},
@@ -29,6 +29,8 @@ use crate::{
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// All entries are compared with the purges after this many new ones, so that none is forgotten before.
 const PURGES_UNCHECKED_MAX: u64 = 32_768;
+/// The maximum number of concurrent background refreshes.
+const REFRESHES_MAX: usize = 1024;
 /// How long the reason is kept why a response can't be stored, in milliseconds.
 const UNSTORABLE_MS: u64 = 120_000;
 
@@ -40,13 +42,14 @@ pub struct NodeCache {
     /// The policies that use the cache, for its statistics.
     pub(crate) policies: InstalledPolicies,
     pub(crate) fetches: Arc<Fetches>,
+    /// The permits for background refreshes.
+    pub(crate) refreshes: Arc<Semaphore>,
     /// The purges that this node knows.
     pub purges: Purges,
     /// Gets the pages that clients have changed, for the other nodes. Empty outside a cluster.
     pub(crate) changed_pages: OnceLock<mpsc::Sender<Mark>>,
     /// The memory for all bodies: stored, arriving, and removed but still read by clients.
     pub(crate) memory: Arc<Memory>,
-    is_on: bool,
     /// How long a request waits for the response to another request.
     pub(crate) wait_ms: u64,
     /// Ends the thread that removes purged entries. It starts when something is stored.
@@ -72,10 +75,10 @@ impl NodeCache {
             store: Store::new(bytes_max),
             bytes_max: bytes_max as u64,
             changed_pages: OnceLock::new(),
-            fetches: Fetches::new(),
+            fetches: Arc::default(),
+            refreshes: Arc::new(Semaphore::new(REFRESHES_MAX)),
             purges: Purges::default(),
             memory: Memory::new(bytes),
-            is_on: bytes > 0,
             wait_ms: timer::millis(limits.cache_wait),
             maintenance: OnceLock::new(),
         }
@@ -83,7 +86,7 @@ impl NodeCache {
 
     /// True if something can be stored.
     pub(crate) fn is_on(&self) -> bool {
-        self.is_on
+        self.bytes_max > 0
     }
 
     /// Stores a response, unless it was purged on its way.
@@ -124,7 +127,7 @@ impl NodeCache {
             }
         };
         // Most calls change nothing, and then they need no lock for writing.
-        if !self.is_on || self.store.get(key).is_some_and(|page| is_kept(&page)) {
+        if !self.is_on() || self.store.get(key).is_some_and(|page| is_kept(&page)) {
             return;
         }
         let new = Page::Unstorable { reason, until_ms: now_ms + UNSTORABLE_MS, is_for_all };

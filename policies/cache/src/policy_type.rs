@@ -42,14 +42,8 @@ impl PolicyType for CachePolicy {
         let stats = context.stats();
         let version = ChangeVersion::new(&context.fields_json()).number();
         let (counts, node) = (stats.extension(), context.state());
-        Ok(Arc::new(CachePolicy(Arc::new(Cache {
-            name: name.clone(),
-            version,
-            settings,
-            stats,
-            counts,
-            node,
-        }))))
+        let cache = Cache { name: name.clone(), version, settings, stats, counts, node };
+        Ok(Arc::new(CachePolicy(Arc::new(cache))))
     }
 
     fn start(node: &mut StartContext<'_>) -> Result<(), Error> {

@@ -27,7 +27,7 @@ pub(crate) const SEGMENTS_MAX: usize = 16;
 
 /// Something that a purge can name, as a hash that is the same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Mark([u8; 16]);
+pub struct Mark(pub(crate) [u8; 16]);
 
 impl Mark {
     /// Everything that is stored for a route.
@@ -53,18 +53,6 @@ impl Mark {
     #[must_use]
     pub fn tag(tag: &str) -> Self {
         Self::new(b't', &[tag])
-    }
-
-    /// Returns the hash.
-    #[must_use]
-    pub fn to_bytes(self) -> [u8; 16] {
-        self.0
-    }
-
-    /// Creates a mark from its hash.
-    #[must_use]
-    pub fn from_bytes(hash: [u8; 16]) -> Self {
-        Self(hash)
     }
 
     fn new(kind: u8, parts: &[&str]) -> Self {
@@ -142,7 +130,7 @@ impl Purges {
     }
 
     /// Drops everything that is stored, because purges may have been missed.
-    pub fn add_unknown(&self) {
+    pub(crate) fn add_unknown(&self) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let number = self.newest.load(SeqCst) + 1;
         *known = Known { floor: number, ..Known::default() };

@@ -11,7 +11,10 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 
 use self::ttl::{Ttl, seconds};
-use crate::key::{Owner, query::QueryRules};
+use crate::key::{
+    Owner,
+    query::{LIST_MAX, QueryRules},
+};
 
 /// The name of the policy type.
 pub(crate) const TYPE_NAME: &str = "cache";
@@ -21,8 +24,6 @@ const MIB: u64 = 1 << 20;
 const BYTES_MAX: u64 = 1 << 30;
 /// A shorter time would cause needless requests during a normal change of the leader.
 const PARTITION_AFTER_MIN: Duration = Duration::from_secs(5);
-/// The maximum number of entries in a list.
-const LIST_MAX: usize = 64;
 
 /// The compiled settings of a policy.
 #[derive(Debug)]
@@ -70,7 +71,7 @@ pub(crate) struct Spec {
     heuristic: f64,
     /// Which query parameters distinguish pages. By default, all do.
     #[serde(default)]
-    query: Query,
+    query: QueryRules,
     /// Response headers with tags for purges.
     #[serde(default = "tags_default")]
     #[schemars(length(max = LIST_MAX))]
@@ -151,21 +152,6 @@ struct Stale {
     /// If the target fails.
     #[serde(with = "model::duration::Text")]
     if_error: Duration,
-}
-
-/// Which query parameters count.
-#[derive(Deserialize, JsonSchema, Default)]
-#[serde(deny_unknown_fields, default, expecting = "for example {ignore: [\"utm_*\"]}")]
-#[schemars(inline)]
-struct Query {
-    /// Remove these parameters. A name can end with `*`.
-    #[schemars(length(max = LIST_MAX))]
-    ignore: Vec<String>,
-    /// Remove all other parameters.
-    #[schemars(length(max = LIST_MAX))]
-    only: Vec<String>,
-    /// The order of the parameters has no meaning.
-    sort: bool,
 }
 
 /// What happens to responses that set cookies.
@@ -287,11 +273,10 @@ impl Spec {
                 SetCookie::Store => Cookies::Store,
             },
         };
-        let Query { ignore, only, sort } = self.query;
         Settings {
             rules,
             owners,
-            query: QueryRules { ignore, only, sort },
+            query: self.query,
             tags,
             bytes_max: self.max,
             honors_clients: self.client_directives == ClientDirectives::Honor,

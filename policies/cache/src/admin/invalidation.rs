@@ -52,7 +52,7 @@ pub(crate) fn connect(cache: Arc<NodeCache>, cluster: Arc<dyn Cluster>, control:
 fn apply(cache: &NodeCache, purges: &[Purge]) {
     for purge in purges {
         let kind = if purge.is_soft { PurgeKind::Soft } else { PurgeKind::Hard };
-        cache.purges.add(Mark::from_bytes(purge.mark), kind);
+        cache.purges.add(Mark(purge.mark), kind);
     }
 }
 
@@ -61,7 +61,7 @@ async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) 
     let (permits, mut batch) = (Arc::new(Semaphore::new(ANNOUNCEMENTS_MAX)), Vec::new());
     while changed.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let marks: HashSet<Mark> = batch.drain(..).collect();
-        let purges = marks.into_iter().map(|mark| Purge { mark: mark.to_bytes(), is_soft: false });
+        let purges = marks.into_iter().map(|mark| Purge { mark: mark.0, is_soft: false });
         let question = DropPages(purges.collect());
         for node in cluster.members().await.into_iter().flat_map(|members| members.others) {
             notify(cluster.clone(), node, question.clone(), permits.clone());

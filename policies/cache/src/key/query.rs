@@ -3,16 +3,25 @@
 use std::borrow::Cow;
 
 use gateway_core::message::query_edit::{self, PARAMETERS_READ_MIN};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+/// The maximum number of entries in a list of the config.
+pub(crate) const LIST_MAX: usize = 64;
 
 /// The parameters that distinguish responses. The target gets only these too. Otherwise a client could
 /// have its own values of the others stored for everyone.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Deserialize, JsonSchema, Default)]
+#[serde(deny_unknown_fields, default, expecting = "for example {ignore: [\"utm_*\"]}")]
+#[schemars(inline)]
 pub(crate) struct QueryRules {
-    /// The names of parameters that do not count. A name can end with `*`.
+    /// Remove these parameters. A name can end with `*`.
+    #[schemars(length(max = LIST_MAX))]
     pub(crate) ignore: Vec<String>,
-    /// If this is not empty, only these parameters count.
+    /// Remove all other parameters.
+    #[schemars(length(max = LIST_MAX))]
     pub(crate) only: Vec<String>,
-    /// True if the order has no meaning.
+    /// The order of the parameters has no meaning.
     pub(crate) sort: bool,
 }
 

@@ -67,7 +67,7 @@ impl CacheCounts {
 
 impl NodeCache {
     /// Returns how this node uses its cache.
-    pub fn usage(&self) -> model::api::CacheUsage {
+    pub(crate) fn usage(&self) -> model::api::CacheUsage {
         let mut requests = BTreeMap::<String, u64>::new();
         for (outcome, count) in
             self.policies.with::<CacheCounts>().iter().flat_map(|(_, counts)| counts.requests())

@@ -20,7 +20,7 @@ use http::{HeaderMap, Response};
 use http_body::{Body, Frame, SizeHint};
 use panics::Operation;
 
-use super::request::Request;
+use super::{Cache, request::Request};
 use crate::{
     node::NodeCache,
     store::{Key, content::Content, entry::Entry},
@@ -40,24 +40,23 @@ struct StoredForms {
     bytes_max: u64,
 }
 
-impl Request {
+impl Cache {
     /// Lets a `compress` policy use and keep encoded forms of the body, if the response is the whole
     /// stored one.
     pub(super) fn offer_encoded(
         &self,
-        cache: &Arc<NodeCache>,
+        request: &Request,
         entry: &Entry,
-        bytes_max: u64,
         response: &mut Response<ResponseBody>,
     ) {
-        if !self.is_compressed || response.status() != entry.status || response.body().is_end_stream() {
+        if !request.is_compressed || response.status() != entry.status || response.body().is_end_stream() {
             return;
         }
         let forms = StoredForms {
-            cache: cache.clone(),
-            key: self.key[..].into(),
+            cache: self.node.clone(),
+            key: request.key[..].into(),
             content: entry.content.clone(),
-            bytes_max,
+            bytes_max: self.settings.bytes_max,
         };
         response.body_mut().wrap(|body| StoredBody { body, forms: Rc::new(forms) });
     }

@@ -33,7 +33,7 @@ use super::{
     request::Request,
 };
 use crate::{
-    node::{NodeCache, outcome::CacheOutcome},
+    node::outcome::CacheOutcome,
     purges::Mark,
     store::{
         content::{Content, copy_headers},
@@ -46,7 +46,6 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct StoreResponse {
     pub(super) policy: Arc<Cache>,
-    pub(super) cache: Arc<NodeCache>,
     pub(super) request: Request,
     pub(super) route: Name,
     /// The host and the path.
@@ -159,7 +158,7 @@ impl StoreResponse {
     /// Returns the stale response if it may replace this error.
     fn stale_for_error(&self, status: StatusCode, now_ms: u64) -> Option<&Arc<Entry>> {
         let stale = self.stale.as_ref().filter(|_| matches!(status.as_u16(), 500 | 502..=504))?;
-        stale.covers_error(&self.cache.purges, now_ms).then_some(stale)
+        stale.covers_error(&self.policy.node.purges, now_ms).then_some(stale)
     }
 
     /// Uses the stored response, which the target has confirmed.
@@ -181,12 +180,12 @@ impl StoreResponse {
         let entry = match accepted {
             Ok(accepted) => {
                 let entry = self.entry(stale.status, &merged, stale.content.clone(), accepted);
-                self.cache.insert(&self.request.key, entry.clone());
+                self.policy.node.insert(&self.request.key, entry.clone());
                 self.tell(Progress::Found(entry.clone()));
                 entry
             }
             Err(_) => {
-                self.cache.remove(&self.request.key, &stale);
+                self.policy.node.remove(&self.request.key, &stale);
                 self.tell(Progress::NotShared);
                 stale
             }
@@ -197,7 +196,7 @@ impl StoreResponse {
             *answer.headers_mut() = update::merged(answer.headers(), response.headers());
             tags::remove(answer.headers_mut(), &self.policy.settings.tags);
         }
-        self.request.offer_encoded(&self.cache, &entry, self.policy.settings.bytes_max, &mut answer);
+        self.policy.offer_encoded(&self.request, &entry, &mut answer);
         *response = answer;
         self.finish(response, facts, CacheOutcome::Revalidated, Some(StatusCode::NOT_MODIFIED), Some(stored));
     }
@@ -224,11 +223,11 @@ impl StoreResponse {
                 if replaces_page(response.status(), reason)
                     && let Some(stale) = &self.stale
                 {
-                    self.cache.remove(&self.request.key, stale);
+                    self.policy.node.remove(&self.request.key, stale);
                 }
                 // Another request can have no credential.
                 let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
-                self.cache.remember(&self.request.key, reason, is_for_all, now_ms);
+                self.policy.node.remember(&self.request.key, reason, is_for_all, now_ms);
                 self.tell(Progress::NotShared);
                 if self.is_in_background {
                     *response.body_mut() = ResponseBody::empty();
@@ -317,7 +316,7 @@ impl StoreResponse {
 
     /// Stores a response. A task reads its body, so that it does not depend on the client.
     fn store(mut self: Box<Self>, response: &mut Response<ResponseBody>, accepted: Accepted, now_ms: u64) {
-        let (memory, bytes_max) = (self.cache.memory.reserve(None), self.policy.settings.bytes_max);
+        let (memory, bytes_max) = (self.policy.node.memory.reserve(None), self.policy.settings.bytes_max);
         let content = Content::arriving(response.body().size_hint().exact());
         let entry = self.entry(response.status(), response.headers(), content.clone(), accepted);
         let is_in_background = self.is_in_background;
@@ -336,10 +335,11 @@ impl StoreResponse {
             *response.body_mut() = ResponseBody::stream(reader);
         }
         if !is_in_background {
-            self.request.offer_encoded(&self.cache, &entry, bytes_max, response);
+            self.policy.offer_encoded(&self.request, &entry, response);
         }
         self.tell(Progress::Found(entry.clone()));
-        let (cache, key, fetch) = (self.cache.clone(), mem::take(&mut self.request.key), self.fetch.take());
+        let (cache, key, fetch) =
+            (self.policy.node.clone(), mem::take(&mut self.request.key), self.fetch.take());
         task::spawn(Operation::Background, async move {
             match content.fill(body, bytes_max, memory).await {
                 Ok(()) => cache.insert(&key, entry),

@@ -1,7 +1,7 @@
 //! Decides about a request: answers it with a stored response, waits for the response to another
 //! request, or lets it pass to the target.
 
-use std::sync::Arc;
+use std::{pin::Pin, sync::Arc};
 
 use base::clock;
 use cache::{
@@ -13,12 +13,13 @@ use gateway_core::{
     message::{body::ResponseBody, header_map::AppendLine, refusal::Refusal},
     support::task,
 };
-use http::{Method, Response, header};
+use http::{HeaderMap, Method, Response, header};
 use http_body::Body;
 use panics::Operation;
 use policy::{
     caller::Caller,
     exchange::{Exchange, Verdict},
+    hooks::ResponseHook,
     remaining_chain::BackgroundRequest,
 };
 
@@ -98,7 +99,7 @@ impl Cache {
                 // The response may have arrived since the look into the store.
                 Some(FetchRole::First(first)) => fetch = Some(first),
                 Some(FetchRole::Later(other)) if request.may_wait(now_ms) => {
-                    return Ok(self.wait(&self.node, request, other, now_ms));
+                    return Ok(self.wait(request, other, now_ms));
                 }
                 _ => break (page, stale, why),
             }
@@ -177,7 +178,7 @@ impl Cache {
         now_ms: u64,
     ) -> Option<Verdict> {
         let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
-        request.offer_encoded(&self.node, entry, self.settings.bytes_max, &mut response);
+        self.offer_encoded(request, entry, &mut response);
         let (outcome, ttl_s) = match usable {
             Usable::Fresh(left_s) => (CacheOutcome::Hit, i64::from(left_s)),
             Usable::WhileRevalidating(stale_s) => (CacheOutcome::Stale, -i64::from(stale_s)),
@@ -207,12 +208,11 @@ impl Cache {
     fn refresh(self: &Arc<Self>, exchange: &Exchange<'_>, request: &Request, entry: &Arc<Entry>) -> bool {
         let key = [&request.key[..], &entry.selected_by].concat();
         let FetchRole::First(fetch) = self.node.fetches.join(&key) else { return true };
-        let Some(permit) = self.node.fetches.start_refresh() else { return false };
+        let Ok(permit) = self.node.refreshes.clone().try_acquire_owned() else { return false };
         let mut headers = exchange.headers.clone();
         update::add_validators(&mut headers, &entry.headers);
         let hook = StoreResponse {
             policy: self.clone(),
-            cache: self.node.clone(),
             request: request.clone(),
             route: exchange.route.clone(),
             url: (exchange.host.into(), exchange.path.into()),
@@ -228,15 +228,9 @@ impl Cache {
             repeated: None,
             is_in_background: true,
         };
-        let running = exchange.remaining.run(BackgroundRequest {
-            after: self.name.clone(),
-            headers,
-            query: exchange.query.as_deref().map(str::to_owned),
-            caller: exchange.caller.as_ref().map(Caller::detached),
-            hook: Box::new(hook),
-        });
+        let running = self.send_in_background(exchange, headers, Box::new(hook));
         task::spawn(Operation::Background, async move {
-            let _counted = permit;
+            let _permit = permit;
             running.await;
         });
         true
@@ -261,11 +255,10 @@ impl Cache {
             _ => {}
         }
         let repeat = stale.as_deref().is_some_and(|stale| is_validation && is_strong(stale));
-        let repeat = repeat.then(|| self.repeat(exchange));
+        let repeat = repeat.then(|| Repeat::prepare(self, exchange));
         exchange.hooks.share_response();
         exchange.hooks.on_response(StoreResponse {
             policy: self.clone(),
-            cache: self.node.clone(),
             request,
             route: exchange.route.clone(),
             url: (exchange.host.into(), exchange.path.into()),
@@ -283,18 +276,16 @@ impl Cache {
         });
     }
 
-    /// Prepares a request without conditions, for the case that the target confirms another response
-    /// than the stored one.
-    fn repeat(&self, exchange: &Exchange<'_>) -> Repeat {
-        let mut headers = exchange.headers.clone();
-        update::remove_conditions(&mut headers);
-        Repeat::prepare(
-            exchange.remaining,
-            self.name.clone(),
-            headers,
-            exchange.query.as_deref().map(str::to_owned),
-            exchange.caller.as_ref().map(Caller::detached),
-        )
+    /// Returns a future that sends the request with these headers through the rest of the route.
+    pub(super) fn send_in_background(
+        &self,
+        exchange: &Exchange<'_>,
+        headers: HeaderMap,
+        hook: Box<dyn ResponseHook>,
+    ) -> Pin<Box<dyn Future<Output = ()>>> {
+        let query = exchange.query.as_deref().map(str::to_owned);
+        let caller = exchange.caller.as_ref().map(Caller::detached);
+        exchange.remaining.run(BackgroundRequest { after: self.name.clone(), headers, query, caller, hook })
     }
 }
 

@@ -5,14 +5,15 @@
 
 use std::{cell::Cell, fmt, mem, pin::Pin, rc::Rc};
 
+use cache::update;
 use gateway_core::message::body::ResponseBody;
-use http::{HeaderMap, Response};
-use model::Name;
+use http::Response;
 use policy::{
-    caller::Caller,
+    exchange::Exchange,
     hooks::{ResponseFacts, ResponseHook},
-    remaining_chain::{BackgroundRequest, RemainingChain},
 };
+
+use super::Cache;
 
 /// A request that is sent only if it is needed.
 pub(super) struct Repeat {
@@ -40,17 +41,12 @@ impl fmt::Debug for Repeated {
 }
 
 impl Repeat {
-    /// Prepares a request that begins after this policy.
-    pub(super) fn prepare(
-        remaining: &dyn RemainingChain,
-        after: Name,
-        headers: HeaderMap,
-        query: Option<String>,
-        caller: Option<Caller<'static>>,
-    ) -> Self {
-        let response = Rc::default();
+    /// Prepares the request of an exchange without its conditions.
+    pub(super) fn prepare(policy: &Cache, exchange: &Exchange<'_>) -> Self {
+        let (mut headers, response) = (exchange.headers.clone(), Rc::default());
+        update::remove_conditions(&mut headers);
         let hook = Box::new(TakeResponse(Rc::clone(&response)));
-        Self { request: remaining.run(BackgroundRequest { after, headers, query, caller, hook }), response }
+        Self { request: policy.send_in_background(exchange, headers, hook), response }
     }
 
     /// Sends the request. Returns `None` if there is no response.

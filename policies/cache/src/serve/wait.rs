@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use super::{Cache, request::Request};
 use crate::{
-    node::{NodeCache, outcome::CacheOutcome},
+    node::outcome::CacheOutcome,
     purges::{Purged, Purges},
     store::{
         entry::{Entry, Page},
@@ -52,13 +52,12 @@ impl Cache {
     /// Waits for the response to another request, and then decides again.
     pub(super) fn wait(
         self: &Arc<Self>,
-        cache: &Arc<NodeCache>,
         mut request: Request,
         fetch: watch::Receiver<Progress>,
         now_ms: u64,
     ) -> Verdict {
         let policy = self.clone();
-        let waiting = cache.fetches.clone().wait(fetch);
+        let waiting = self.node.fetches.clone().wait(fetch);
         let left = Duration::from_millis(request.waits_until_ms.saturating_sub(now_ms));
         request.waits += 1;
         Verdict::wait(async move {
@@ -109,7 +108,7 @@ impl Cache {
             return None;
         }
         let mut response = entry.respond(exchange.method, exchange.headers, now_ms)?;
-        request.offer_encoded(&self.node, &entry, self.settings.bytes_max, &mut response);
+        self.offer_encoded(request, &entry, &mut response);
         Some(self.respond(exchange, response, outcome, status))
     }
 }

@@ -33,7 +33,7 @@ const WINDOW_BYTES: u64 = 256 * 1024;
 type Part = (u64, Bytes);
 
 /// The body of a response that is stored, or will be.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Content {
     /// The length, if the target has announced it.
     announced: Option<u64>,
@@ -104,12 +104,7 @@ fn part_at(parts: &[Part], position: u64) -> Option<Bytes> {
 impl Content {
     /// Creates a body that will arrive.
     pub(crate) fn arriving(announced: Option<u64>) -> Arc<Self> {
-        Arc::new(Self {
-            announced,
-            complete: OnceLock::new(),
-            arriving: Mutex::default(),
-            encoded: EncodedForms::default(),
-        })
+        Arc::new(Self { announced, ..Self::default() })
     }
 
     /// Returns the length, if it is known.
@@ -155,17 +150,11 @@ impl Content {
                 if arriving.end.is_some() || arriving.passing.is_some() {
                     return None;
                 }
-                let new = Some((start, None));
-                match arriving.readers.iter().position(Option::is_none) {
-                    Some(free) => {
-                        arriving.readers[free] = new;
-                        reader.slot = Some(free);
-                    }
-                    None => {
-                        arriving.readers.push(new);
-                        reader.slot = Some(arriving.readers.len() - 1);
-                    }
-                }
+                let slot = arriving.readers.iter().position(Option::is_none).unwrap_or_else(|| {
+                    arriving.readers.push(None);
+                    arriving.readers.len() - 1
+                });
+                (arriving.readers[slot], reader.slot) = (Some((start, None)), Some(slot));
             }
         }
         Some(reader)

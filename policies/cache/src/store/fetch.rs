@@ -15,8 +15,6 @@ use super::{Key, entry::Entry};
 
 /// Fetches are spread over this many locks.
 const SHARDS: usize = 16;
-/// The maximum number of concurrent background refreshes.
-const REFRESHES_MAX: usize = 1024;
 
 /// The state of a fetch that other requests wait for.
 #[derive(Debug, Clone)]
@@ -32,14 +30,12 @@ pub(crate) enum Progress {
 }
 
 /// The fetches of a node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Fetches {
     shards: [Mutex<HashMap<Key, watch::Receiver<Progress>, RandomState>>; SHARDS],
     hasher: RandomState,
     /// The number of requests that wait.
     waiting: AtomicUsize,
-    /// The number of requests without a client.
-    refreshes: AtomicUsize,
 }
 
 /// The role of a request when several requests need the same response.
@@ -60,16 +56,6 @@ pub(crate) struct Fetch {
 }
 
 impl Fetches {
-    pub(crate) fn new() -> Arc<Self> {
-        let shards = std::array::from_fn(|_| Mutex::default());
-        Arc::new(Self {
-            shards,
-            hasher: RandomState::new(),
-            waiting: AtomicUsize::new(0),
-            refreshes: AtomicUsize::new(0),
-        })
-    }
-
     fn shard(&self, key: &[u8]) -> MutexGuard<'_, HashMap<Key, watch::Receiver<Progress>, RandomState>> {
         let shard = usize::try_from(self.hasher.hash_one(key) % SHARDS as u64).unwrap_or(0);
         self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
@@ -91,13 +77,6 @@ impl Fetches {
         self.shard(key).get(key).cloned()
     }
 
-    /// Counts a request without a client until the returned guard is dropped. Returns `None` if there
-    /// are too many.
-    pub(crate) fn start_refresh(self: &Arc<Self>) -> Option<Refresh> {
-        let refresh = Refresh(self.clone());
-        (self.refreshes.fetch_add(1, Relaxed) < REFRESHES_MAX).then_some(refresh)
-    }
-
     /// Returns the number of requests that wait.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.load(Relaxed)
@@ -109,16 +88,6 @@ impl Fetches {
         let _counted = Waiting(&self);
         let found = fetch.wait_for(|progress| !matches!(progress, Progress::Waiting)).await;
         found.ok().map(|progress| progress.clone())
-    }
-}
-
-/// Counts a request without a client.
-#[derive(Debug)]
-pub(crate) struct Refresh(Arc<Fetches>);
-
-impl Drop for Refresh {
-    fn drop(&mut self) {
-        self.0.refreshes.fetch_sub(1, Relaxed);
     }
 }
 

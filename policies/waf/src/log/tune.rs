@@ -19,7 +19,7 @@ struct Found {
 
 impl AttackLog {
     /// Returns the exceptions that would let the recent requests pass, or only those for this policy.
-    pub fn suggest(&self, policy: Option<&Name>) -> Vec<SuggestedException> {
+    pub(crate) fn suggest(&self, policy: Option<&Name>) -> Vec<SuggestedException> {
         let mut by_target = BTreeMap::<(Name, String), Found>::new();
         for entry in self.entries() {
             if policy.is_none_or(|policy| entry.inspection.policy == *policy) {
