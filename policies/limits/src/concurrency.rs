@@ -123,18 +123,12 @@ impl PolicyType for Concurrency {
                 let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &path, &mut violations);
                 let limit = ConcurrencyLimit::new(limit, scope);
                 if limit.is_none() {
-                    violations.add(
-                        format!("{path}.limit"),
-                        format!("must be 1 to {}", ConcurrencyLimit::LIMIT_MAX),
-                    );
+                    let message = format!("must be 1 to {}", ConcurrencyLimit::LIMIT_MAX);
+                    violations.add(format!("{path}.limit"), message);
                 }
+                let group = group_with_own_counters(&by, context.group);
                 let on_partition = spec.on_partition.unwrap_or_default();
-                limit.map(|limit| Limit::Fixed {
-                    group: group_with_own_counters(&by, context.group),
-                    by,
-                    limit,
-                    on_partition,
-                })
+                limit.map(|limit| Limit::Fixed { by, group, limit, on_partition })
             }
             (None, Some(adaptive)) => {
                 let fixed = [spec.by.is_some(), spec.scope.is_some(), spec.on_partition.is_some()];
@@ -145,10 +139,8 @@ impl PolicyType for Concurrency {
                         "needs a fixed limit: adaptive limits are found by each node for each route";
                     violations.add(format!("{path}.{field}"), message.to_owned());
                 }
-                Some(Limit::Adaptive(
-                    adaptive.compile(&format!("{path}.adaptive"), &mut violations),
-                    stats.extension(),
-                ))
+                let bounds = adaptive.compile(&format!("{path}.adaptive"), &mut violations);
+                Some(Limit::Adaptive(bounds, stats.extension()))
             }
             (Some(_), Some(_)) | (None, None) => {
                 violations.add(path.clone(), "needs either limit or adaptive".to_owned());
@@ -195,14 +187,8 @@ impl Policy for Concurrency {
                 };
                 let acquired = exchange.rates.acquire_in_flight(key, *limit);
                 if acquired.is_none() && exchange.rates.has_room_for_name(false) {
-                    let by = partition::describe(by, exchange);
-                    exchange.rates.queue_name(KeyName {
-                        key,
-                        policy: self.name.clone(),
-                        limit: None,
-                        by,
-                        quota: None,
-                    });
+                    let (policy, by) = (self.name.clone(), partition::describe(by, exchange));
+                    exchange.rates.queue_name(KeyName { key, policy, limit: None, by, quota: None });
                 }
                 match acquired {
                     Some(Acquired::Counted(permit)) => exchange.hooks.hold(permit),

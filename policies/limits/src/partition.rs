@@ -29,6 +29,8 @@ const SINGLE_ADDRESS: u8 = 5;
 const VALUE_CHARS_MAX: usize = 64;
 /// The length of the partition key in responses, before it is encoded.
 const LABEL_BYTES: usize = 6;
+/// The length of the partition key in Base64.
+pub(super) const LABEL_CHARS: usize = LABEL_BYTES / 3 * 4;
 
 /// A property of requests by which they are counted separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,9 +157,7 @@ impl By {
                 Word::Expression(text) => match Program::compile(&text, head_scope()) {
                     Ok(program) => Property::Expression(Computed { text: text.into(), program }),
                     Err(problems) => {
-                        problems
-                            .iter()
-                            .for_each(|problem| violations.add(path.to_owned(), problem.to_string()));
+                        violations.add_problems(path, &problems);
                         continue;
                     }
                 },
@@ -306,11 +306,11 @@ impl Partition {
 
     /// Returns the partition key in responses, in Base64. It distinguishes partitions, but reveals
     /// nothing about the counter's key.
-    pub(super) fn label(&self) -> PartitionLabel {
-        let mut text = [b'A'; PartitionLabel::BYTES];
+    pub(super) fn label(&self) -> [u8; LABEL_CHARS] {
+        let mut text = [b'A'; LABEL_CHARS];
         // Always fits: 6 bytes are 8 characters.
         let _ = STANDARD.encode_slice(&self.label.to_be_bytes()[..LABEL_BYTES], &mut text);
-        PartitionLabel(text)
+        text
     }
 }
 
@@ -334,55 +334,22 @@ pub(super) fn is_by_address(by: &[Property]) -> bool {
         && !by.iter().any(needs_authentication)
 }
 
-/// The partition key in responses.
-pub(super) struct PartitionLabel([u8; Self::BYTES]);
-
-impl PartitionLabel {
-    pub(super) const BYTES: usize = LABEL_BYTES / 3 * 4;
-
-    pub(super) fn as_bytes(&self) -> &[u8; Self::BYTES] {
-        &self.0
-    }
-}
-
 /// Describes the partition for people, for example `consumer acme, route orders`.
 pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
-    let mut words = String::new();
-    for value in by.iter().filter_map(|property| property.value(exchange).ok()) {
-        if !words.is_empty() {
-            words.push_str(", ");
+    let values = by.iter().filter_map(|property| property.value(exchange).ok());
+    let words = values.map(|value| match value {
+        Value::Text(what, bytes) => format!("{what} {}", std::str::from_utf8(bytes).unwrap_or_default()),
+        Value::Network(address @ IpAddr::V4(_), 32) | Value::Network(address, 128) => {
+            format!("address {address}")
         }
-        match value {
-            Value::Text(what, bytes) => {
-                words.push_str(what);
-                words.push(' ');
-                words.push_str(std::str::from_utf8(bytes).unwrap_or_default());
-            }
-            Value::Network(address, bits) => {
-                let is_whole = bits == if address.is_ipv4() { 32 } else { 128 };
-                words.push_str(&if is_whole {
-                    format!("address {address}")
-                } else {
-                    format!("network {address}/{bits}")
-                });
-            }
-            Value::Header(name, value) => {
-                words.push_str(name.as_str());
-                words.push(' ');
-                if model::credential::is_credential(name.as_str()) {
-                    words.push_str("(hidden)");
-                    continue;
-                }
-                words.push_str(&quoted(&String::from_utf8_lossy(&value)));
-            }
-            Value::Computed(expression, value) => {
-                words.push_str(expression);
-                words.push(' ');
-                words.push_str(&quoted(&value));
-            }
+        Value::Network(address, bits) => format!("network {address}/{bits}"),
+        Value::Header(name, _) if model::credential::is_credential(name.as_str()) => {
+            format!("{name} (hidden)")
         }
-    }
-    words
+        Value::Header(name, value) => format!("{name} {}", quoted(&String::from_utf8_lossy(&value))),
+        Value::Computed(expression, value) => format!("{expression} {}", quoted(&value)),
+    });
+    words.collect::<Vec<_>>().join(", ")
 }
 
 /// Shortens a value. Unless it is a simple word, it is quoted, so that a client can't imitate another

@@ -84,17 +84,13 @@ impl Calendar {
     fn find(&self, now_us: u64) -> Option<Period> {
         let now = Timestamp::from_microsecond(now_us.try_into().ok()?).ok()?.to_zoned(self.zone.clone());
         let today = now.start_of_day().ok()?;
-        let begins = match self.length {
-            Length::Day => today,
+        let (begins, length) = match self.length {
+            Length::Day => (today, 1.day()),
             Length::Week => {
-                today.checked_sub(i64::from(today.weekday().to_monday_zero_offset()).days()).ok()?
+                let days = i64::from(today.weekday().to_monday_zero_offset()).days();
+                (today.checked_sub(days).ok()?, 1.week())
             }
-            Length::Month => today.first_of_month().ok()?,
-        };
-        let length = match self.length {
-            Length::Day => 1.day(),
-            Length::Week => 1.week(),
-            Length::Month => 1.month(),
+            Length::Month => (today.first_of_month().ok()?, 1.month()),
         };
         let ends = begins.checked_add(length).ok()?;
         // In some time zones a day starts after midnight, when clocks go forward.

@@ -1,4 +1,4 @@
-//! The response headers `RateLimit-PolicyHeader` and `RateLimit`
+//! The response headers `RateLimit-Policy` and `RateLimit`
 //! (draft-ietf-httpapi-ratelimit-headers-11).
 //!
 //! They are created for each response, so this code avoids work: constant parts are built once, and
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 
 use super::Limit;
-use crate::partition::{Partition, PartitionLabel};
+use crate::partition::{LABEL_CHARS, Partition};
 
 pub(super) const RATELIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 pub(super) const RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
@@ -21,7 +21,7 @@ pub(super) const RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
 pub(super) const QUOTA_EXCEEDED: (&str, &str) =
     ("https://iana.org/assignments/http-problem-types#quota-exceeded", "A quota is exceeded");
 
-/// The number of `RateLimit-PolicyHeader` values that a thread caches, because clients usually send
+/// The number of `RateLimit-Policy` values that a thread caches, because clients usually send
 /// several requests.
 const CACHE_SIZE: usize = 64;
 
@@ -32,7 +32,7 @@ thread_local! {
     static CACHE: RefCell<[Option<CachedValue>; CACHE_SIZE]> = const { RefCell::new([const { None }; CACHE_SIZE]) };
 }
 
-/// A template for `RateLimit-PolicyHeader`: each limit with its quota, its window if that has whole
+/// A template for `RateLimit-Policy`: each limit with its quota, its window if that has whole
 /// seconds, and a placeholder for the partition.
 #[derive(Debug)]
 pub(super) struct PolicyHeader {
@@ -56,7 +56,7 @@ impl PolicyHeader {
             if is_partitioned {
                 text.extend(b";pk=:");
                 placeholders.push(text.len());
-                text.extend([b'A'; PartitionLabel::BYTES]);
+                text.extend([b'A'; LABEL_CHARS]);
                 text.push(b':');
             }
         }
@@ -81,10 +81,10 @@ impl PolicyHeader {
         })
     }
 
-    fn render(&self, partition: &PartitionLabel) -> Option<HeaderValue> {
+    fn render(&self, label: &[u8; LABEL_CHARS]) -> Option<HeaderValue> {
         let mut text = self.text.to_vec();
         for placeholder in &self.placeholders {
-            text[*placeholder..*placeholder + PartitionLabel::BYTES].copy_from_slice(partition.as_bytes());
+            text[*placeholder..*placeholder + LABEL_CHARS].copy_from_slice(label);
         }
         HeaderValue::from_maybe_shared(Bytes::from(text)).ok()
     }
