@@ -17,6 +17,7 @@ use gateway_core::{
     message::{
         body::ResponseBody,
         error::Error,
+        grpc::{GRPC_MESSAGE, GRPC_STATUS},
         matcher::{CompiledMatch, Head},
         reading::Reading,
         reason::Reason,
@@ -25,7 +26,7 @@ use gateway_core::{
     observe::metrics::counter,
     support::violations::Violations,
 };
-use http::{HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderValue, Response, StatusCode, header};
 use model::{
     Code, Name,
     route::{Match, ValueMatch},
@@ -44,8 +45,6 @@ use self::panic::PanicSpec;
 /// The longest delay.
 const DELAY_MAX: Duration = Duration::from_secs(300);
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const MESSAGE: &str = "This error was injected on purpose for a test.";
 /// The names of gRPC's status codes from 1 on (grpc/doc/statuscodes.md).
 const GRPC_CODES: [&str; 16] = [

@@ -63,12 +63,10 @@ impl Levels {
 
     /// Adds an error for each level that is out of range.
     pub(super) fn check(&self, path: &str, violations: &mut Violations) {
-        for (encoding, level, max) in [
-            (Encoding::Gzip, self.gzip, GZIP_MAX),
-            (Encoding::Br, self.br, BR_MAX),
-            (Encoding::Zstd, self.zstd, ZSTD_MAX),
-        ] {
-            if !(1..=max).contains(&level) {
+        for (encoding, max) in
+            [(Encoding::Gzip, GZIP_MAX), (Encoding::Br, BR_MAX), (Encoding::Zstd, ZSTD_MAX)]
+        {
+            if !(1..=max).contains(&self.get(encoding)) {
                 violations.add(format!("{path}.{}", encoding.name()), format!("must be 1 to {max}"));
             }
         }
@@ -119,13 +117,9 @@ impl Encoding {
                 Encoder::Gzip(Box::new(flate2::write::GzEncoder::new(Vec::new(), level)))
             }
             Self::Br => {
-                let quality = levels.br.into();
-                Encoder::Br(Box::new(brotli::CompressorWriter::new(
-                    Vec::new(),
-                    4 * KIB,
-                    quality,
-                    WINDOW_BITS,
-                )))
+                let encoder =
+                    brotli::CompressorWriter::new(Vec::new(), 4 * KIB, levels.br.into(), WINDOW_BITS);
+                Encoder::Br(Box::new(encoder))
             }
             Self::Zstd => {
                 let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), levels.zstd.into())?;

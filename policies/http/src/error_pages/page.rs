@@ -53,14 +53,10 @@ pub(super) struct PageSpec {
 #[derive(Debug)]
 pub(super) struct Page([Option<Box<[Piece]>>; Format::ALL.len()]);
 
+/// A part of a page: fixed text, or a placeholder.
 #[derive(Debug)]
 enum Piece {
     Text(Box<str>),
-    Fact(Fact),
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Fact {
     Status,
     Title,
     Code,
@@ -107,19 +103,18 @@ fn pieces(text: &str) -> Result<Box<[Piece]>, String> {
             rest = after;
             continue;
         };
-        let fact = match name {
-            "status" => Fact::Status,
-            "title" => Fact::Title,
-            "code" => Fact::Code,
-            "request_id" => Fact::RequestId,
+        let placeholder = match name {
+            "status" => Piece::Status,
+            "title" => Piece::Title,
+            "code" => Piece::Code,
+            "request_id" => Piece::RequestId,
             _ => {
                 return Err(format!(
                     "{{{{{name}}}}} is not a placeholder: use status, title, code or request_id"
                 ));
             }
         };
-        pieces.push(Piece::Text(before.into()));
-        pieces.push(Piece::Fact(fact));
+        pieces.extend([Piece::Text(before.into()), placeholder]);
         rest = after;
     }
     pieces.push(Piece::Text(rest.into()));
@@ -138,21 +133,13 @@ impl Page {
         for piece in pieces {
             match piece {
                 Piece::Text(piece) => text.push_str(piece),
-                Piece::Fact(fact) => escape(&facts.text(*fact), format, &mut text),
+                Piece::Status => text.push_str(facts.status.as_str()),
+                Piece::Title => escape(facts.status.canonical_reason().unwrap_or("Error"), format, &mut text),
+                Piece::Code => escape(facts.code, format, &mut text),
+                Piece::RequestId => escape(facts.request_id, format, &mut text),
             }
         }
         Some(text)
-    }
-}
-
-impl Facts<'_> {
-    fn text(&self, fact: Fact) -> String {
-        match fact {
-            Fact::Status => self.status.as_u16().to_string(),
-            Fact::Title => self.status.canonical_reason().unwrap_or("Error").to_owned(),
-            Fact::Code => self.code.to_owned(),
-            Fact::RequestId => self.request_id.to_owned(),
-        }
     }
 }
 

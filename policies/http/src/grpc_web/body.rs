@@ -15,7 +15,7 @@ use gateway_core::{
     },
 };
 use http::HeaderMap;
-use http_body::{Body, Frame, SizeHint};
+use http_body::{Body, Frame};
 
 /// The first byte of a frame with trailers (grpc/doc/PROTOCOL-WEB.md): the highest bit, without
 /// compression.
@@ -70,10 +70,6 @@ where
 
     fn is_end_stream(&self) -> bool {
         self.is_over || self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::default()
     }
 }
 

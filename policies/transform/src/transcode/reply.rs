@@ -23,7 +23,7 @@ use gateway_core::{
     support::{DIAGNOSTIC, helper, memory::Memory},
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use http_body::{Body, Frame, SizeHint};
+use http_body::{Body, Frame};
 use model::{Code, Name};
 use policy::hooks::{ResponseFacts, ResponseHook};
 use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
@@ -342,10 +342,6 @@ impl Body for JsonStream {
 
     fn is_end_stream(&self) -> bool {
         self.is_over && self.json.is_empty()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::default()
     }
 }
 
