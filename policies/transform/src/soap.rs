@@ -78,10 +78,8 @@ impl PolicyType for Soap {
             vec![Violation { path: format!("policies.{name}.{field}"), message }]
         };
         let version = match version {
-            VersionSpec::Text(VersionName::V1_1) => SoapVersion::V1_1,
-            VersionSpec::Text(VersionName::V1_2) => SoapVersion::V1_2,
-            VersionSpec::Number(1.1) => SoapVersion::V1_1,
-            VersionSpec::Number(1.2) => SoapVersion::V1_2,
+            VersionSpec::Text(VersionName::V1_1) | VersionSpec::Number(1.1) => SoapVersion::V1_1,
+            VersionSpec::Text(VersionName::V1_2) | VersionSpec::Number(1.2) => SoapVersion::V1_2,
             VersionSpec::Number(_) => return Err(wrong("version", "must be 1.1 or 1.2".to_owned())),
         };
         let head = SoapRequest::new(version, &action).map_err(|problem| wrong("action", problem.message))?;

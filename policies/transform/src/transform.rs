@@ -45,7 +45,7 @@ use self::{
 /// The `Accept` for targets whose responses get another format.
 const READABLE: HeaderValue = HeaderValue::from_static("application/json, application/xml;q=0.9, */*;q=0.8");
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Transform {
     name: Name,
     request: Option<Arc<Mapping>>,
@@ -161,14 +161,7 @@ impl Policy for Transform {
             mapping.run_long(&work, MessageFacts::head(copy.view()), memory, waiter)
         });
         // The policy lives as long as its Plan, and the future may live longer.
-        let rest = Self {
-            name: self.name.clone(),
-            request: None,
-            response: self.response.clone(),
-            soap: self.soap.clone(),
-            stats: self.stats.clone(),
-            ..*self
-        };
+        let rest = self.clone();
         Ok(Verdict::wait(async move {
             let outcome = running.await.unwrap_or(Err(MappingError::TooMuchWork));
             move |exchange: &mut Exchange<'_>| rest.finish(exchange, outcome)

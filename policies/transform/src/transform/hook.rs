@@ -65,7 +65,7 @@ impl TransformResponse {
             return status.is_success() || self.mapping.formats.reads_envelopes();
         }
         status != StatusCode::SWITCHING_PROTOCOLS
-            && self.mapping.may_apply(&head_facts(&self.request, (status, response.headers())))
+            && self.mapping.decide(&head_facts(&self.request, (status, response.headers()))) == Some(true)
     }
 
     /// True if the response has a body that the mapping reads.

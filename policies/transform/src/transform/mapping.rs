@@ -223,13 +223,8 @@ impl Mapping {
     }
 
     /// Evaluates the condition if the facts so far are enough for that. Returns `false` if the
-    /// message passes unchanged.
-    pub(super) fn may_apply(&self, facts: &MessageFacts<'_>) -> bool {
-        self.decide(facts).unwrap_or(false)
-    }
-
-    /// Like [`may_apply`](Self::may_apply), but returns `None` if a condition about the caller fails.
-    /// Clients can make other conditions false anyway.
+    /// message passes unchanged, and `None` if a condition about the caller fails. Clients can make
+    /// other conditions false anyway.
     pub(super) fn decide(&self, facts: &MessageFacts<'_>) -> Option<bool> {
         let known = if facts.response.is_some() { Reads::Response } else { Reads::Request };
         let Some(when) = self.when.as_ref().filter(|when| when.reads <= known) else { return Some(true) };
@@ -331,16 +326,9 @@ impl Mapping {
         let format = work.to.filter(|to| *to != work.format && (body.is_some() || is_new));
         let unchanged = || value.map_or_else(|| b"{}".to_vec(), Value::to_json);
         let changed = changed.or_else(|| format.map(|_| unchanged()));
-        let written = changed.map(|json| {
-            self.formats.write(
-                format.unwrap_or(work.format),
-                json,
-                body.as_ref(),
-                self.bytes_max,
-                facts.budget,
-            )
-        });
-        let body = written.transpose()?;
+        let to = format.unwrap_or(work.format);
+        let write = |json| self.formats.write(to, json, body.as_ref(), self.bytes_max, facts.budget);
+        let body = changed.map(write).transpose()?;
         // A text in JSON can contain the fields of a form.
         let format = format.or((is_request && work.is_type_unclear).then_some(work.format));
         let status = self.status.as_ref().map(|status| run_status(status, &facts, cost_max));

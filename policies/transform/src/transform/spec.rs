@@ -203,42 +203,22 @@ fn max_default() -> u64 {
 
 impl From<RequestSpec> for MappingSpec {
     fn from(spec: RequestSpec) -> Self {
-        let RequestSpec {
-            when,
-            to,
-            xml,
-            form,
-            soap,
-            edit,
-            body,
-            headers,
-            query,
-            max,
-            larger,
-            invalid,
-            other,
-        } = spec;
-        let other = other.unwrap_or(if edit.is_some() || body.is_some() {
-            Otherwise::Refuse
-        } else {
-            Otherwise::Pass
-        });
-        let to = to.map_or_else(FormatsSpec::default, FormatsSpec::One);
+        let changes_body = spec.edit.is_some() || spec.body.is_some();
         Self {
-            when,
-            to,
-            xml,
-            form,
-            soap,
-            edit,
-            body,
+            when: spec.when,
+            to: spec.to.map_or_else(FormatsSpec::default, FormatsSpec::One),
+            xml: spec.xml,
+            form: spec.form,
+            soap: spec.soap,
+            edit: spec.edit,
+            body: spec.body,
             status: None,
-            headers,
-            query,
-            max,
-            larger,
-            invalid,
-            other,
+            headers: spec.headers,
+            query: spec.query,
+            max: spec.max,
+            larger: spec.larger,
+            invalid: spec.invalid,
+            other: spec.other.unwrap_or(if changes_body { Otherwise::Refuse } else { Otherwise::Pass }),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Checks a response on its way to the client.
 
-use std::{pin::Pin, sync::Arc};
+use std::pin::Pin;
 
 use contract::{Operation, Violation};
 use gateway_core::{
@@ -11,11 +11,7 @@ use gateway_core::{
     support::DIAGNOSTIC,
 };
 use http::{HeaderMap, Method, Response, StatusCode};
-use model::Name;
-use policy::{
-    hooks::{ResponseFacts, ResponseHook},
-    stats::PolicyStats,
-};
+use policy::hooks::{ResponseFacts, ResponseHook};
 
 use super::{
     Validate,
@@ -26,27 +22,16 @@ use super::{
 /// Checks the response to one request.
 #[derive(Debug)]
 pub(super) struct CheckResponse {
-    policy: Name,
+    policy: Validate,
     operation: Operation,
     method: Method,
-    is_shadow: bool,
-    bytes_max: usize,
-    stats: Arc<PolicyStats>,
     /// Why the response is wrong.
     problem: Option<String>,
 }
 
 impl CheckResponse {
     pub(super) fn new(policy: &Validate, operation: Operation, method: &Method) -> Self {
-        Self {
-            policy: policy.name.clone(),
-            operation,
-            method: method.clone(),
-            is_shadow: policy.is_shadow,
-            bytes_max: policy.bytes_max,
-            stats: policy.stats.clone(),
-            problem: None,
-        }
+        Self { policy: policy.clone(), operation, method: method.clone(), problem: None }
     }
 
     fn reads(&self, response: &Response<ResponseBody>) -> bool {
@@ -61,7 +46,7 @@ fn overloaded(_: Overloaded) -> Option<String> {
 
 impl ResponseHook for CheckResponse {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
-        self.reads(response).then_some(self.bytes_max)
+        self.reads(response).then_some(self.policy.bytes_max)
     }
 
     fn prepare<'h>(
@@ -78,7 +63,7 @@ impl ResponseHook for CheckResponse {
             Some(Ok(body)) => Some(body.clone()),
             Some(Err(missing)) => {
                 self.problem = Some(match missing {
-                    Missing::Larger => format!("body may have at most {} bytes", self.bytes_max),
+                    Missing::Larger => format!("body may have at most {} bytes", self.policy.bytes_max),
                     Missing::NoMemory => "body can't be checked: there is no memory left".to_owned(),
                     Missing::Broken => "body is incomplete".to_owned(),
                 });
@@ -86,7 +71,7 @@ impl ResponseHook for CheckResponse {
             }
         };
         let encoding = BodyEncoding::from_headers(response.headers());
-        let (operation, bytes_max) = (self.operation.clone(), self.bytes_max);
+        let (operation, bytes_max) = (self.operation.clone(), self.policy.bytes_max);
         let is_long = body.as_ref().is_some_and(|body| encoding.is_long(body.len()));
         let check = move |headers: &HeaderMap, budget: &Budget<'_>| {
             let Ok(body) = body.as_ref().map(|body| decode(&encoding, body, bytes_max, budget)).transpose()
@@ -109,12 +94,12 @@ impl ResponseHook for CheckResponse {
 
     fn failure(&self) -> Option<ErrorResponse> {
         let problem = self.problem.as_ref()?;
-        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy, problem, "a response does not match the description of its API");
-        if self.is_shadow {
-            self.stats.would_refuse();
+        tracing::debug!(target: DIAGNOSTIC, policy = %self.policy.name, problem, "a response does not match the description of its API");
+        if self.policy.is_shadow {
+            self.policy.stats.would_refuse();
             return None;
         }
-        self.stats.refuse();
+        self.policy.stats.refuse();
         Some(ErrorResponse::from_target(Reason::ContractBrokenByTarget))
     }
 
