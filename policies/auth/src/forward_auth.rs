@@ -1,7 +1,7 @@
 //! Policy `forward-auth`: another service decides whether a request may pass.
 
+mod auth_request;
 mod cache;
-mod question;
 mod spec;
 
 use std::{sync::Arc, time::Duration};
@@ -103,7 +103,7 @@ impl Policy for ForwardAuthPolicy {
         if let Err(refusal) = policy.identity.check_request(exchange, &[]) {
             return policy.refuse(exchange, refusal);
         }
-        let readings = match question::readings(exchange) {
+        let readings = match auth_request::readings(exchange) {
             Ok(readings) => readings,
             Err(refusal) => return policy.refuse(exchange, refusal),
         };
@@ -115,8 +115,8 @@ impl Policy for ForwardAuthPolicy {
         }
         let mut calls = Vec::new();
         for (method, path) in readings {
-            match policy.service.question(exchange, &method, path) {
-                Ok(question) => calls.push(exchange.outbound.send(&policy.service.upstream, question)),
+            match policy.service.auth_request(exchange, &method, path) {
+                Ok(request) => calls.push(exchange.outbound.send(&policy.service.upstream, request)),
                 Err(refusal) => return policy.refuse(exchange, refusal),
             }
         }

@@ -180,14 +180,14 @@ impl Introspect {
         if own_claims.is_ok_and(|claims| token::is_refresh_or_event(&claims.0)) {
             return self.refuse(exchange, Reason::TokenUnsupported);
         }
-        let Some(request) = self.question(&token) else {
+        let Some(request) = self.introspection_request(&token) else {
             return self.finish_without_provider(exchange, last.as_deref());
         };
         let sending = || self.providers.send(request, exchange.client.single());
-        let asking = self.answers.ask(key, sending);
+        let pending = self.answers.introspect(key, sending);
         let policy = self.clone();
         Ok(Verdict::wait(async move {
-            let answer = asking.await.and_then(|response| policy.read(&response));
+            let answer = pending.await.and_then(|response| policy.read(&response));
             if policy.has_failed.load(Relaxed) != answer.is_err() && policy.reports.admit() {
                 policy.has_failed.store(answer.is_err(), Relaxed);
                 policy.report(answer.as_ref().err());
@@ -206,7 +206,7 @@ impl Introspect {
     }
 
     /// Returns the introspection request for a token, or `None` if the endpoint is not known yet.
-    fn question(&self, token: &str) -> Option<ProviderRequest> {
+    fn introspection_request(&self, token: &str) -> Option<ProviderRequest> {
         let url = match &self.url {
             Some(url) => url.clone(),
             None => self.provider.endpoints()?.introspection.clone()?,

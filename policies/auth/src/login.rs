@@ -89,7 +89,7 @@ struct Login {
     cookies: Cookies,
     sources: [CredentialSource; 1],
     sealer: Sealer,
-    /// The id of the newest key for sessions. It is deleted last, unless all keys are replaced at once.
+    /// The id of the newest key for sessions. It is deleted last, unless all keys are rotated at once.
     newest_key: Option<CompactString>,
     refreshes: Refreshes,
     warnings: Warnings,

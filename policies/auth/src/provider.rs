@@ -43,7 +43,7 @@ use self::{
 use crate::token::{cache::TokenCache, key_set::KeySet};
 
 /// The shortest time between two fetches because of unknown keys, and after a fetch has failed.
-const PAUSE_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
+const INTERVAL_MIN: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(1));
 /// Maximum number of requests that wait for a provider's answer: on a node, and from one client
 /// network. Each such request causes a request to the provider.
 const ANSWER_WAITERS_MAX: (usize, usize) = (4_096, 64);
@@ -209,8 +209,8 @@ impl Provider {
         if self.keys.load().as_ref().map(|keys| keys.version()) != seen {
             return Refresh::Changed;
         }
-        let pause = if seen.is_some() && !state.has_failed { PAUSE_MIN.0 } else { PAUSE_MIN.1 };
-        let may_start = |state: &Fetches| state.requested.is_none_or(|last| last.elapsed() >= pause);
+        let interval = if seen.is_some() && !state.has_failed { INTERVAL_MIN.0 } else { INTERVAL_MIN.1 };
+        let may_start = |state: &Fetches| state.requested.is_none_or(|last| last.elapsed() >= interval);
         if !state.is_running && !may_start(&state) {
             return if state.has_failed { Refresh::Unavailable } else { Refresh::TooSoon };
         }
@@ -306,7 +306,7 @@ pub struct Providers {
     /// The requests that wait for a key set.
     pub(crate) waiting: Arc<Budget>,
     /// The requests for which the gateway asks a provider something.
-    asking: Arc<Budget>,
+    request_budget: Arc<Budget>,
 }
 
 impl fmt::Debug for Providers {
@@ -331,7 +331,7 @@ impl Providers {
             refreshed: refresh::answers(),
             tokens: TokenCache::new(),
             waiting: Budget::new(KEY_WAITERS_MAX.0, KEY_WAITERS_MAX.1),
-            asking: Budget::new(ANSWER_WAITERS_MAX.0, ANSWER_WAITERS_MAX.1),
+            request_budget: Budget::new(ANSWER_WAITERS_MAX.0, ANSWER_WAITERS_MAX.1),
         };
         let tasks = ProviderTasks { added: added_queue, requests: request_queue, own_tokens: token_queue };
         (Arc::new(providers), tasks)
@@ -352,7 +352,7 @@ impl Providers {
         let (sender, receiver) = oneshot::channel();
         // The thread ends the request after its timeout. This limit is for a thread that is stuck.
         let wait_max = request.timeout + WAIT_MAX;
-        let permit = self.asking.try_acquire(client, 1);
+        let permit = self.request_budget.try_acquire(client, 1);
         // Without a permit or if the queue is full, the sender is dropped, which ends the wait.
         let is_sent = permit.is_some() && self.requests.try_send((request, sender)).is_ok();
         async move {

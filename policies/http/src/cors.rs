@@ -140,12 +140,12 @@ impl PolicyType for Cors {
         let is_method = |text: &str| Method::from_bytes(text.as_bytes()).is_ok();
         let is_header = |text: &str| HeaderName::from_bytes(text.as_bytes()).is_ok();
         let mut names = |field: &str, names: &[String], what: &str, is_one: &dyn Fn(&str) -> bool| {
-            let place = format!("{path}.{field}");
+            let path = format!("{path}.{field}");
             if names.len() > NAMES_MAX {
-                violations.add(place.clone(), format!("has more than {NAMES_MAX}"));
+                violations.add(path.clone(), format!("has more than {NAMES_MAX}"));
             }
             for (index, text) in names.iter().enumerate().filter(|(_, text)| !is_one(text)) {
-                violations.add(format!("{place}[{index}]"), format!("{text:?} is not a {what}"));
+                violations.add(format!("{path}[{index}]"), format!("{text:?} is not a {what}"));
             }
             HeaderValue::try_from(names.join(", ")).ok().filter(|value| !value.is_empty())
         };

@@ -95,14 +95,14 @@ impl PolicyType for ErrorPages {
         }
         let mut pages = Pages { of: spec.of, by_status: BTreeMap::new(), by_class: [None, None] };
         for (of, page) in spec.pages {
-            let place = format!("{path}.{of}");
-            let page = page.compile(&place, &mut violations);
+            let path = format!("{path}.{of}");
+            let page = page.compile(&path, &mut violations);
             match (&of[..], of.parse::<u16>()) {
                 ("4xx", _) => pages.by_class[0] = page,
                 ("5xx", _) => pages.by_class[1] = page,
                 (_, Ok(status @ 400..600)) => drop(page.map(|page| pages.by_status.insert(status, page))),
                 _ => violations
-                    .add(place, "is not an error status: write for example 404, 4xx or 5xx".to_owned()),
+                    .add(path, "is not an error status: write for example 404, 4xx or 5xx".to_owned()),
             }
         }
         violations.into_result()?;

@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn errors_name_their_field() {
-        for (doc, places) in [
+        for (doc, paths) in [
             (r#"{"type": "fault"}"#, &["policies.p"][..]),
             (r#"{"type": "fault", "abort": {}}"#, &["policies.p.abort"]),
             (r#"{"type": "fault", "abort": {"status": 200}}"#, &["policies.p.abort.status"]),
@@ -383,7 +383,7 @@ mod tests {
         ] {
             let found: Vec<String> =
                 KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
-            assert_eq!(found, places, "{doc}");
+            assert_eq!(found, paths, "{doc}");
         }
     }
 }

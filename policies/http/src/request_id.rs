@@ -155,13 +155,13 @@ mod tests {
 
     #[test]
     fn errors_name_their_field() {
-        for (doc, place) in [
+        for (doc, path) in [
             (r#"{"type": "request-id", "header": "a b"}"#, "policies.p.header"),
             (r#"{"type": "request-id", "header": "connection"}"#, "policies.p.header"),
             (r#"{"type": "request-id", "accept": true}"#, "policies.p.accept"),
             (r#"{"type": "request-id", "response": false}"#, "policies.p.response"),
         ] {
-            assert_eq!(KIT.policy(doc).unwrap_err()[0].path, place, "{doc}");
+            assert_eq!(KIT.policy(doc).unwrap_err()[0].path, path, "{doc}");
         }
     }
 }

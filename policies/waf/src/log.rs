@@ -33,7 +33,7 @@ const FINDINGS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct AttackLog {
     /// A ring: a new finding replaces the oldest one. Empty until there is a finding.
-    places: OnceLock<Box<[ArcSwapOption<Entry>]>>,
+    slots: OnceLock<Box<[ArcSwapOption<Entry>]>>,
     /// The number of findings so far.
     next: AtomicUsize,
     by_rule: RuleCounts,
@@ -69,13 +69,13 @@ pub(super) struct Inspection {
 impl AttackLog {
     /// Records the findings of an inspection.
     pub(super) fn add(&self, inspection: Inspection, findings: Vec<ReportedFinding>) {
-        let places = self.places.get_or_init(|| (0..FINDINGS_MAX).map(|_| ArcSwapOption::empty()).collect());
+        let slots = self.slots.get_or_init(|| (0..FINDINGS_MAX).map(|_| ArcSwapOption::empty()).collect());
         let inspection = Arc::new(inspection);
         for mut finding in findings {
             self.by_rule.add(finding.rule);
             hide_secrets(&mut finding);
-            let place = self.next.fetch_add(1, Relaxed) % FINDINGS_MAX;
-            places[place].store(Some(Arc::new(Entry { inspection: inspection.clone(), finding })));
+            let slot = self.next.fetch_add(1, Relaxed) % FINDINGS_MAX;
+            slots[slot].store(Some(Arc::new(Entry { inspection: inspection.clone(), finding })));
         }
     }
 
@@ -97,8 +97,8 @@ impl AttackLog {
 
     /// Returns the findings from the oldest to the newest.
     pub(super) fn entries(&self) -> impl Iterator<Item = Arc<Entry>> {
-        let (places, next) = (self.places.get(), self.next.load(Relaxed));
-        (0..FINDINGS_MAX).filter_map(move |at| places?[(next + at) % FINDINGS_MAX].load_full())
+        let (slots, next) = (self.slots.get(), self.next.load(Relaxed));
+        (0..FINDINGS_MAX).filter_map(move |at| slots?[(next + at) % FINDINGS_MAX].load_full())
     }
 
     /// Returns what each policy has found in the request with this id.

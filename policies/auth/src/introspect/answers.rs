@@ -54,14 +54,14 @@ pub(super) enum Known {
 }
 
 /// A response that several requests wait for.
-pub(super) type Asking = Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, ProviderFailure>>>;
+pub(super) type PendingResponse = Shared<BoxFuture<'static, Result<Arc<Response<Bytes>>, ProviderFailure>>>;
 
 /// The answers of a provider for one policy.
 pub(super) struct Answers {
     durations: CacheSpec,
     accepted: Cache<TokenDigest, (Instant, Arc<Answer>), ahash::RandomState>,
     refused: Cache<TokenDigest, Arc<Answer>, ahash::RandomState>,
-    asking: Mutex<HashMap<TokenDigest, Asking>>,
+    pending: Mutex<HashMap<TokenDigest, PendingResponse>>,
 }
 
 impl fmt::Debug for Answers {
@@ -88,7 +88,7 @@ impl Answers {
             durations,
             accepted: accepted.build_with_hasher(ahash::RandomState::new()),
             refused: refused.build_with_hasher(ahash::RandomState::new()),
-            asking: Mutex::default(),
+            pending: Mutex::default(),
         }
     }
 
@@ -103,7 +103,7 @@ impl Answers {
 
     /// Stores the newest answer about a token.
     pub(super) fn insert(&self, token: TokenDigest, answer: Arc<Answer>) {
-        self.asking.lock().unwrap_or_else(PoisonError::into_inner).remove(&token);
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&token);
         if matches!(*answer, Answer::Refused(_)) {
             self.refused.insert(token, answer);
             self.accepted.invalidate(&token);
@@ -113,15 +113,15 @@ impl Answers {
     }
 
     /// Introspects a token, or joins a running introspection of the same token.
-    pub(super) fn ask<F>(&self, token: TokenDigest, send: impl FnOnce() -> F) -> Asking
+    pub(super) fn introspect<F>(&self, token: TokenDigest, send: impl FnOnce() -> F) -> PendingResponse
     where
         F: Future<Output = ProviderResponse> + Send + 'static,
     {
-        let mut asking = self.asking.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
         // Removes introspections that have failed, or that no request waits for.
-        asking.retain(|_, asking| asking.strong_count() > Some(1) && asking.peek().is_none());
+        pending.retain(|_, pending| pending.strong_count() > Some(1) && pending.peek().is_none());
         let sent =
-            asking.entry(token).or_insert_with(|| send().map(|sent| sent.map(Arc::new)).boxed().shared());
+            pending.entry(token).or_insert_with(|| send().map(|sent| sent.map(Arc::new)).boxed().shared());
         sent.clone()
     }
 }

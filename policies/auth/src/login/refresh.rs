@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The backoff after a provider could not be reached, in seconds. Valid tokens stay in use.
-const PAUSE_S: u64 = 10;
+const BACKOFF_S: u64 = 10;
 
 /// The refreshes of a policy.
 pub(super) struct Refreshes {
@@ -28,7 +28,7 @@ pub(super) struct Refreshes {
     /// token twice.
     answers: Answers,
     /// The end of the backoff, in seconds since the Unix epoch.
-    paused_until_s: AtomicU64,
+    backoff_until_s: AtomicU64,
     /// True if tokens are never refreshed. A refresh token may be single-use, so a refresh is only
     /// safe if the browser gets the new token.
     is_off: bool,
@@ -42,7 +42,7 @@ impl fmt::Debug for Refreshes {
 
 impl Refreshes {
     pub(super) fn new(is_off: bool) -> Self {
-        Self { answers: refresh::answers(), paused_until_s: AtomicU64::new(0), is_off }
+        Self { answers: refresh::answers(), backoff_until_s: AtomicU64::new(0), is_off }
     }
 
     /// Asks the provider about a refreshed access token, unless another request has asked already.
@@ -64,7 +64,7 @@ impl Login {
         if self.refreshes.is_off {
             return self.admit(exchange, open, false);
         }
-        if self.refreshes.paused_until_s.load(Relaxed) > exchange.now_s() {
+        if self.refreshes.backoff_until_s.load(Relaxed) > exchange.now_s() {
             return self.admit_without_provider(exchange, open);
         }
         self.with_endpoints(exchange, |login, exchange, endpoints| {
@@ -99,7 +99,7 @@ impl Login {
                 Err(GrantProblem::Invalid) => login.admit_without_provider(exchange, open),
                 Err(GrantProblem::Unavailable) => {
                     login.refreshes.answers.invalidate(&id);
-                    login.refreshes.paused_until_s.store(exchange.now_s() + PAUSE_S, Relaxed);
+                    login.refreshes.backoff_until_s.store(exchange.now_s() + BACKOFF_S, Relaxed);
                     login.admit_without_provider(exchange, open)
                 }
             }

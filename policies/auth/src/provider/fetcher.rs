@@ -96,14 +96,14 @@ impl Providers {
         node.state.insert(providers);
         let metrics = ProviderMetrics::new(node.registry)?;
         let (servers, mut shutdown) = (node.dns_servers.to_vec(), node.shutdown.clone());
-        let folder = node.data.map(|data| data.join("keys"));
+        let directory = node.data.map(|data| data.join("keys"));
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::Worker)?;
         let thread = std::thread::Builder::new().name("gateway-idp".into());
         let work = move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = run(tasks, servers, Store::new(folder), metrics) => {}
+                    () = run(tasks, servers, Store::new(directory), metrics) => {}
                     _ = shutdown.changed() => {}
                 }
             });
@@ -197,17 +197,17 @@ async fn keep_fetched(fetcher: Rc<Fetcher>, provider: Weak<Provider>) {
         wait(&wake, jitter(left)).await;
     }
     while let Some(provider) = provider.upgrade() {
-        let pause = fetcher.refresh(&provider, &mut known).await;
-        // Holding the provider during the pause would keep it in use.
+        let delay = fetcher.refresh(&provider, &mut known).await;
+        // Holding the provider during the delay would keep it in use.
         drop(provider);
-        wait(&wake, pause).await;
+        wait(&wake, delay).await;
     }
     let _ = fetcher.metrics.fetched.remove_label_values(&[&hide_in_urls(&source.issuer)]);
 }
 
 /// Waits for this time, or until a request needs new keys.
-async fn wait(wake: &Notify, pause: Duration) {
-    let _ = tokio::time::timeout(pause, wake.notified()).await;
+async fn wait(wake: &Notify, delay: Duration) {
+    let _ = tokio::time::timeout(delay, wake.notified()).await;
 }
 
 impl Fetcher {

@@ -18,14 +18,14 @@ fn many_requests_of_one_client_can_wait_for_new_keys() {
 }
 
 #[test]
-fn the_pause_between_fetches_is_short_after_a_failure() {
+fn the_interval_between_fetches_is_short_after_a_failure() {
     for (fetched_s, waits) in [(Some(1), false), (None, true)] {
         let (providers, provider, _tasks) = start();
         let keys = KeySet::new(Vec::new());
         let seen = Some(keys.version());
         provider.store(keys);
         provider.end_fetch(fetched_s);
-        provider.fetches.send_modify(|state| state.requested = Instant::now().checked_sub(PAUSE_MIN.1));
+        provider.fetches.send_modify(|state| state.requested = Instant::now().checked_sub(INTERVAL_MIN.1));
         assert_eq!(matches!(provider.refresh(seen, None, &providers.waiting), Refresh::Wait(_)), waits);
     }
 }

@@ -16,7 +16,7 @@ pub(crate) enum Problem {
     /// The key of the token is not known. The keys had this version; `None`: there were none.
     UnknownKey(Option<u64>),
     /// The key that the token names has not signed it. The keys had this version. Some providers
-    /// replace a key and keep its id.
+    /// rotate a key and keep its id.
     WrongSignature(u64),
 }
 

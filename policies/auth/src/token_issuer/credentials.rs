@@ -12,7 +12,7 @@ use super::TokenError;
 /// Returns the consumer and the name of its key.
 ///
 /// # Errors
-/// If the credentials are not valid, or sent in two places (RFC 6749, section 2.3).
+/// If the credentials are not valid, or sent in two ways (RFC 6749, section 2.3).
 pub(super) fn check(exchange: &Exchange<'_>, form: &str) -> Result<(Name, Name), TokenError> {
     let of_form = (field(form, "client_id")?, field(form, "client_secret")?);
     let (client, secret) = match basic(exchange.headers)? {

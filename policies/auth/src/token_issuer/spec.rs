@@ -82,13 +82,13 @@ struct Override {
 
 impl Terms {
     /// Returns the granted scopes, or `None` if the client asks for a scope that it may not have.
-    pub(super) fn scope(&self, asked: &str) -> Option<String> {
-        let mut asked = asked.split(' ').filter(|scope| !scope.is_empty()).peekable();
-        if asked.peek().is_none() {
+    pub(super) fn scope(&self, requested: &str) -> Option<String> {
+        let mut requested = requested.split(' ').filter(|scope| !scope.is_empty()).peekable();
+        if requested.peek().is_none() {
             return Some(self.scopes.join(" "));
         }
         let granted: Option<Vec<&str>> =
-            asked.map(|scope| self.scopes.iter().any(|known| known == scope).then_some(scope)).collect();
+            requested.map(|scope| self.scopes.iter().any(|known| known == scope).then_some(scope)).collect();
         granted.map(|scopes| scopes.join(" "))
     }
 }

@@ -104,7 +104,7 @@ impl ResponseHook for StoreResponse {
         if let Some(stale) = self.stale_for_error(response.status(), now_ms)
             && let Some(mut answer) = stale.respond(&self.method, &self.headers, now_ms)
         {
-            self.tell(Progress::Failed(stale.clone()));
+            self.notify(Progress::Failed(stale.clone()));
             if self.is_in_background {
                 *answer.body_mut() = ResponseBody::empty();
             }
@@ -117,7 +117,7 @@ impl ResponseHook for StoreResponse {
         } else if is_from_target && self.method == Method::GET {
             self.receive(response, facts, now_ms);
         } else {
-            self.tell(Progress::NotShared);
+            self.notify(Progress::NotShared);
             tags::remove(response.headers_mut(), &self.policy.settings.tags);
             self.finish(response, facts, CacheOutcome::Miss, None, None);
         }
@@ -130,8 +130,8 @@ impl StoreResponse {
         (self.is_validation || self.fetch.is_some()) && update::has_conditions(&self.headers)
     }
 
-    fn tell(&self, progress: Progress) {
-        self.fetch.iter().for_each(|fetch| fetch.tell(progress.clone()));
+    fn notify(&self, progress: Progress) {
+        self.fetch.iter().for_each(|fetch| fetch.notify(progress.clone()));
     }
 
     /// Records what the cache has done.
@@ -181,12 +181,12 @@ impl StoreResponse {
             Ok(accepted) => {
                 let entry = self.entry(stale.status, &merged, stale.content.clone(), accepted);
                 self.policy.node.insert(&self.request.key, entry.clone());
-                self.tell(Progress::Found(entry.clone()));
+                self.notify(Progress::Found(entry.clone()));
                 entry
             }
             Err(_) => {
                 self.policy.node.remove(&self.request.key, &stale);
-                self.tell(Progress::NotShared);
+                self.notify(Progress::NotShared);
                 stale
             }
         };
@@ -228,7 +228,7 @@ impl StoreResponse {
                 // Another request can have no credential.
                 let is_for_all = self.fetch.is_some() && reason != Unstorable::Identified;
                 self.policy.node.remember(&self.request.key, reason, is_for_all, now_ms);
-                self.tell(Progress::NotShared);
+                self.notify(Progress::NotShared);
                 if self.is_in_background {
                     *response.body_mut() = ResponseBody::empty();
                 }
@@ -337,7 +337,7 @@ impl StoreResponse {
         if !is_in_background {
             self.policy.offer_encoded(&self.request, &entry, response);
         }
-        self.tell(Progress::Found(entry.clone()));
+        self.notify(Progress::Found(entry.clone()));
         let (cache, key, fetch) =
             (self.policy.node.clone(), mem::take(&mut self.request.key), self.fetch.take());
         task::spawn(Operation::Background, async move {

@@ -91,11 +91,11 @@ impl Cache {
             }
             let key = request.fetch_key(page.as_deref(), exchange.headers);
             let fetches = &self.node.fetches;
-            let place = match can_be_shared(exchange, stale.as_deref()) {
+            let role = match can_be_shared(exchange, stale.as_deref()) {
                 true => Some(fetches.join(&key)),
                 false => fetches.find(&key).map(FetchRole::Later),
             };
-            match place {
+            match role {
                 // The response may have arrived since the look into the store.
                 Some(FetchRole::First(first)) => fetch = Some(first),
                 Some(FetchRole::Later(other)) if request.may_wait(now_ms) => {

@@ -324,7 +324,7 @@ impl Drop for EndOnDrop<'_> {
         arriving.end.get_or_insert(End::Broken);
         arriving.wake_readers();
         if self.0.complete.get().is_some() {
-            // The list has a place for each client that has joined the fetch.
+            // The list has a slot for each client that has joined the fetch.
             arriving.readers = Vec::new();
         }
     }

@@ -23,7 +23,7 @@ const VARIANTS_MAX: usize = 16;
 const PAGE_BYTES: usize = 256;
 /// Roughly the memory of an entry besides its texts and body, in bytes.
 const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<Content>() + 384;
-/// Roughly the memory of a place in a map of headers, in bytes.
+/// Roughly the memory of a slot in a map of headers, in bytes.
 const HEADER_BYTES: usize = 112;
 
 /// A stored response. Its body may still arrive.

@@ -47,7 +47,7 @@ pub(crate) enum FetchRole {
     Later(watch::Receiver<Progress>),
 }
 
-/// A fetch. When it is dropped, a waiting request takes its place, or finds the stored response.
+/// A fetch. When it is dropped, a waiting request takes over, or finds the stored response.
 #[derive(Debug)]
 pub(crate) struct Fetch {
     fetches: Arc<Fetches>,
@@ -101,8 +101,8 @@ impl Drop for Waiting<'_> {
 }
 
 impl Fetch {
-    /// Tells the waiting requests the state of the fetch.
-    pub(crate) fn tell(&self, progress: Progress) {
+    /// Notifies the waiting requests of the state of the fetch.
+    pub(crate) fn notify(&self, progress: Progress) {
         self.progress.send_replace(progress);
     }
 }

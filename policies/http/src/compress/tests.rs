@@ -339,7 +339,7 @@ fn without_enough_memory_a_cheaper_encoding_or_none_is_used() {
 
 #[test]
 fn errors_name_their_field() {
-    for (doc, places) in [
+    for (doc, paths) in [
         (r#"{"type": "compress", "encodings": []}"#, &["policies.p.encodings"][..]),
         (r#"{"type": "compress", "encodings": ["br", "br"]}"#, &["policies.p.encodings[1]"]),
         (r#"{"type": "compress", "encodings": ["deflate"]}"#, &["policies.p.encodings[0]"]),
@@ -352,7 +352,7 @@ fn errors_name_their_field() {
     ] {
         let found: Vec<String> =
             KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
-        assert_eq!(found, places, "{doc}");
+        assert_eq!(found, paths, "{doc}");
     }
 }
 

@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(violations.len(), 0);
         types(&["text", "*/html", "a/b c", "+"], &mut violations);
         types(&[], &mut violations);
-        let places: Vec<String> = violations.into_vec().into_iter().map(|found| found.path).collect();
-        assert_eq!(places, ["t[0]", "t[1]", "t[2]", "t[3]", "t"]);
+        let paths: Vec<String> = violations.into_vec().into_iter().map(|found| found.path).collect();
+        assert_eq!(paths, ["t[0]", "t[1]", "t[2]", "t[3]", "t"]);
     }
 }

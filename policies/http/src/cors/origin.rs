@@ -64,18 +64,18 @@ impl Origins {
             violations.add(path.to_owned(), format!("has more than {ORIGINS_MAX}"));
         }
         for (index, spec) in specs.iter().take(ORIGINS_MAX).enumerate() {
-            let place = format!("{path}[{index}]");
+            let path = format!("{path}[{index}]");
             match spec {
                 OriginSpec::Regex { regex } => {
-                    origins.regexes.extend(matcher::regex(regex, &format!("{place}.regex"), violations));
+                    origins.regexes.extend(matcher::regex(regex, &format!("{path}.regex"), violations));
                 }
-                OriginSpec::Text(text) => origins.add(text, place, violations),
+                OriginSpec::Text(text) => origins.add(text, path, violations),
             }
         }
         origins
     }
 
-    fn add(&mut self, text: &str, place: String, violations: &mut Violations) {
+    fn add(&mut self, text: &str, path: String, violations: &mut Violations) {
         if text == "*" {
             self.any = true;
             return;
@@ -91,7 +91,7 @@ impl Origins {
                     .push(Wildcard { scheme: scheme.into_bytes().into(), domain: domain.as_bytes().into() }),
                 None => self.exact.push((scheme + &authority).into_bytes().into()),
             },
-            Err(error) => violations.add(place, format!("{text:?} {error}")),
+            Err(error) => violations.add(path, format!("{text:?} {error}")),
         }
     }
 
@@ -203,8 +203,8 @@ mod tests {
     #[test]
     fn invalid_origins_are_reported_with_their_position() {
         let bad = r#"["shop.example", "https://a/b", "https://a.*.b", "https://", "https://a:99999", "1://a", {"regex": "("}, "ok://a"]"#;
-        let places: Vec<String> = (0..6).map(|at| format!("o[{at}]")).chain(["o[6].regex".into()]).collect();
-        assert_eq!(origins(bad).unwrap_err(), places);
+        let paths: Vec<String> = (0..6).map(|at| format!("o[{at}]")).chain(["o[6].regex".into()]).collect();
+        assert_eq!(origins(bad).unwrap_err(), paths);
         assert_eq!(origins("[]").unwrap_err(), ["o"]);
     }
 }

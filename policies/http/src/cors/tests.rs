@@ -149,7 +149,7 @@ fn errors_of_the_gateway_get_cors_headers() {
 
 #[test]
 fn errors_name_their_field() {
-    for (doc, places) in [
+    for (doc, paths) in [
         (r#"{"type": "cors"}"#, &["policies.p"][..]),
         (r#"{"type": "cors", "origins": []}"#, &["policies.p.origins"]),
         (r#"{"type": "cors", "origins": ["*"], "credentials": true}"#, &["policies.p.credentials"]),
@@ -161,6 +161,6 @@ fn errors_name_their_field() {
     ] {
         let found: Vec<String> =
             KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
-        assert_eq!(found, places, "{doc}");
+        assert_eq!(found, paths, "{doc}");
     }
 }

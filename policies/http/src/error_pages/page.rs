@@ -78,12 +78,12 @@ impl PageSpec {
         }
         let mut compile = |field: &str, text: Option<String>| {
             let text = text?;
-            let place = format!("{path}.{field}");
+            let path = format!("{path}.{field}");
             if text.len() > TEXT_BYTES_MAX {
-                violations.add(place, "is longer than 16,384 bytes".to_owned());
+                violations.add(path, "is longer than 16,384 bytes".to_owned());
                 return None;
             }
-            pieces(&text).map_err(|error| violations.add(place, error)).ok()
+            pieces(&text).map_err(|error| violations.add(path, error)).ok()
         };
         Some(Page([compile("json", self.json), compile("text", self.text), compile("html", self.html)]))
     }

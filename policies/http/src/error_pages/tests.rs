@@ -92,7 +92,7 @@ fn fixed_responses_of_routes_are_not_replaced() {
 
 #[test]
 fn errors_name_their_field() {
-    for (doc, places) in [
+    for (doc, paths) in [
         (r#"{"type": "error-pages", "pages": {}}"#, &["policies.p.pages"][..]),
         (
             r#"{"type": "error-pages", "pages": {"200": {"html": ""}, "404": {}, "6xx": {"text": ""}, "500": {"json": "{{path}}"}}}"#,
@@ -106,6 +106,6 @@ fn errors_name_their_field() {
     ] {
         let found: Vec<String> =
             KIT.policy(doc).unwrap_err().into_iter().map(|violation| violation.path).collect();
-        assert_eq!(found, places, "{doc}");
+        assert_eq!(found, paths, "{doc}");
     }
 }

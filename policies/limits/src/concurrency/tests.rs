@@ -87,17 +87,17 @@ fn the_adaptive_limit_grows_while_targets_stay_fast() {
 
 #[test]
 fn all_errors_are_reported_with_their_field() {
-    let places = |text: &str| -> Vec<String> {
+    let paths = |text: &str| -> Vec<String> {
         KIT.policy(text).unwrap_err().into_iter().map(|violation| violation.path).collect()
     };
-    assert_eq!(places(r#"{"type":"concurrency"}"#), ["policies.p"]);
-    assert_eq!(places(r#"{"type":"concurrency","limit":1,"adaptive":{}}"#), ["policies.p"]);
+    assert_eq!(paths(r#"{"type":"concurrency"}"#), ["policies.p"]);
+    assert_eq!(paths(r#"{"type":"concurrency","limit":1,"adaptive":{}}"#), ["policies.p"]);
     assert_eq!(
-        places(r#"{"type":"concurrency","limit":0,"by":["key","key"],"refusal":{"status":1}}"#),
+        paths(r#"{"type":"concurrency","limit":0,"by":["key","key"],"refusal":{"status":1}}"#),
         ["policies.p.by", "policies.p.limit", "policies.p.refusal.status"]
     );
     assert_eq!(
-        places(r#"{"type":"concurrency","by":"key","adaptive":{"min":0,"max":4294967295,"tolerance":0.5}}"#),
+        paths(r#"{"type":"concurrency","by":"key","adaptive":{"min":0,"max":4294967295,"tolerance":0.5}}"#),
         [
             "policies.p.by",
             "policies.p.adaptive.min",

@@ -68,13 +68,13 @@ impl PolicyHeader {
     pub(super) fn value(&self, partition: &Partition) -> Option<HeaderValue> {
         let number = partition.label_number();
         CACHE.with_borrow_mut(|cache| {
-            #[expect(clippy::cast_possible_truncation, reason = "any place is as good")]
-            let place = &mut cache[(number ^ self.id) as usize % CACHE_SIZE];
-            match place {
+            #[expect(clippy::cast_possible_truncation, reason = "any slot is as good")]
+            let slot = &mut cache[(number ^ self.id) as usize % CACHE_SIZE];
+            match slot {
                 Some((id, of, value)) if *id == self.id && *of == number => Some(value.clone()),
                 _ => {
                     let value = self.render(&partition.label())?;
-                    *place = Some((self.id, number, value.clone()));
+                    *slot = Some((self.id, number, value.clone()));
                     Some(value)
                 }
             }

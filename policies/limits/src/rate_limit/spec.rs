@@ -59,14 +59,14 @@ pub(crate) struct Spec<A> {
     #[serde(default)]
     shadow: bool,
     /// Tell clients in `RateLimit` headers how much of the limit is left.
-    #[serde(default = "tells_default")]
+    #[serde(default = "headers_default")]
     headers: bool,
     /// The response to refused requests.
     #[serde(default)]
     refusal: RefusalSpec,
 }
 
-fn tells_default() -> bool {
+fn headers_default() -> bool {
     true
 }
 
@@ -136,14 +136,14 @@ pub(crate) struct Rate {
 #[schemars(untagged, inline)]
 enum CostSpec {
     Fixed(#[schemars(range(min = 1))] u32),
-    Header(CostTold),
+    Header(CostSource),
 }
 
 /// A header with the cost of a request.
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(inline)]
-enum CostTold {
+enum CostSource {
     /// A header of the request.
     RequestHeader(CostFrom),
     /// A header of the upstream's response.
@@ -358,11 +358,11 @@ impl CostSpec {
                 None
             }
             Self::Fixed(cost) => Some(Cost::Fixed(cost)),
-            Self::Header(CostTold::RequestHeader(from)) => header(from, violations).map(Cost::Request),
-            Self::Header(CostTold::ResponseHeader(from)) => {
+            Self::Header(CostSource::RequestHeader(from)) => header(from, violations).map(Cost::Request),
+            Self::Header(CostSource::ResponseHeader(from)) => {
                 header(from, violations).map(|header| Cost::Response(header.into()))
             }
-            Self::Header(CostTold::Expression(CostComputed { value, default, max })) => {
+            Self::Header(CostSource::Expression(CostComputed { value, default, max })) => {
                 let value = Program::compile(&value, head_scope()).map_err(|problems| {
                     violations.add_problems(path, &problems);
                 });

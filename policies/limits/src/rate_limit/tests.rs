@@ -227,8 +227,8 @@ fn expressions_choose_the_counter_and_the_cost() {
     };
     for (org, cost, left) in [("a", "2", 6), ("A", "-1", 6), ("b", "9", 4), ("a", "none", 5)] {
         let outcome = node.run(&*built, of(org, cost));
-        let told = outcome.header("ratelimit");
-        assert!(told.contains(&format!("r={left};")), "{org} {cost}: {told}");
+        let header = outcome.header("ratelimit");
+        assert!(header.contains(&format!("r={left};")), "{org} {cost}: {header}");
     }
 }
 
@@ -392,7 +392,7 @@ fn all_errors_are_reported_with_their_field() {
         "d":{"requests":5,"per":"1m"},"e":{"requests":6,"per":"1m"}},"cost":{"request_header":{"name":"","max":9}},
         "refusal":{"status":200,"body":"x","detail":"y","headers":{"retry-after":"1","connection":"close"}}}"#;
     let found = errors(text);
-    for place in [
+    for path in [
         "policies.p.by: \"a b\"",
         "policies.p.by: has the same property twice",
         "policies.p.by: a network has",
@@ -407,7 +407,7 @@ fn all_errors_are_reported_with_their_field() {
         "policies.p.refusal.headers.retry-after: ",
         "policies.p.refusal.headers.connection: ",
     ] {
-        assert_eq!(found.iter().filter(|one| one.starts_with(place)).count(), 1, "{place} in {found:#?}");
+        assert_eq!(found.iter().filter(|one| one.starts_with(path)).count(), 1, "{path} in {found:#?}");
     }
     assert_eq!(errors(r#"{"type":"rate-limit"}"#), ["policies.p: needs either limit or limits"]);
     let both =
@@ -474,12 +474,12 @@ fn errors_in_quotas_are_reported_with_their_field() {
     let text =
         r#"{"type":"quota","limit":{"requests":0,"per":"day","time_zone":"Mars/Base"},"scope":"node"}"#;
     let found = errors(text);
-    for place in [
+    for path in [
         "policies.p.limit: is not possible for a quota",
         "policies.p.limit.requests: ",
         "policies.p.limit.time_zone: \"Mars/Base\" is not a time zone",
     ] {
-        assert_eq!(found.iter().filter(|one| one.starts_with(place)).count(), 1, "{place} in {found:?}");
+        assert_eq!(found.iter().filter(|one| one.starts_with(path)).count(), 1, "{path} in {found:?}");
     }
     assert!(
         errors(r#"{"type":"quota","limit":{"requests":1,"per":"30d"}}"#)[0]

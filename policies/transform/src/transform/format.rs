@@ -146,9 +146,9 @@ impl Converter {
     ) -> Self {
         let is_enabled = xml.is_some() || form.is_some() || !to.is_empty();
         let (spec, fields) = (xml.unwrap_or_default(), form.unwrap_or_default());
-        let mut check = |place: String, checked: Result<(), Problem>| {
+        let mut check = |field: String, checked: Result<(), Problem>| {
             if let Err(problem) = checked {
-                violations.add(format!("{path}.{place}"), problem.message);
+                violations.add(format!("{path}.{field}"), problem.message);
             }
         };
         let mut form = Form::default();
@@ -329,15 +329,15 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_have_their_places() {
+    fn violations_name_their_fields() {
         let xml = json!({"root": "", "lists": ["a..b"], "numbers": ["a"], "booleans": ["a"], "namespaces": {"a": ""}});
         let form = json!({"lists": [""], "numbers": ["a."]});
         let (xml, form) = (serde_json::from_value(xml).unwrap(), serde_json::from_value(form).unwrap());
         let mut violations = Violations::default();
         Converter::compile(Some(xml), Some(form), Vec::new(), None, "p", &mut violations);
-        let places: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
+        let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
         assert_eq!(
-            places,
+            paths,
             [
                 "p.xml.root",
                 "p.xml.namespaces.a",

@@ -172,7 +172,7 @@ fn groups_can_have_another_threshold() {
 }
 
 #[test]
-fn errors_in_the_config_name_their_place() {
+fn errors_in_the_config_name_their_field() {
     let error = |doc: &str| KIT.policy(doc).unwrap_err().swap_remove(0);
     // Nobody should refuse requests by accident, or believe that they do.
     assert!(error(r#"{"type": "waf"}"#).message.contains("shadow"));

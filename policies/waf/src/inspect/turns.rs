@@ -36,7 +36,7 @@ thread_local! {
     static QUEUES: [Arc<Semaphore>; 2] = [Arc::new(Semaphore::new(4)), Arc::new(Semaphore::new(2))];
 }
 
-/// Reads a head or body. It does no I/O, but pauses often.
+/// Reads a head or body. It does no I/O, but yields often.
 pub(super) type Reading<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The time that an inspection has on this thread before others run.
@@ -97,7 +97,7 @@ impl Turn {
     }
 }
 
-/// Returns a body without its compression, and pauses after each step. Returns `None` after more
+/// Returns a body without its compression, and yields after each step. Returns `None` after more
 /// than `time_max` of CPU time: the work of a decoder can't be estimated from its input or output.
 pub(super) async fn decompress(
     mut decompression: Decompression,
@@ -126,7 +126,7 @@ pub(super) async fn take_turns<T: Send + 'static>(
     advance: fn(&mut T, Turn) -> bool,
 ) -> Option<(T, Duration)> {
     let queue = QUEUES.with(|queues| queues[usize::from(is_large)].clone());
-    // The place stays with the state, since a turn continues if the client leaves.
+    // The permit stays with the state, since a turn continues if the client leaves.
     let mut job = Box::new((state, queue.acquire_owned().await.ok()?));
     let mut total = Duration::ZERO;
     loop {

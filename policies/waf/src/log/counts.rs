@@ -13,8 +13,8 @@ const RULES_MAX: usize = 4096;
 /// The number of findings of each rule.
 #[derive(Debug, Default)]
 pub(super) struct RuleCounts {
-    /// The ids of rules, 0 in free places, and their counts. Empty until a rule of a rule set has matched.
-    places: OnceLock<Box<[(AtomicU32, AtomicU64)]>>,
+    /// The ids of rules, 0 in free slots, and their counts. Empty until a rule of a rule set has matched.
+    slots: OnceLock<Box<[(AtomicU32, AtomicU64)]>>,
     /// For the rules that need no rule set.
     built_in: [AtomicU64; RULES.len()],
 }
@@ -25,10 +25,10 @@ impl RuleCounts {
             self.built_in[at].fetch_add(1, Relaxed);
             return;
         }
-        let places = self.places.get_or_init(|| (0..RULES_MAX).map(|_| Default::default()).collect());
-        // Rules of one kind have consecutive ids, and so different places.
+        let slots = self.slots.get_or_init(|| (0..RULES_MAX).map(|_| Default::default()).collect());
+        // Rules of one kind have consecutive ids, and so different slots.
         let first = rule as usize % RULES_MAX;
-        for (id, count) in places[first..].iter().chain(&places[..first]) {
+        for (id, count) in slots[first..].iter().chain(&slots[..first]) {
             let known = id.compare_exchange(0, rule, Relaxed, Relaxed).unwrap_or_else(|known| known);
             if known == 0 || known == rule {
                 count.fetch_add(1, Relaxed);
@@ -40,8 +40,8 @@ impl RuleCounts {
     /// Returns the rules with their counts. The first ones are always there.
     pub(super) fn all(&self) -> impl Iterator<Item = (u32, u64)> {
         let built_in = RULES.iter().zip(&self.built_in).map(|(rule, count)| (rule.id, count.load(Relaxed)));
-        let places = self.places.get().into_iter().flatten();
-        let others = places.map(|(id, count)| (id.load(Relaxed), count.load(Relaxed)));
+        let slots = self.slots.get().into_iter().flatten();
+        let others = slots.map(|(id, count)| (id.load(Relaxed), count.load(Relaxed)));
         built_in.chain(others.filter(|(id, _)| *id != 0))
     }
 }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_with_the_same_place_are_counted_separately() {
+    fn rules_with_the_same_slot_are_counted_separately() {
         let counts = RuleCounts::default();
         for rule in [7, 7 + 4096, 7, 4095, 8191, 942_100] {
             counts.add(rule);

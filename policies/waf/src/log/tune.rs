@@ -12,7 +12,7 @@ const SUGGESTIONS_MAX: usize = 100;
 
 /// What an exception for a target would let pass.
 #[derive(Default)]
-struct Found {
+struct Matches {
     rules: BTreeSet<u32>,
     requests: HashSet<HeaderValue>,
 }
@@ -20,7 +20,7 @@ struct Found {
 impl AttackLog {
     /// Returns the exceptions that would let the recent requests pass, or only those for this policy.
     pub(crate) fn suggest(&self, policy: Option<&Name>) -> Vec<SuggestedException> {
-        let mut by_target = BTreeMap::<(Name, String), Found>::new();
+        let mut by_target = BTreeMap::<(Name, String), Matches>::new();
         for entry in self.entries() {
             if policy.is_none_or(|policy| entry.inspection.policy == *policy) {
                 let target = (entry.inspection.policy.clone(), generalized(&entry.finding.target));

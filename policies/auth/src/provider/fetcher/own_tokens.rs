@@ -16,7 +16,7 @@ use crate::provider::own_token::OwnToken;
 
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(250), max: Duration::from_secs(5) };
-/// The lifetime of a token if the provider does not tell it.
+/// The lifetime of a token if the provider does not send one.
 const LIFETIME_DEFAULT_S: u64 = 60;
 /// The longest time until a new token is fetched, in seconds.
 const LIFETIME_S_MAX: u64 = 24 * 60 * 60;
@@ -29,13 +29,13 @@ struct Grant {
     expires_in: Option<serde_json::Value>,
 }
 
-/// Replaces a token after 80 % of its lifetime, until no upstream uses it.
+/// Renews a token after 80 % of its lifetime, until no upstream uses it.
 pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
     let mut failures: u32 = 0;
     let mut last_error = String::new();
     let mut expires = Instant::now();
     while !token.header.is_closed() {
-        let pause = match fetch(&fetcher, &token).await {
+        let wait = match fetch(&fetcher, &token).await {
             Ok((value, lifetime)) => {
                 token.header.send_replace(Some(value));
                 expires = Instant::now() + lifetime;
@@ -58,7 +58,7 @@ pub(super) async fn keep(fetcher: Rc<Fetcher>, token: Arc<OwnToken>) {
                 delay
             }
         };
-        let _ = tokio::time::timeout(pause.max(BACKOFF.base), token.header.closed()).await;
+        let _ = tokio::time::timeout(wait.max(BACKOFF.base), token.header.closed()).await;
     }
 }
 

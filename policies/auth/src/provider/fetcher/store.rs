@@ -18,7 +18,7 @@ use crate::provider::{Endpoints, KeySource};
 /// How long a stored key set may be used after a restart, in seconds.
 const AGE_MAX_S: u64 = 24 * 60 * 60;
 
-/// A folder with key sets, or `None` if they are not stored.
+/// A directory with key sets, or `None` if they are not stored.
 pub(super) struct Store(Option<PathBuf>);
 
 /// The stored documents of a provider.
@@ -33,17 +33,17 @@ struct Stored {
 }
 
 impl Store {
-    /// Creates the folder if it is missing, and removes the documents in it that are too old.
+    /// Creates the directory if it is missing, and removes the documents in it that are too old.
     ///
     /// They stay when no policy needs them any more, since a node that stops also drops its policies.
-    pub(super) fn new(folder: Option<PathBuf>) -> Self {
-        if let Some(folder) = &folder {
-            match fs::create_dir_all(folder) {
-                Ok(()) => remove_old(folder),
-                Err(error) => report(folder, &error),
+    pub(super) fn new(directory: Option<PathBuf>) -> Self {
+        if let Some(directory) = &directory {
+            match fs::create_dir_all(directory) {
+                Ok(()) => remove_old(directory),
+                Err(error) => report(directory, &error),
             }
         }
-        Self(folder)
+        Self(directory)
     }
 
     /// Returns the documents of this source and their time, if there are some that are not too old.
@@ -87,8 +87,8 @@ impl Store {
 }
 
 /// Removes the files that were written too long ago to be used. A file that stays is harmless.
-fn remove_old(folder: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn remove_old(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let age = entry.metadata().and_then(|data| data.modified()).map(|written| written.elapsed());
         if matches!(age, Ok(Ok(age)) if age.as_secs() > AGE_MAX_S) {
             let _ = fs::remove_file(entry.path());
@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn a_stored_key_set_counts_for_a_day() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::new(Some(folder.path().join("keys")));
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::new(Some(directory.path().join("keys")));
         let source = |issuer: &str| KeySource { issuer: issuer.into(), url: None, ca: None };
         let (one, other) = (source("https://a"), source("https://b"));
         let endpoints = Some(Endpoints { token: Some("https://a/token".into()), ..Endpoints::default() });
@@ -126,16 +126,16 @@ mod tests {
 
     #[test]
     fn old_files_are_removed_at_the_start() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, age_s| {
-            let file = fs::File::create(folder.path().join(name)).unwrap();
+            let file = fs::File::create(directory.path().join(name)).unwrap();
             file.set_modified(SystemTime::now() - Duration::from_secs(age_s)).unwrap();
         };
         write("new.json", AGE_MAX_S - 60);
         write("old.json", AGE_MAX_S + 60);
-        Store::new(Some(folder.path().to_owned()));
+        Store::new(Some(directory.path().to_owned()));
         let names: Vec<_> =
-            fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
+            fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().file_name()).collect();
         assert_eq!(names, ["new.json"]);
     }
 }

@@ -17,7 +17,7 @@ use super::{Complete, Content, End, part_at};
 #[derive(Debug)]
 pub(crate) struct Reader {
     pub(super) content: Arc<Content>,
-    /// The place among the readers of an arriving body.
+    /// The slot among the readers of an arriving body.
     pub(super) slot: Option<usize>,
     pub(super) position: u64,
     /// The end of a range.

@@ -70,7 +70,7 @@ pub(super) fn readings(exchange: &Exchange<'_>) -> Result<Vec<(Method, String)>,
 impl Service {
     /// Builds the request to the service for a [reading](readings). It has the client's headers,
     /// and the method, host and path in `X-Forwarded-*`.
-    pub(super) fn question(
+    pub(super) fn auth_request(
         &self,
         exchange: &Exchange<'_>,
         method: &Method,
