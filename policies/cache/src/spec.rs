@@ -85,11 +85,11 @@ pub(crate) struct Spec {
     /// Whether clients may ask for new responses with `Cache-Control`.
     #[serde(default)]
     client_directives: ClientDirectives,
-    /// What to do while this node is cut off from the cluster, and does not hear of purges.
+    /// What to do while this node is partitioned from the cluster, and may miss purges.
     #[serde(default)]
     on_partition: OnPartition,
-    /// How long a node must be without contact to a majority of the cluster until it counts as cut
-    /// off, at least 5s.
+    /// How long a node must be without contact to a majority of the cluster until it counts as
+    /// partitioned, at least 5s.
     #[serde(default = "partition_after_default", with = "model::duration::Text")]
     partition_after: Duration,
     /// Tell clients in `Cache-Status` what the cache has done.

@@ -54,7 +54,7 @@ pub(crate) struct Spec {
     by: Option<By>,
     /// Share one limit among all nodes, or give each node its own.
     scope: Option<Counting>,
-    /// What nodes do while they are cut off from the majority of the cluster.
+    /// What nodes do while they are partitioned from the majority of the cluster.
     on_partition: Option<OnPartition>,
     /// Only count which requests would be refused, and refuse none.
     #[serde(default)]

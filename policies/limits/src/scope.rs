@@ -22,7 +22,7 @@ pub(super) enum Counting {
     Cluster,
 }
 
-/// What nodes do while they are cut off from the majority of the cluster.
+/// What nodes do while they are partitioned from the majority of the cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[schemars(inline)]

@@ -61,7 +61,7 @@ fn compile(set: &FileSet, usage: Use) -> Result<Program, Vec<String>> {
     compiled.map_err(|problems| {
         let more = problems.len().saturating_sub(PROBLEMS_MAX);
         let mut texts: Vec<String> = problems.iter().take(PROBLEMS_MAX).map(Problem::to_string).collect();
-        texts.extend((more > 0).then(|| format!("{more} more mistakes")));
+        texts.extend((more > 0).then(|| format!("{more} more errors")));
         texts
     })
 }

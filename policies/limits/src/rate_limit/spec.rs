@@ -53,7 +53,7 @@ pub(crate) struct Spec<A> {
     /// How much of the limit a request uses: a number, or a header or an expression with the number.
     #[serde(default, deserialize_with = "number_or_header")]
     cost: CostSpec,
-    /// What nodes do while they are cut off from the majority of the cluster.
+    /// What nodes do while they are partitioned from the majority of the cluster.
     on_partition: Option<OnPartition>,
     /// Only count which requests would be refused, and refuse none.
     #[serde(default)]
