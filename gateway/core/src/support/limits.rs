@@ -62,8 +62,9 @@ model::declare_settings! {
         /// Memory for responses that [`cache`](policies.md#cache) policies store, for all workers
         /// together. `0` stores none
         pub cache_memory: usize = setting(Memory, size(), "256MiB"),
-        /// How long a request waits for the response to the same request of another client.
-        pub cache_wait: Duration = fixed(Duration::from_secs(5)),
+        /// How long a request waits for the same request of another client to fill the
+        /// [`cache`](policies.md#cache), like `proxy_cache_lock_timeout` of nginx
+        pub cache_wait: Duration = setting(CLIENTS, timeout(), "5s").named("cache_lock_timeout"),
         /// The maximum number of idle connections to one target in the pool of a worker.
         pub upstream_idle_max: usize = fixed(1_024),
         /// New connections, from clients or to targets, whose file descriptor has this number or a
