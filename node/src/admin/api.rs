@@ -44,7 +44,7 @@ use std::sync::{Arc, OnceLock};
 
 use gateway::Catalog;
 use http::StatusCode;
-use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, ProbeResult};
+use model::api::{CheckLiveness, CheckReadiness, GetOpenApi, Items, ListPolicyTypes, ProbeResult};
 use serde_json::Value;
 
 use crate::{
@@ -52,7 +52,7 @@ use crate::{
     node::Node,
 };
 
-endpoints!(liveness, readiness, openapi);
+endpoints!(liveness, readiness, openapi, policy_types);
 
 /// Returns all operations with their handlers. The first matching operation handles a request, so
 /// `files` comes before `objects`, and a policy type can't replace an operation of the node.
@@ -97,6 +97,10 @@ async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     let document = DOCUMENT.get_or_init(|| openapi_document(&node.catalog).to_string());
     Ok(Reply::raw(reply::whole(document.as_str())))
+}
+
+async fn policy_types(node: Arc<Node>, _: Call<ListPolicyTypes>) -> Answer<Items<String>> {
+    reply::json(&Items { items: node.catalog.schemas().iter().map(|one| one.name.to_owned()).collect() })
 }
 
 async fn liveness(_: Arc<Node>, _: Call<CheckLiveness>) -> Answer<ProbeResult> {

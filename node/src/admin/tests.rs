@@ -80,6 +80,8 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
     assert_eq!(status, StatusCode::CREATED, "{formed}");
     assert_eq!(formed["join_address"], "127.0.0.1:7000");
     until(&data, "/readyz", StatusCode::OK).await;
+    let (_, _, types) = until(&data, "/v1/policy-types", StatusCode::OK).await;
+    assert_eq!(types["items"][0], "cors");
 
     // An object is created, read, and changed with a condition, and errors are reported.
     let target = json!({"targets": [{"address": "127.0.0.1:9"}]});
