@@ -65,5 +65,5 @@ pub fn choose<'u>(upstream: &'u CompiledUpstream, headers: &HeaderMap) -> Option
     let client = || IpAddr::V4(Ipv4Addr::LOCALHOST);
     let affinity =
         upstream.affinity.as_ref().map_or_else(Affinity::default, |rules| rules.read(headers, None, client));
-    Choice::with_affinity(upstream, affinity).next().map(|picked| &*picked.endpoint.label)
+    Choice::with_affinity(upstream, affinity).pick().map(|picked| &*picked.endpoint.label)
 }

@@ -63,7 +63,7 @@ impl<'u> Choice<'u> {
 
     /// Returns the next endpoint. Available, untried endpoints come first, then other untried ones,
     /// then any. Returns `None` if the upstream has no endpoints.
-    pub fn next(&mut self) -> Option<PickedEndpoint<'u>> {
+    pub fn pick(&mut self) -> Option<PickedEndpoint<'u>> {
         let endpoints = &self.upstream.endpoints;
         let at = match (endpoints.all(), endpoints.levels()) {
             ([], _) => return None,

@@ -121,9 +121,8 @@ pub struct RequestIds {
     next: Cell<u64>,
 }
 
-impl RequestIds {
-    /// Chooses a random prefix.
-    pub fn new() -> Self {
+impl Default for RequestIds {
+    fn default() -> Self {
         use std::hash::{BuildHasher, Hasher};
         // The random keys of the standard library make prefixes unique. They need not be secret.
         let random = std::collections::hash_map::RandomState::new().build_hasher().finish();
@@ -131,7 +130,9 @@ impl RequestIds {
         hex(&mut prefix, random);
         Self { prefix, next: Cell::new(0) }
     }
+}
 
+impl RequestIds {
     /// Returns the id that a trusted proxy has set, or a new one.
     pub fn for_request(&self, headers: &HeaderMap, trusted: bool) -> HeaderValue {
         if trusted
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     fn ids_are_unique_and_only_trusted_proxies_can_set_them() {
-        let ids = RequestIds::new();
+        let ids = RequestIds::default();
         let mut headers = HeaderMap::new();
         headers.insert(X_REQUEST_ID, HeaderValue::from_static("mine"));
         let first = ids.for_request(&headers, false);

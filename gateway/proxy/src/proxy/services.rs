@@ -131,7 +131,7 @@ impl Services {
             this: this.clone(),
             deadlines: client.deadlines.clone(),
             client: Rc::new(client),
-            ids: RequestIds::new(),
+            ids: RequestIds::default(),
             sampler: Sampler::new(settings.samples.clone()),
             access: access::Log::new(is_json, access, metrics.clone()),
             sinks: SinkBuffers::default(),

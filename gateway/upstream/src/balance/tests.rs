@@ -37,7 +37,7 @@ fn index_of(upstream: &CompiledUpstream, picked: PickedEndpoint<'_>) -> usize {
 fn counts(upstream: &CompiledUpstream, requests: usize) -> Vec<usize> {
     let mut counts = vec![0; upstream.endpoints.all().len()];
     for _ in 0..requests {
-        counts[index_of(upstream, Choice::with_affinity(upstream, Affinity::default()).next().unwrap())] += 1;
+        counts[index_of(upstream, Choice::with_affinity(upstream, Affinity::default()).pick().unwrap())] += 1;
     }
     counts
 }
@@ -79,7 +79,7 @@ fn retries_go_to_untried_endpoints_and_to_available_ones_first() {
             eject(&upstream, 3);
             let mut choice = Choice::with_affinity(&upstream, Affinity::default());
             let mut next =
-                || choice.next().map(|picked| (index_of(&upstream, picked), picked.was_tried)).unwrap();
+                || choice.pick().map(|picked| (index_of(&upstream, picked), picked.was_tried)).unwrap();
             let mut first = [next(), next(), next()];
             first.sort_unstable();
             assert_eq!(first, [(1, false), (2, false), (4, false)], "{balance}");
@@ -97,7 +97,7 @@ fn hedges_go_to_available_endpoints_that_were_not_tried() {
         let upstream = upstream(balance, &[1; 4]);
         eject(&upstream, 2);
         let mut choice = Choice::with_affinity(&upstream, Affinity::default());
-        let mut seen = vec![index_of(&upstream, choice.next().unwrap())];
+        let mut seen = vec![index_of(&upstream, choice.pick().unwrap())];
         while let Some(index) = choice.next_untried() {
             let picked = choice.take(index);
             assert!(!picked.was_tried, "{balance}");
@@ -108,7 +108,7 @@ fn hedges_go_to_available_endpoints_that_were_not_tried() {
     }
     let one = upstream("p2c", &[1]);
     let mut choice = Choice::with_affinity(&one, Affinity::default());
-    choice.next();
+    choice.pick();
     assert_eq!(choice.next_untried(), None);
 }
 
@@ -116,9 +116,9 @@ fn hedges_go_to_available_endpoints_that_were_not_tried() {
 fn an_upstream_may_have_no_endpoint_or_a_single_one() {
     for balance in STRATEGIES {
         let (none, one) = (upstream(balance, &[0]), upstream(balance, &[1]));
-        assert!(Choice::with_affinity(&none, Affinity::default()).next().is_none());
+        assert!(Choice::with_affinity(&none, Affinity::default()).pick().is_none());
         let mut choice = Choice::with_affinity(&one, Affinity::default());
-        assert_eq!([choice.next().unwrap().was_tried, choice.next().unwrap().was_tried], [false, true]);
+        assert_eq!([choice.pick().unwrap().was_tried, choice.pick().unwrap().was_tried], [false, true]);
     }
 }
 
@@ -129,7 +129,7 @@ fn least_requests_balances_the_requests_in_flight_by_weight() {
         .map(|_| {
             Load::begin(
                 &upstream.spec.balance,
-                Choice::with_affinity(&upstream, Affinity::default()).next().unwrap().endpoint,
+                Choice::with_affinity(&upstream, Affinity::default()).pick().unwrap().endpoint,
             )
         })
         .collect();
@@ -145,7 +145,7 @@ fn least_requests_balances_the_requests_in_flight_by_weight() {
         .map(|_| {
             Load::begin(
                 &two.spec.balance,
-                Choice::with_affinity(&two, Affinity::default()).next().unwrap().endpoint,
+                Choice::with_affinity(&two, Affinity::default()).pick().unwrap().endpoint,
             )
         })
         .collect();
@@ -175,7 +175,7 @@ fn p2c_tries_a_new_endpoint_with_one_request_at_a_time() {
     let upstream = upstream("p2c", &[1, 1]);
     let all = upstream.endpoints.all();
     all[0].state.load.latency.record(1_000, timer::now_ms());
-    let first = Choice::with_affinity(&upstream, Affinity::default()).next().unwrap().endpoint;
+    let first = Choice::with_affinity(&upstream, Affinity::default()).pick().unwrap().endpoint;
     assert!(std::ptr::eq(first, &all[1]), "the new endpoint is tried");
     let _load = Load::begin(&upstream.spec.balance, first);
     assert_eq!(counts(&upstream, 100), [100, 0], "no more requests until it has answered");
@@ -209,7 +209,7 @@ fn targets(addresses: std::ops::Range<usize>) -> Vec<serde_json::Value> {
 
 /// Returns the label of the endpoint that a request with this affinity is sent to.
 fn label(upstream: &CompiledUpstream, affinity: Affinity) -> &str {
-    &Choice::with_affinity(upstream, affinity).next().unwrap().endpoint.label
+    &Choice::with_affinity(upstream, affinity).pick().unwrap().endpoint.label
 }
 
 fn hashed(hash: u64) -> Affinity {
@@ -256,7 +256,7 @@ fn retries_of_a_key_always_use_the_same_endpoints() {
     let upstream = compiled(json!({"balance": {"maglev": {"by": "address"}}, "targets": targets(0..4)}));
     let order = || {
         let mut choice = Choice::with_affinity(&upstream, hashed(5));
-        [0; 4].map(|_| index_of(&upstream, choice.next().unwrap()))
+        [0; 4].map(|_| index_of(&upstream, choice.pick().unwrap()))
     };
     let mut sorted = order();
     assert_eq!(order(), sorted);
@@ -322,7 +322,7 @@ fn a_sticky_cookie_leads_to_the_same_target_on_every_node() {
     );
     eject(&here, 2);
     let mut choice = Choice::with_affinity(&here, affinity);
-    let other = choice.next().unwrap().endpoint;
+    let other = choice.pick().unwrap().endpoint;
     assert!(
         other.label != endpoint.label && choice.cookie(other).is_some(),
         "the client gets the cookie of the other endpoint"

@@ -67,7 +67,7 @@ pub async fn open(
     let mut choice = Choice::with_affinity(&upstream, affinity.unwrap_or_default());
     let mut retries = 0;
     loop {
-        let target = choice.next().ok_or(FailureKind::Connect)?.endpoint;
+        let target = choice.pick().ok_or(FailureKind::Connect)?.endpoint;
         stats.attempts.add(1);
         record.attempts += 1;
         record.target = Some(target.label.clone());
@@ -106,7 +106,7 @@ pub async fn open(
 pub async fn open_for_gateway(client: &Rc<Client>, upstream: &CompiledUpstream) -> Result<Io, Reason> {
     let mut choice = Choice::with_affinity(upstream, Affinity::default());
     loop {
-        let target = choice.next().ok_or(Reason::NoTarget)?.endpoint;
+        let target = choice.pick().ok_or(Reason::NoTarget)?.endpoint;
         match connect::connect_raw(Destination { client, upstream, target }).await {
             Err(_) if choice.has_untried() => {}
             connected => return connected,
