@@ -3,17 +3,13 @@
 
 use std::sync::Arc;
 
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-};
 use http::{HeaderName, HeaderValue, header};
 use model::{
     Code, Kind, Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},

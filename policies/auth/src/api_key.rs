@@ -3,14 +3,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name, key, policy::CredentialUse};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     credential_source::{self, CredentialSource, SourceSpec},

@@ -5,14 +5,12 @@ mod explain;
 use std::{collections::BTreeSet, str, sync::Arc};
 
 use expression::Program;
-use gateway_core::{
-    message::{reading, reason::Reason, refusal::Refusal},
-    support::{cidr::Cidr, violations::Violations},
-};
+use gateway_core::{message::reading, support::cidr::Cidr};
 use http::{HeaderValue, Method, header};
 use model::{Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage,
+    BuildContext, BuildResult, FieldNames, Policy, PolicyType, Reason, Refusal, RequestUse, Stage,
+    Violations,
     exchange::{Exchange, Verdict},
     facts::head_scope,
     refused,

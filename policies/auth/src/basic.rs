@@ -4,14 +4,10 @@
 use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-};
 use http::{HeaderName, HeaderValue, header};
 use model::{Name, policy::CredentialUse};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     caller::Caller,
     credential_source::{self, CredentialSource},

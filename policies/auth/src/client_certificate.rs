@@ -3,15 +3,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-    tls::{ClientCertificate, distinguished_name},
-};
+use gateway_core::tls::{ClientCertificate, distinguished_name};
 use http::HeaderValue;
 use model::{Code, Config, Kind, Name, Violation};
 use policy::{
-    BuildContext, BuildResult, Explain, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Explain, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::CredentialSource,
     csrf,

@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use expression::Value;
 use gateway_core::{
-    message::{body::ResponseBody, header_map::AppendLine, headers, reason::Reason, refusal::Refusal},
-    support::{task, violations::Violations},
+    message::{header_map::AppendLine, headers},
+    support::task,
 };
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri};
 use http_body::Body;
@@ -17,7 +17,8 @@ use http_body_util::{BodyExt, Limited};
 use model::{Kind, Name, policy::Reference};
 use panics::Operation;
 use policy::{
-    BuildContext, BuildResult, Explain, Policy, PolicyType, RequestUse, Stage,
+    BuildContext, BuildResult, Explain, Policy, PolicyType, Reason, Refusal, RequestUse, ResponseBody, Stage,
+    Violations,
     exchange::{Exchange, Verdict},
     facts,
     hooks::{ResponseFacts, ResponseHook},

@@ -14,10 +14,10 @@ use std::{sync::Arc, time::Duration};
 use aws_lc_rs::rand;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::{Program, Template};
-use gateway_core::message::{reason::Reason, refusal::Refusal};
 use http::{HeaderName, HeaderValue, header};
 use model::{Code, Name};
 use policy::{
+    Reason, Refusal,
     caller::Caller,
     credential_source::{self, CredentialSource},
     csrf,

@@ -11,17 +11,13 @@ use std::sync::{
 
 use base::{log_limit::LogLimit, percent};
 use expression::Value;
-use gateway_core::{
-    message::{error::Error, reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-};
 use http::{HeaderName, HeaderValue, StatusCode};
 use model::{
     Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
+    BuildContext, BuildResult, Error, Policy, PolicyType, Reason, Refusal, Stage, StartContext, Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},

@@ -13,17 +13,14 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use gateway_core::{
-    message::{error::Error, reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-};
 use http::{HeaderName, HeaderValue, header};
 use model::{
     Config, Name,
     policy::{CredentialUse, Reference},
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext,
+    BuildContext, BuildResult, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal, Stage, StartContext,
+    Violations,
     authenticator::{Authenticator, Fit},
     credential_source::{self, CredentialSource},
     exchange::{Exchange, Verdict},

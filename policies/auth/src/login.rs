@@ -29,13 +29,7 @@ use std::{net::IpAddr, sync::Arc};
 use base::log_limit::LogLimit;
 use compact_str::CompactString;
 use expression::Value;
-use gateway_core::{
-    message::{
-        body::ResponseBody, changed_body, error::Error, header_map::AppendLine, reason::Reason,
-        refusal::Refusal,
-    },
-    support::violations::Violations,
-};
+use gateway_core::message::{changed_body, header_map::AppendLine};
 use http::{HeaderName, HeaderValue, Response, header};
 use model::{
     Code, Config, Name,
@@ -43,7 +37,8 @@ use model::{
     rotating_key::KeyAlgorithm,
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage, StartContext, StateMap,
+    BuildContext, BuildResult, Error, Policy, PolicyRoute, PolicyType, Reason, Refusal, ResponseBody, Stage,
+    StartContext, StateMap, Violations,
     authenticator::{Authenticator, Fit},
     caller::AccessToken,
     cluster::{Cluster, ControlPlane},

@@ -9,8 +9,8 @@ pub(crate) mod verify;
 use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
-use gateway_core::message::reason::Reason;
 use jsonwebtoken::Algorithm;
+use policy::Reason;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
 use self::key_set::parse_algorithm;

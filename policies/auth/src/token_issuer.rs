@@ -10,15 +10,12 @@ mod spec;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gateway_core::{
-    client::upload::Content,
-    message::{body::ResponseBody, reason::Reason, refusal::Refusal},
-    support::helper,
-};
+use gateway_core::support::helper;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Config, Consumer, Name, policy::CredentialUse, route::PathMatch};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyRoute, PolicyType, Stage,
+    BuildContext, BuildResult, Content, Policy, PolicyRoute, PolicyType, Reason, Refusal, ResponseBody,
+    Stage,
     exchange::{Exchange, Verdict},
 };
 use serde::Serialize;

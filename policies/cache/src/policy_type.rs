@@ -2,14 +2,11 @@
 
 use std::sync::Arc;
 
-use gateway_core::{
-    message::{changed_body::ChangeVersion, error::Error, refusal::Refusal},
-    observe::access::LogField,
-    support::violations::Violations,
-};
+use gateway_core::message::changed_body::ChangeVersion;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext, StateMap,
+    BuildContext, BuildResult, Error, LogField, Policy, PolicyType, Refusal, Stage, StartContext, StateMap,
+    Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
     exchange::{Exchange, Verdict},

@@ -11,9 +11,8 @@ mod wait;
 
 use std::sync::Arc;
 
-use gateway_core::observe::access::LogField;
 use model::Name;
-use policy::stats::PolicyStats;
+use policy::{LogField, stats::PolicyStats};
 
 use crate::{
     node::{NodeCache, metrics::CacheCounts},

@@ -5,8 +5,9 @@ mod ttl;
 use std::time::Duration;
 
 use cache::{Cookies, Rules};
-use gateway_core::{message::changes, support::violations::Violations};
+use gateway_core::message::changes;
 use http::HeaderName;
+use policy::Violations;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 

@@ -5,15 +5,11 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{self, Algorithm};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use gateway_core::{
-    client::upload::Content,
-    message::{body::ResponseBody, reason::Reason, refusal::Refusal},
-};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::Body;
 use model::{Code, Name, Violation};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Content, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
     remaining_chain::Effect,

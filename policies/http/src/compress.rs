@@ -13,17 +13,15 @@ mod types;
 use std::{mem, sync::Arc};
 
 use gateway_core::{
-    message::{
-        body::ResponseBody, changed_body::DIGEST_HEADERS, encoded::Form, error::Error, refusal::Refusal, vary,
-    },
+    message::{changed_body::DIGEST_HEADERS, encoded::Form, vary},
     observe::metrics::Exported,
-    support::violations::Violations,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage, StartContext,
+    BuildContext, BuildResult, Error, Policy, PolicyType, Refusal, ResponseBody, Stage, StartContext,
+    Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };

@@ -8,14 +8,11 @@ mod origin;
 
 use std::{sync::Arc, time::Duration};
 
-use gateway_core::{
-    message::{body::ResponseBody, reason::Reason, refusal::Refusal, vary},
-    support::violations::Violations,
-};
+use gateway_core::message::vary;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, ResponseBody, Stage, Violations,
     csrf::{self, OriginAccess},
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},

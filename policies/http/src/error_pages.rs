@@ -9,14 +9,11 @@ mod page;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use gateway_core::{
-    message::{body::ResponseBody, refusal::Refusal, vary},
-    support::violations::Violations,
-};
+use gateway_core::message::vary;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Stage, Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };

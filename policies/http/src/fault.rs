@@ -15,16 +15,11 @@ use std::{
 use base::random;
 use gateway_core::{
     message::{
-        body::ResponseBody,
-        error::Error,
         grpc::{GRPC_MESSAGE, GRPC_STATUS},
         matcher::{CompiledMatch, Head},
         reading::Reading,
-        reason::Reason,
-        refusal::Refusal,
     },
     observe::metrics::counter,
-    support::violations::Violations,
 };
 use http::{HeaderValue, Response, StatusCode, header};
 use model::{
@@ -32,7 +27,8 @@ use model::{
     route::{Match, ValueMatch},
 };
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Purpose, Stage, StartContext,
+    BuildContext, BuildResult, Error, Policy, PolicyType, Purpose, Reason, Refusal, ResponseBody, Stage,
+    StartContext, Violations,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };

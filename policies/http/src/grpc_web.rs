@@ -5,16 +5,12 @@ mod body;
 
 use std::sync::Arc;
 
-use gateway_core::message::{
-    body::ResponseBody,
-    grpc::{self, GRPC_STATUS},
-    refusal::Refusal,
-};
+use gateway_core::message::grpc::{self, GRPC_STATUS};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use http_body::Body;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Stage,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };

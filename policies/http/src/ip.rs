@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::{cidr::Cidr, violations::Violations},
-};
+use gateway_core::support::cidr::Cidr;
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;

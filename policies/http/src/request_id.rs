@@ -3,14 +3,11 @@
 
 use std::{slice, sync::Arc};
 
-use gateway_core::{
-    message::{body::ResponseBody, changes, error::X_REQUEST_ID, forwarded, refusal::Refusal},
-    support::violations::Violations,
-};
+use gateway_core::message::{changes, error::X_REQUEST_ID, forwarded};
 use http::{HeaderName, HeaderValue, Response};
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Refusal, ResponseBody, Stage, Violations,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };

@@ -3,11 +3,10 @@
 
 use std::sync::Arc;
 
-use gateway_core::message::refusal::Refusal;
 use http::header;
 use model::Name;
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Refusal, Stage,
     exchange::{Exchange, Verdict},
 };
 use schemars::JsonSchema;

@@ -1,26 +1,22 @@
 //! Policy `concurrency`: limits the number of requests in flight. The limit is fixed and shared by
 //! all nodes, or adapts to the speed of the targets.
 
+mod adaptive;
+
 use std::sync::Arc;
 
+use gateway_core::support::rate_limits::KeyName;
 use http::{HeaderValue, header};
 use limits::{Acquired, Bounds, ConcurrencyLimit};
 use model::{Code, Name};
-use schemars::JsonSchema;
-use serde::Deserialize;
-
-mod adaptive;
-
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::{rate_limits::KeyName, violations::Violations},
-};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage, Violations,
     exchange::{Exchange, Verdict},
     refused::{self, CustomRefusal, RefusalSpec},
     stats::PolicyStats,
 };
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 use self::adaptive::{Adaptive, AdaptiveLimits};
 use crate::{

@@ -4,13 +4,11 @@ use std::{borrow::Cow, net::IpAddr, num::NonZeroU64, slice};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use expression::Program;
-use gateway_core::{
-    message::reading::{Ambiguous, Reading},
-    support::violations::Violations,
-};
+use gateway_core::message::reading::{Ambiguous, Reading};
 use http::HeaderName;
 use model::Name;
 use policy::{
+    Violations,
     exchange::Exchange,
     facts::{self, head_scope},
 };

@@ -12,15 +12,12 @@ mod spec;
 
 use std::{cell::Cell, num::NonZeroU64, sync::Arc};
 
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::rate_limits::{KeyName, QuotaPeriod},
-};
+use gateway_core::support::rate_limits::{KeyName, QuotaPeriod};
 use http::HeaderValue;
 use limits::{Decision, Rule};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, Stage,
+    BuildContext, BuildResult, Policy, PolicyType, Reason, Refusal, Stage,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,
     refused::{self, CustomRefusal},

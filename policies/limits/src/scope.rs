@@ -1,12 +1,8 @@
 //! Whether nodes share the counts of a limit, and what isolated nodes do.
 
-use gateway_core::{
-    message::{reason::Reason, refusal::Refusal},
-    support::violations::Violations,
-};
 use limits::Scope;
 use model::Code;
-use policy::exchange::Exchange;
+use policy::{Reason, Refusal, Violations, exchange::Exchange};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -8,26 +8,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gateway_core::{
-    client::upload::{Content, Upload},
     message::{
         accept,
         changed_body::{self, ChangeVersion},
         decoding::{BodyEncoding, DecodeError},
         grpc,
         pattern::Address,
-        reason::Reason,
-        refusal::Refusal,
     },
     support::{
         helper::{self, Waiter},
         packed,
-        violations::Violations,
     },
 };
 use http::{HeaderValue, Method, StatusCode, header};
 use model::{Code, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Policy, PolicyType, RequestUse, Stage,
+    BuildContext, BuildResult, Content, Policy, PolicyType, Reason, Refusal, RequestUse, Stage, Upload,
+    Violations,
     exchange::{Exchange, Verdict},
     remaining_chain::Effect,
     stats::PolicyStats,

@@ -13,27 +13,21 @@ use std::{borrow::Cow, sync::Arc};
 
 use expression::COST_ON_HELPER;
 use gateway_core::{
-    client::upload::{Content, Upload},
-    message::{
-        changed_body::{self, ChangeVersion},
-        error::Error,
-        reason::Reason,
-        refusal::Refusal,
-    },
-    support::{DIAGNOSTIC, helper, violations::Violations},
+    message::changed_body::{self, ChangeVersion},
+    support::helper,
 };
 use http::{HeaderValue, StatusCode, header};
 use model::{Code, Name};
 use policy::{
-    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, StartContext,
+    BuildContext, BuildResult, Content, DIAGNOSTIC, Error, FieldNames, Policy, PolicyType, Reason, Refusal,
+    RequestUse, Stage, StartContext, Upload, Violations,
     exchange::{Exchange, Verdict},
     facts::{self, MessageFacts, RequestCopy},
     remaining_chain::Effect,
     stats::PolicyStats,
 };
-pub(crate) use spec::Spec;
-pub(super) use spec::{MappingSpec, RequestSpec};
 
+pub(crate) use self::spec::{MappingSpec, RequestSpec, Spec};
 use self::{
     error::MappingError,
     format::Format,

@@ -8,19 +8,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use contract::{Budget as _, Contract, Operation, Options, VIOLATIONS_MAX};
 use gateway_core::{
-    client::upload::Content,
     message::{
         decoding::{BodyEncoding, DecodeError},
         reading::{Ambiguous, Reading},
-        reason::Reason,
-        refusal::Refusal,
     },
-    support::{DIAGNOSTIC, packed, violations::Violations},
+    support::packed,
 };
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use model::{Code, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, FieldNames, Policy, PolicyType, RequestUse, Stage, credential_source,
+    BuildContext, BuildResult, Content, DIAGNOSTIC, FieldNames, Policy, PolicyType, Reason, Refusal,
+    RequestUse, Stage, Violations, credential_source,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };

@@ -11,15 +11,11 @@ use ::waf::{
     Head, Unclear,
     request::{Request, Syntax},
 };
-use gateway_core::{
-    client::upload::{BEGINNING_MAX, Content, Upload},
-    message::{decoding::BodyEncoding, reason::Reason, refusal::Refusal},
-    observe::access::LogField,
-};
+use gateway_core::{client::upload::BEGINNING_MAX, message::decoding::BodyEncoding};
 use http::{HeaderMap, StatusCode, header};
 use model::{Code, Name, api::WafOutcome};
 use policy::{
-    Policy,
+    Content, LogField, Policy, Reason, Refusal, Upload,
     exchange::{Exchange, Verdict},
     stats::PolicyStats,
 };

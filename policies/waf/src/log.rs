@@ -13,7 +13,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use gateway_core::{
-    observe::metrics::{Registry, counter},
+    observe::metrics::counter,
     support::stripes::{self, STRIPES},
 };
 use http::HeaderValue;
@@ -22,6 +22,7 @@ use model::{
     api::{AttackReport, ReportedFinding, WafOutcome},
     credential::{self, HIDDEN},
 };
+use policy::Registry;
 use prometheus::proto::{Counter, Metric, MetricType};
 
 use self::counts::RuleCounts;

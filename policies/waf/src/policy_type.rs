@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use gateway_core::{message::error::Error, observe::access::LogField, support::violations::Violations};
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    BuildContext, BuildResult, Explain, PolicyType, RequestUse, Stage, StartContext, StateMap,
+    BuildContext, BuildResult, Error, Explain, LogField, PolicyType, RequestUse, Stage, StartContext,
+    StateMap, Violations,
     admin::Endpoint,
     cluster::{Cluster, ControlPlane},
 };

@@ -1,8 +1,8 @@
 //! The config of the policy.
 
 use ::waf::{CRITICAL, Exception, RULES, rules};
-use gateway_core::support::violations::Violations;
 use model::Name;
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -1,7 +1,7 @@
 use expression::Value;
-use gateway_core::message::reason::Reason;
 use http::HeaderValue;
 use policy::{
+    Reason,
     caller::{AccessToken, Caller},
     exchange::Exchange,
 };

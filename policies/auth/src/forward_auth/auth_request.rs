@@ -5,15 +5,13 @@ use gateway_core::message::{
     error::X_REQUEST_ID,
     forwarded::{self, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
     path, reading,
-    reason::Reason,
-    refusal::Refusal,
 };
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Version,
     header::{self, InvalidHeaderValue},
 };
 use model::Code;
-use policy::exchange::Exchange;
+use policy::{Reason, Refusal, exchange::Exchange};
 
 use super::Service;
 use crate::identity;

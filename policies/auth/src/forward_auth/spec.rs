@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use gateway_core::{message::changes, support::violations::Violations};
+use gateway_core::message::changes;
 use http::{HeaderName, Uri};
 use model::Name;
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

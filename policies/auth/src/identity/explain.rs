@@ -1,8 +1,8 @@
 //! Says in words why a known caller is refused, or is in no group.
 
 use expression::{COST_ON_WORKER, Value};
-use gateway_core::message::reason::Reason;
 use policy::{
+    Reason,
     exchange::Exchange,
     sentence::{list, quoted},
 };

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use expression::{Program, Scope, Template};
-use gateway_core::{message::changes, support::violations::Violations};
+use gateway_core::message::changes;
 use http::HeaderName;
 use model::{Name, Violation, document};
-use policy::{BuildContext, PolicySpec};
+use policy::{BuildContext, PolicySpec, Violations};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};

@@ -12,9 +12,9 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use gateway_core::message::reason::Reason;
 use http::Response;
 use moka::sync::Cache;
+use policy::Reason;
 
 use super::spec::CacheSpec;
 use crate::{

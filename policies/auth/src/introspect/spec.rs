@@ -3,10 +3,10 @@
 use std::{sync::atomic::AtomicBool, time::Duration};
 
 use base::log_limit::LogLimit;
-use gateway_core::{message::oauth::parse_url, support::violations::Violations};
+use gateway_core::message::oauth::parse_url;
 use model::Name;
 use policy::{
-    BuildContext,
+    BuildContext, Violations,
     credential_source::{CredentialSource, SourcesSpec},
 };
 use schemars::JsonSchema;

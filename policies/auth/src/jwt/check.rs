@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use compact_str::CompactString;
 use expression::Value;
-use gateway_core::message::reason::Reason;
-use policy::caller::AccessToken;
+use policy::{Reason, caller::AccessToken};
 
 use super::{Jwt, Keys};
 use crate::token::{

@@ -2,9 +2,8 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use expression::Value;
-use gateway_core::message::reason::Reason;
 use policy::{
-    credential_source,
+    Reason, credential_source,
     exchange::Exchange,
     sentence::{list, quoted, span},
 };

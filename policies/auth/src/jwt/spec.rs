@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use gateway_core::{message::oauth::parse_url, support::violations::Violations};
+use gateway_core::message::oauth::parse_url;
 use model::{Config, Kind, Name, policy::Reference};
 use policy::{
-    PolicyRoute,
+    PolicyRoute, Violations,
     credential_source::{CredentialSource, SourcesSpec},
 };
 use schemars::JsonSchema;

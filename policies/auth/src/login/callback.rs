@@ -3,9 +3,12 @@
 use std::{net::IpAddr, sync::Arc};
 
 use base::{clock, percent};
-use gateway_core::message::{matcher::parameter, reason::Reason, refusal::Refusal};
+use gateway_core::message::matcher::parameter;
 use http::Method;
-use policy::exchange::{Exchange, Verdict};
+use policy::{
+    Reason, Refusal,
+    exchange::{Exchange, Verdict},
+};
 
 use super::{
     Login, page, random_id, redirect, seal::Proofs, session::Session, site::Site, start::State,

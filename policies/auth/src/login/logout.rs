@@ -4,17 +4,14 @@
 use std::sync::Arc;
 
 use base::percent;
-use gateway_core::{
-    client::upload::Content,
-    message::{body::ResponseBody, matcher::parameter, reason::Reason, refusal::Refusal},
-};
+use gateway_core::message::matcher::parameter;
 use http::{Method, header};
 use model::{
     Code, Revocation,
     revocation::{CLAIM_BYTES_MAX, CLOCK_DIFFERENCE_S, RevokedTokens},
 };
 use policy::{
-    csrf,
+    Content, Reason, Refusal, ResponseBody, csrf,
     exchange::{Exchange, Verdict},
 };
 

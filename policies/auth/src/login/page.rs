@@ -1,14 +1,10 @@
 //! Pages for people whose login does not work. They give the reason, and a way out.
 
 use bytes::Bytes;
-use gateway_core::message::{
-    body::ResponseBody,
-    html,
-    reason::Reason,
-    refusal::{Form, Refusal},
-};
+use gateway_core::message::html;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use model::Code;
+use policy::{Form, Reason, Refusal, ResponseBody};
 
 use super::{SessionProblem, session::Session};
 use crate::identity;

@@ -9,9 +9,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::refusal::Refusal;
 use http::Response;
-use policy::exchange::{Exchange, Verdict};
+use policy::{
+    Refusal,
+    exchange::{Exchange, Verdict},
+};
 
 use super::{Login, OpenSession, SessionProblem, page, session::Grant, tokens::GrantProblem};
 use crate::{

@@ -2,12 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use gateway_core::{
-    message::oauth::{encode_parameters, parse_url},
-    support::violations::Violations,
-};
+use gateway_core::message::oauth::{encode_parameters, parse_url};
 use model::{Name, rotating_key::SESSION_IDLE_S_MAX};
-use policy::BuildContext;
+use policy::{BuildContext, Violations};
 use schemars::JsonSchema;
 use serde::Deserialize;
 

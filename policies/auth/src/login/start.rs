@@ -5,8 +5,10 @@ use std::sync::Arc;
 use aws_lc_rs::digest;
 use base::percent;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use gateway_core::message::refusal::Refusal;
-use policy::exchange::{Exchange, Verdict};
+use policy::{
+    Refusal,
+    exchange::{Exchange, Verdict},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{

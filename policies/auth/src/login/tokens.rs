@@ -6,8 +6,8 @@ use base::clock;
 use bytes::Bytes;
 use expression::Value;
 use futures::FutureExt;
-use gateway_core::message::reason::Reason;
 use http::{HeaderValue, Response, StatusCode};
+use policy::Reason;
 use serde::Deserialize;
 
 use super::{Login, session::Grant};

@@ -4,9 +4,9 @@ use std::fmt;
 
 use base::percent;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use gateway_core::support::violations::Violations;
 use http::HeaderValue;
 use model::{Config, Kind, Name, policy::Reference, upstream::ClientMethod};
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

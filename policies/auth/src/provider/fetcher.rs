@@ -20,9 +20,8 @@ use base::{
 };
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
-use gateway_core::{message::error::Error, observe::metrics::Registry};
 use model::credential::hide_in_urls;
-use policy::StartContext;
+use policy::{Error, Registry, StartContext};
 use prometheus::{IntCounterVec, IntGaugeVec, Opts};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use upstream::names::resolver::Resolver;

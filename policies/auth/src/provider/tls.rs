@@ -1,6 +1,7 @@
 //! The TLS settings for connections to a provider.
 
-use gateway_core::{support::violations::Violations, tls::roots};
+use gateway_core::tls::roots;
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -1,8 +1,8 @@
 //! The responses for refused access tokens (RFC 6750, section 3).
 
-use gateway_core::message::{reason::Reason, refusal::Refusal};
 use http::{HeaderValue, header};
 use model::Code;
+use policy::{Reason, Refusal};
 
 use crate::identity;
 

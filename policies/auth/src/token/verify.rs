@@ -1,8 +1,8 @@
 //! Verifies the claims and the signature of a token.
 
 use expression::Value;
-use gateway_core::message::reason::Reason;
 use jsonwebtoken::Algorithm;
+use policy::Reason;
 
 use super::{
     Claims, Token,

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use gateway_core::support::violations::Violations;
 use model::{
     Config, Name, Violation,
     rotating_key::{KeyAlgorithm, TOKEN_LIFETIME_S_MAX},
 };
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

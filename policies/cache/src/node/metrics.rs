@@ -9,9 +9,10 @@ use std::{
 };
 
 use gateway_core::{
-    observe::metrics::{Registry, counter, gauge},
+    observe::metrics::{counter, gauge},
     support::stripes::{self, STRIPES},
 };
+use policy::Registry;
 use prometheus::proto::{Metric, MetricType};
 
 use super::{NodeCache, outcome::CacheOutcome};

@@ -7,9 +7,10 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     tags,
 };
-use gateway_core::message::{body::ResponseBody, grpc::Call, header_map::AppendLine};
+use gateway_core::message::{grpc::Call, header_map::AppendLine};
 use http::{Method, Response, header};
 use policy::{
+    ResponseBody,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };

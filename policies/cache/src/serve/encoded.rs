@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use gateway_core::{
     message::{
-        body::{BodyError, BodyStream, ResponseBody},
+        body::{BodyError, BodyStream},
         buffered::Missing,
         encoded::{EncodedBodies, Form},
     },
@@ -19,6 +19,7 @@ use gateway_core::{
 use http::{HeaderMap, Response};
 use http_body::{Body, Frame, SizeHint};
 use panics::Operation;
+use policy::ResponseBody;
 
 use super::{Cache, request::Request};
 use crate::{

@@ -13,11 +13,7 @@ use cache::{
 };
 use gateway_core::{
     message::{
-        body::{ResponseBody, Unframed},
-        changed_body::NotShared,
-        forwarded,
-        header_map::AppendLine,
-        headers::other_spellings,
+        body::Unframed, changed_body::NotShared, forwarded, header_map::AppendLine, headers::other_spellings,
     },
     support::task,
 };
@@ -25,7 +21,10 @@ use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::Name;
 use panics::Operation;
-use policy::hooks::{ResponseFacts, ResponseHook};
+use policy::{
+    ResponseBody,
+    hooks::{ResponseFacts, ResponseHook},
+};
 
 use super::{
     Cache,

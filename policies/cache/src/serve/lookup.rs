@@ -9,14 +9,12 @@ use cache::{
     status::{CACHE_STATUS, CacheStatus, Forwarded},
     update,
 };
-use gateway_core::{
-    message::{body::ResponseBody, header_map::AppendLine, refusal::Refusal},
-    support::task,
-};
+use gateway_core::{message::header_map::AppendLine, support::task};
 use http::{HeaderMap, Method, Response, header};
 use http_body::Body;
 use panics::Operation;
 use policy::{
+    Refusal, ResponseBody,
     caller::Caller,
     exchange::{Exchange, Verdict},
     hooks::ResponseHook,

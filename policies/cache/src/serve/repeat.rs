@@ -6,9 +6,9 @@
 use std::{cell::Cell, fmt, mem, pin::Pin, rc::Rc};
 
 use cache::update;
-use gateway_core::message::body::ResponseBody;
 use http::Response;
 use policy::{
+    ResponseBody,
     exchange::Exchange,
     hooks::{ResponseFacts, ResponseHook},
 };

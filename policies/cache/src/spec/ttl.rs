@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use gateway_core::support::violations::Violations;
 use http::StatusCode;
 use model::StatusPattern;
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

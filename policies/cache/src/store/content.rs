@@ -13,12 +13,12 @@ use bytes::Bytes;
 use cache::Unstorable;
 use futures::future::poll_fn;
 use gateway_core::message::{
-    body::ResponseBody,
     encoded::Form,
     header_map::{self, AppendLine},
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::BodyExt;
+use policy::ResponseBody;
 
 pub(crate) use self::reader::Reader;
 

@@ -11,8 +11,9 @@ use cache::{
     status::CACHE_STATUS,
     variant,
 };
-use gateway_core::message::{body::ResponseBody, header_map, headers};
+use gateway_core::message::{header_map, headers};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use policy::ResponseBody;
 
 use super::content::Content;
 use crate::purges::{Mark, Purged, Purges};

@@ -6,8 +6,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use gateway_core::message::body::{BodyError, BodyStream, ResponseBody};
+use gateway_core::message::body::{BodyError, BodyStream};
 use http_body::{Body, Frame};
+use policy::ResponseBody;
 
 use super::{
     encoding::{Encoder, Encoding},

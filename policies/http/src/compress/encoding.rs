@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use gateway_core::support::violations::Violations;
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

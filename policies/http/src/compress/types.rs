@@ -1,8 +1,8 @@
 //! The media types that are compressed.
 
 use base::media_type;
-use gateway_core::support::violations::Violations;
 use http::HeaderValue;
+use policy::Violations;
 
 /// The most media types of a policy.
 pub(super) const TYPES_MAX: usize = 64;

@@ -1,7 +1,8 @@
 //! The origins that a `cors` policy permits: exact ones, wildcards, regular expressions, or all.
 
-use gateway_core::{message::matcher, support::violations::Violations};
+use gateway_core::message::matcher;
 use http::HeaderValue;
+use policy::Violations;
 use regex::Regex;
 use schemars::JsonSchema;
 use serde::Deserialize;

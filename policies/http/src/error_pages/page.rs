@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
-use gateway_core::{message::html, support::violations::Violations};
+use gateway_core::message::html;
 use http::{HeaderValue, StatusCode};
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

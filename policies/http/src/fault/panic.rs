@@ -7,13 +7,14 @@ use std::{
 
 use bytes::Bytes;
 use gateway_core::{
-    message::body::{BodyError, BodyStream, ResponseBody},
+    message::body::{BodyError, BodyStream},
     support::helper,
 };
 use http::Response;
 use http_body::{Body, Frame};
 use model::Name;
 use policy::{
+    ResponseBody,
     exchange::{Exchange, Verdict},
     hooks::{ResponseFacts, ResponseHook},
 };

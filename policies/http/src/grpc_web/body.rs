@@ -10,12 +10,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use gateway_core::{
     client::filter::BodyFilter,
     message::{
-        body::{BodyError, BodyStream, ResponseBody},
+        body::{BodyError, BodyStream},
         grpc,
     },
 };
 use http::HeaderMap;
 use http_body::{Body, Frame};
+use policy::ResponseBody;
 
 /// The first byte of a frame with trailers (grpc/doc/PROTOCOL-WEB.md): the highest bit, without
 /// compression.

@@ -12,10 +12,10 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use gateway_core::support::guard::Guard;
 use imbl::OrdMap;
 use limits::{Bounds, Gradient};
 use model::Name;
+use policy::Guard;
 
 /// The maximum number of routes with an adaptive limit. Above that, all limits start again.
 const ROUTES_MAX: usize = 100_000;

@@ -2,10 +2,13 @@
 
 use std::{num::NonZeroU64, sync::Arc};
 
-use gateway_core::{message::body::ResponseBody, support::rate_limits::RateLimits};
+use gateway_core::support::rate_limits::RateLimits;
 use http::{HeaderMap, HeaderName, Response};
 use limits::Rule;
-use policy::hooks::{ResponseFacts, ResponseHook};
+use policy::{
+    ResponseBody,
+    hooks::{ResponseFacts, ResponseHook},
+};
 use smallvec::SmallVec;
 
 /// The charge of a request on one counter.

@@ -3,13 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use expression::Program;
-use gateway_core::{message::reading, support::violations::Violations};
+use gateway_core::message::reading;
 use http::HeaderName;
 use jiff::tz::TimeZone;
 use limits::{Rule, Scope};
 use model::Name;
 use policy::{
-    BuildContext,
+    BuildContext, Violations,
     exchange::Exchange,
     facts::{self, head_scope},
     parse_part,

@@ -1,11 +1,11 @@
 use std::net::IpAddr;
 
 use gateway::Plan;
-use gateway_core::{message::body::ResponseBody, support::rate_limits::RateLimits};
+use gateway_core::support::rate_limits::RateLimits;
 use http::{HeaderMap, Response};
 use model::{Kind, Violation};
 use policy::{
-    GroupedPolicy,
+    GroupedPolicy, ResponseBody,
     caller::Caller,
     hooks::{Hooks, ResponseFacts},
 };

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use expression::Spelling;
-use gateway_core::message::{matcher::Head, pattern::Address, reason::Reason, refusal::Refusal};
+use gateway_core::message::{matcher::Head, pattern::Address};
 use http::Method;
 use model::{Code, Name};
-use policy::{FieldNames, RequestUse, exchange::Exchange};
+use policy::{FieldNames, Reason, Refusal, RequestUse, exchange::Exchange};
 use transcode::Schema;
 
 use super::Transcode;

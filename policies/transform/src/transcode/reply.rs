@@ -13,19 +13,19 @@ use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use bytes::Bytes;
 use gateway_core::{
     message::{
-        body::{BodyError, BodyStream, ResponseBody},
+        body::{BodyError, BodyStream},
         buffered::Missing,
-        error::ErrorResponse,
         grpc::{GRPC_MESSAGE, GRPC_STATUS, decode_message},
-        reason::Reason,
-        refusal::Form,
     },
-    support::{DIAGNOSTIC, helper, memory::Memory},
+    support::{helper, memory::Memory},
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::{Body, Frame};
 use model::{Code, Name};
-use policy::hooks::{ResponseFacts, ResponseHook};
+use policy::{
+    DIAGNOSTIC, ErrorResponse, Form, Reason, ResponseBody,
+    hooks::{ResponseFacts, ResponseHook},
+};
 use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
 
 use super::{Transcode, budget::Limits};

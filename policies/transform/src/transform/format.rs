@@ -12,9 +12,10 @@ use gateway_core::{
         changed_body::ContentKind,
         decoding::{BodyEncoding, DecodeError},
     },
-    support::{budget::Budget, violations::Violations},
+    support::budget::Budget,
 };
 use http::{HeaderMap, HeaderValue, header};
+use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 

@@ -5,19 +5,17 @@ use std::{pin::Pin, sync::Arc};
 use expression::COST_ON_HELPER;
 use gateway_core::{
     message::{
-        body::ResponseBody,
         buffered::Missing,
         changed_body::{self, ChangeVersion},
-        error::ErrorResponse,
-        reason::Reason,
         vary,
     },
-    support::{DIAGNOSTIC, helper},
+    support::helper,
 };
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body::Body;
 use model::{Code, Name};
 use policy::{
+    DIAGNOSTIC, ErrorResponse, Reason, ResponseBody,
     facts::{MessageFacts, RequestCopy},
     hooks::{ResponseFacts, ResponseHook},
     stats::PolicyStats,

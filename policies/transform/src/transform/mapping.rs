@@ -11,15 +11,14 @@ use gateway_core::{
         decoding::BodyEncoding,
     },
     support::{
-        DIAGNOSTIC,
         budget::Budget,
         helper::{Expensive, Waiter},
         memory::Memory,
-        violations::Violations,
     },
 };
 use http::{HeaderMap, StatusCode, header};
 use policy::{
+    DIAGNOSTIC, Violations,
     facts::{Decision, FactSet, MessageFacts},
     stats::PolicyStats,
 };

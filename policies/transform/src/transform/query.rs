@@ -3,11 +3,8 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use expression::{Name, Scope, Spelling, Template};
-use gateway_core::{
-    message::{changes, path, query_edit},
-    support::{DIAGNOSTIC, violations::Violations},
-};
-use policy::facts::MessageFacts;
+use gateway_core::message::{changes, path, query_edit};
+use policy::{DIAGNOSTIC, Violations, facts::MessageFacts};
 
 use super::spec::QueryChanges;
 

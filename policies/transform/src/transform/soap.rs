@@ -2,10 +2,9 @@
 
 use expression::Problem;
 use formats::SoapVersion;
-use gateway_core::message::{error::ErrorResponse, reason::Reason, refusal::Form};
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use model::Code;
-use policy::exchange::Exchange;
+use policy::{ErrorResponse, Form, Reason, exchange::Exchange};
 
 /// The header with the action in SOAP 1.1.
 const SOAP_ACTION: HeaderName = HeaderName::from_static("soapaction");

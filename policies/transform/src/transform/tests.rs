@@ -1,9 +1,12 @@
 //! The mapping of single messages. gateway/proxy/tests/data_plane/transform.rs sends them over sockets.
 
 use bytes::Bytes;
-use gateway_core::{message::pattern::PathPattern, support::violations::Violations};
+use gateway_core::message::pattern::PathPattern;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use policy::facts::{MessageFacts, Params, RequestView, response_scope};
+use policy::{
+    Violations,
+    facts::{MessageFacts, Params, RequestView, response_scope},
+};
 use serde_json::{Value, json};
 
 use super::{

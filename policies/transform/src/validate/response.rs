@@ -3,15 +3,12 @@
 use std::pin::Pin;
 
 use contract::{Operation, Violation};
-use gateway_core::{
-    message::{
-        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
-        reason::Reason,
-    },
-    support::DIAGNOSTIC,
-};
+use gateway_core::message::{buffered::Missing, changed_body, decoding::BodyEncoding};
 use http::{HeaderMap, Method, Response, StatusCode};
-use policy::hooks::{ResponseFacts, ResponseHook};
+use policy::{
+    DIAGNOSTIC, ErrorResponse, Reason, ResponseBody,
+    hooks::{ResponseFacts, ResponseHook},
+};
 
 use super::{
     Validate,

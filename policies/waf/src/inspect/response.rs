@@ -10,15 +10,13 @@ use ::waf::{
 use base::{budget::Permit, media_type};
 use bytes::Bytes;
 use gateway_core::{
-    message::{
-        body::ResponseBody, buffered::Missing, changed_body, decoding::BodyEncoding, error::ErrorResponse,
-        reason::Reason,
-    },
+    message::{buffered::Missing, changed_body, decoding::BodyEncoding},
     support::memory::Memory,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use model::{Code, Name, api::WafOutcome};
 use policy::{
+    ErrorResponse, Reason, ResponseBody,
     exchange::Exchange,
     hooks::{ResponseFacts, ResponseHook},
 };
