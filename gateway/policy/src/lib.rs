@@ -108,7 +108,7 @@ pub use self::{
         build_context::{BuildContext, Purpose},
         grouped::{GroupedPolicy, build_override},
         parse_spec,
-        policy_type::{BuildResult, Explain, PolicySpec, PolicyType, Stage, parse_part},
+        policy_type::{BuildResult, Explain, OneOrList, PolicySpec, PolicyType, Stage, parse_part},
         route::PolicyRoute,
         start_context::{InstalledPolicies, StartContext},
     },

@@ -7,9 +7,9 @@ use std::time::Duration;
 use cache::{Cookies, Rules};
 use gateway_core::message::changes;
 use http::HeaderName;
-use policy::Violations;
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer};
+use policy::{OneOrList, Violations};
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 use self::ttl::{Ttl, seconds};
 use crate::key::{
@@ -61,7 +61,7 @@ pub(crate) struct Spec {
     public: bool,
     /// Store a copy for each of these. By default, there is one copy for all.
     #[serde(default)]
-    by: By,
+    by: OneOrList<StoredFor, LIST_MAX>,
     /// How long to use stale responses, if the target does not say it.
     #[serde(default)]
     stale: Stale,
@@ -111,35 +111,6 @@ enum StoredFor {
     Subject,
     /// Requests with the same value of this header.
     Header(String),
-}
-
-/// One or more of them.
-#[derive(Default)]
-struct By(Vec<StoredFor>);
-
-impl JsonSchema for By {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> std::borrow::Cow<'static, str> {
-        "StoredForList".into()
-    }
-
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let one = generator.subschema_for::<StoredFor>();
-        json_schema!({"anyOf": [one, {"type": "array", "items": one, "maxItems": LIST_MAX}]})
-    }
-}
-
-impl<'de> Deserialize<'de> for By {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let words = match serde_json::Value::deserialize(from)? {
-            serde_json::Value::Array(words) => words,
-            one => vec![one],
-        };
-        words.iter().map(policy::parse_part).collect::<Result<_, _>>().map(Self)
-    }
 }
 
 /// For how long stale responses are used.

@@ -115,7 +115,8 @@ impl PolicyType for Concurrency {
         let stats = context.stats();
         let limit = match (spec.limit, &spec.adaptive) {
             (Some(limit), None) => {
-                let by = spec.by.unwrap_or_default().compile(&format!("{path}.by"), &mut violations);
+                let by =
+                    partition::compile(spec.by.unwrap_or_default(), &format!("{path}.by"), &mut violations);
                 let scope = spec.scope.unwrap_or_default().compile(spec.on_partition, &path, &mut violations);
                 let limit = ConcurrencyLimit::new(limit, scope);
                 if limit.is_none() {

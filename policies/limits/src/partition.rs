@@ -8,12 +8,12 @@ use gateway_core::message::reading::{Ambiguous, Reading};
 use http::HeaderName;
 use model::Name;
 use policy::{
-    Violations,
+    OneOrList, Violations,
     exchange::Exchange,
     facts::{self, head_scope},
 };
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer};
+use schemars::JsonSchema;
+use serde::Deserialize;
 use siphasher::sip128::SipHasher13;
 use smallvec::SmallVec;
 
@@ -65,7 +65,7 @@ impl Eq for Computed {}
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(rename = "CountedBy")]
-enum Word {
+pub(super) enum Word {
     /// The consumer.
     Consumer,
     /// The first group of the consumer.
@@ -102,78 +102,50 @@ fn v6_default() -> u8 {
 }
 
 /// The properties in the config: a single word, or a list of words.
-#[derive(Default)]
-pub(super) struct By(Vec<Word>);
+pub(super) type By = OneOrList<Word, PROPERTIES_MAX>;
 
-impl JsonSchema for By {
-    fn inline_schema() -> bool {
-        true
+/// Compiles the properties. Errors are reported at this path.
+pub(super) fn compile(by: By, path: &str, violations: &mut Violations) -> Box<[Property]> {
+    let mut parts = Vec::with_capacity(by.0.len());
+    if by.0.len() > PROPERTIES_MAX {
+        violations.add(path.to_owned(), format!("has more than {PROPERTIES_MAX}"));
     }
-
-    fn schema_name() -> Cow<'static, str> {
-        "By".into()
-    }
-
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let word = generator.subschema_for::<Word>();
-        json_schema!({"anyOf": [word, {"type": "array", "items": word, "maxItems": PROPERTIES_MAX}]})
-    }
-}
-
-impl<'de> Deserialize<'de> for By {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let words = match serde_json::Value::deserialize(from)? {
-            serde_json::Value::Array(words) => words,
-            one => vec![one],
-        };
-        words.iter().map(policy::parse_part).collect::<Result<_, _>>().map(Self)
-    }
-}
-
-impl By {
-    /// Compiles the properties. Errors are reported at this path.
-    pub(super) fn compile(self, path: &str, violations: &mut Violations) -> Box<[Property]> {
-        let mut parts = Vec::with_capacity(self.0.len());
-        if self.0.len() > PROPERTIES_MAX {
-            violations.add(path.to_owned(), format!("has more than {PROPERTIES_MAX}"));
-        }
-        for one in self.0.into_iter().take(PROPERTIES_MAX) {
-            let part = match one {
-                Word::Consumer => Property::Consumer,
-                Word::Group => Property::Group,
-                Word::Key => Property::Key,
-                Word::Route => Property::Route,
-                Word::Address => Property::Network { v4: v4_default(), v6: v6_default() },
-                Word::Network { v4, v6 } if v4 <= 32 && v6 <= 128 => Property::Network { v4, v6 },
-                Word::Network { .. } => {
-                    violations.add(
-                        path.to_owned(),
-                        "a network has at most 32 bits for IPv4 and 128 for IPv6".to_owned(),
-                    );
+    for one in by.0.into_iter().take(PROPERTIES_MAX) {
+        let part = match one {
+            Word::Consumer => Property::Consumer,
+            Word::Group => Property::Group,
+            Word::Key => Property::Key,
+            Word::Route => Property::Route,
+            Word::Address => Property::Network { v4: v4_default(), v6: v6_default() },
+            Word::Network { v4, v6 } if v4 <= 32 && v6 <= 128 => Property::Network { v4, v6 },
+            Word::Network { .. } => {
+                violations.add(
+                    path.to_owned(),
+                    "a network has at most 32 bits for IPv4 and 128 for IPv6".to_owned(),
+                );
+                continue;
+            }
+            Word::Expression(text) => match Program::compile(&text, head_scope()) {
+                Ok(program) => Property::Expression(Computed { text: text.into(), program }),
+                Err(problems) => {
+                    violations.add_problems(path, &problems);
                     continue;
                 }
-                Word::Expression(text) => match Program::compile(&text, head_scope()) {
-                    Ok(program) => Property::Expression(Computed { text: text.into(), program }),
-                    Err(problems) => {
-                        violations.add_problems(path, &problems);
-                        continue;
-                    }
-                },
-                Word::Header(name) => match HeaderName::from_bytes(name.as_bytes()) {
-                    Ok(name) => Property::Header(name),
-                    Err(_) => {
-                        violations.add(path.to_owned(), format!("{name:?} is not a header name"));
-                        continue;
-                    }
-                },
-            };
-            if parts.contains(&part) {
-                violations.add(path.to_owned(), "has the same property twice".to_owned());
-            }
-            parts.push(part);
+            },
+            Word::Header(name) => match HeaderName::from_bytes(name.as_bytes()) {
+                Ok(name) => Property::Header(name),
+                Err(_) => {
+                    violations.add(path.to_owned(), format!("{name:?} is not a header name"));
+                    continue;
+                }
+            },
+        };
+        if parts.contains(&part) {
+            violations.add(path.to_owned(), "has the same property twice".to_owned());
         }
-        parts.into()
+        parts.push(part);
     }
+    parts.into()
 }
 
 /// The value of a property for a request.

@@ -1,14 +1,14 @@
 //! The interface of a policy type: its name, its place in the order, its config, and how to compile it.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use gateway_core::{message::error::Error, observe::access::LogField, support::violations::Violations};
 use model::{
     Config, Kind, Name, Violation, document,
     policy::{CredentialUse, Reference},
 };
-use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::de::DeserializeOwned;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use crate::{
@@ -181,4 +181,40 @@ pub fn parse_part<T: DeserializeOwned, E: serde::de::Error>(value: &Value) -> Re
     document::read_as("", value).map_err(|violations| {
         E::custom(violations.iter().map(Violation::to_string).collect::<Vec<_>>().join("; "))
     })
+}
+
+/// A config field with one value, or with a list of values. `MAX` is the maximum length of the list
+/// in the JSON schema. The policy must check the length itself.
+#[derive(Debug)]
+pub struct OneOrList<T, const MAX: usize>(pub Vec<T>);
+
+impl<T, const MAX: usize> Default for OneOrList<T, MAX> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T: JsonSchema, const MAX: usize> JsonSchema for OneOrList<T, MAX> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        format!("{}List", T::schema_name()).into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let one = generator.subschema_for::<T>();
+        json_schema!({"anyOf": [one, {"type": "array", "items": one, "maxItems": MAX}]})
+    }
+}
+
+impl<'de, T: DeserializeOwned, const MAX: usize> Deserialize<'de> for OneOrList<T, MAX> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let values = match Value::deserialize(from)? {
+            Value::Array(values) => values,
+            one => vec![one],
+        };
+        values.iter().map(parse_part).collect::<Result<_, _>>().map(Self)
+    }
 }

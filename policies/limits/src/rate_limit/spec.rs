@@ -25,7 +25,7 @@ use super::{
     fields, per,
 };
 use crate::{
-    partition::{By, group_with_own_counters},
+    partition::{self, By, group_with_own_counters},
     scope::{Counting, OnPartition},
 };
 
@@ -260,7 +260,7 @@ impl<A> Spec<A> {
     {
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
-        let by = self.by.compile(&format!("{path}.by"), &mut violations);
+        let by = partition::compile(self.by, &format!("{path}.by"), &mut violations);
         let scope = self.scope.compile(self.on_partition, &path, &mut violations);
         let mut limits = Vec::with_capacity(self.limits.len() + 1);
         if self.limit.is_some() != self.limits.is_empty() {
