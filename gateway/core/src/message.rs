@@ -30,4 +30,3 @@ pub mod redirect;
 pub mod refusal;
 pub mod vary;
 pub mod websocket;
-pub mod weight;

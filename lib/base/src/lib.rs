@@ -15,3 +15,4 @@ pub mod log_limit;
 pub mod media_type;
 pub mod percent;
 pub mod random;
+pub mod weight;

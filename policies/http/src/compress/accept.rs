@@ -1,6 +1,6 @@
 //! Parses `Accept-Encoding` (RFC 9110, section 12.5.3).
 
-use gateway_core::message::weight;
+use base::weight;
 use http::{HeaderMap, header};
 use smallvec::SmallVec;
 
