@@ -1,5 +1,6 @@
 //! Languages of pages and clients (RFC 9110, sections 8.5 and 12.5.4).
 
+use base::weight;
 use http::{HeaderMap, header};
 
 /// Returns the language of a response if it can answer all requests that prefer this language, however
@@ -30,21 +31,15 @@ fn languages(request: &HeaderMap) -> Option<Vec<(&str, u16)>> {
     for line in request.get_all(header::ACCEPT_LANGUAGE) {
         for member in line.to_str().ok()?.split(',') {
             let (language, weight) = match member.split_once(';') {
-                Some((language, weight)) => (language, parse_weight(weight.trim().strip_prefix("q=")?)?),
+                Some((language, weight)) => {
+                    (language, weight::read(weight.trim().strip_prefix("q=")?.as_bytes())?)
+                }
                 None => (member, 1000),
             };
             languages.push((Some(language.trim()).filter(|language| is_language(language))?, weight));
         }
     }
     Some(languages)
-}
-
-/// Reads a weight (RFC 9110, section 12.4.2).
-fn parse_weight(weight: &str) -> Option<u16> {
-    let (whole, part) = weight.split_once('.').unwrap_or((weight, ""));
-    let is_valid =
-        matches!(whole, "0" | "1") && part.len() <= 3 && part.bytes().all(|byte| byte.is_ascii_digit());
-    is_valid.then(|| format!("{whole}{part:0<3}").parse().ok())?
 }
 
 /// True for a language tag or `*` (RFC 4647, section 2.1).

@@ -15,6 +15,23 @@ pub fn read(text: &[u8]) -> Option<u16> {
     (weight <= 1_000).then_some(weight)
 }
 
+/// Parses a list such as `Accept-Encoding`. Returns each name with its weight in thousandths, and
+/// skips invalid elements.
+pub fn elements(list: &[u8]) -> impl Iterator<Item = (&[u8], u16)> {
+    list.split(|byte| *byte == b',').filter_map(read_element)
+}
+
+fn read_element(element: &[u8]) -> Option<(&[u8], u16)> {
+    let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+    let name = parts.next().filter(|name| !name.is_empty())?;
+    let weight = match parts.next() {
+        None => 1_000,
+        Some([b'q' | b'Q', b'=', text @ ..]) => read(text)?,
+        Some(_) => return None,
+    };
+    parts.next().is_none().then_some((name, weight))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -17,8 +17,7 @@ pub(super) type Accepted = SmallVec<[Encoding; ENCODINGS.len()]>;
 pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> Accepted {
     let (mut named, mut others, mut identity) = ([None; ENCODINGS.len()], None, None);
     for value in request.get_all(header::ACCEPT_ENCODING) {
-        for element in value.as_bytes().split(|byte| *byte == b',') {
-            let Some((coding, weight)) = read(element) else { continue };
+        for (coding, weight) in weight::elements(value.as_bytes()) {
             if coding == b"*" {
                 others = Some(weight);
             } else if coding.eq_ignore_ascii_case(b"identity") {
@@ -35,19 +34,6 @@ pub(super) fn accepted_encodings(request: &HeaderMap, offered: &[Encoding]) -> A
     // A stable sort keeps the order of equal weights.
     accepted.sort_by_key(|encoding| std::cmp::Reverse(weight(*encoding)));
     accepted
-}
-
-/// Parses one element: an encoding and its weight in thousandths. Returns `None` if the element is
-/// invalid, and therefore ignored.
-fn read(element: &[u8]) -> Option<(&[u8], u16)> {
-    let mut parts = element.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
-    let coding = parts.next().filter(|coding| !coding.is_empty())?;
-    let weight = match parts.next() {
-        None => 1_000,
-        Some([b'q' | b'Q', b'=', text @ ..]) => weight::read(text)?,
-        Some(_) => return None,
-    };
-    parts.next().is_none().then_some((coding, weight))
 }
 
 #[cfg(test)]

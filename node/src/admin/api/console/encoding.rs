@@ -3,9 +3,5 @@
 /// True if this value of `Accept-Encoding` names gzip, and does not refuse it (RFC 9110, section
 /// 12.5.3).
 pub fn accepts_gzip(accepted: &str) -> bool {
-    accepted.split(',').any(|entry| {
-        let (coding, weight) = entry.split_once(';').unwrap_or((entry, ""));
-        coding.trim() == "gzip"
-            && weight.trim().strip_prefix("q=").and_then(|q| q.parse().ok()) != Some(0.0_f32)
-    })
+    base::weight::elements(accepted.as_bytes()).any(|(coding, weight)| coding == b"gzip" && weight > 0)
 }
