@@ -1,4 +1,4 @@
-//! IP addresses of clients.
+//! IP addresses.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -14,6 +14,12 @@ pub fn network(address: IpAddr) -> IpAddr {
         }
         other => other,
     }
+}
+
+/// Removes the brackets around an IPv6 address in a URL or in `HOST:PORT`. Other hosts are
+/// unchanged.
+pub fn without_brackets(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
 }
 
 #[cfg(test)]

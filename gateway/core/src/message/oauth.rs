@@ -57,7 +57,7 @@ pub fn parse_url(text: &str) -> Result<Uri, &'static str> {
 
 /// True for `localhost` and loopback addresses.
 pub fn is_loopback(host: &str) -> bool {
-    let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let address = base::address::without_brackets(host);
     host.eq_ignore_ascii_case("localhost") || address.parse::<IpAddr>().is_ok_and(|one| one.is_loopback())
 }
 

@@ -237,7 +237,7 @@ pub fn check(
 pub fn server_name(authority: &str) -> Option<ServerName<'static>> {
     let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
     let host = if port.contains(']') { authority } else { host };
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = base::address::without_brackets(host);
     if let Ok(address) = host.parse::<IpAddr>() {
         return Some(ServerName::from(address));
     }

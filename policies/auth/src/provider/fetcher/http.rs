@@ -237,7 +237,7 @@ async fn first_success<T>(
 }
 
 async fn addresses(host: &str, resolver: &RefCell<Resolver>) -> Result<Vec<IpAddr>, FetchError> {
-    let literal = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let literal = base::address::without_brackets(host);
     if let Ok(address) = literal.parse() {
         return Ok(vec![address]);
     }
