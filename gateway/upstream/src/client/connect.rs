@@ -193,13 +193,13 @@ async fn in_time<T>(
 }
 
 /// Counts and logs an error. If an operator must act, it is logged as a warning, but not more often
-/// than [`Pool::may_warn`] permits.
+/// than [`Pool::warnings`] permits.
 pub(crate) fn report(to: Destination<'_>, pool: &Pool, error: &ConnectError) {
     let Destination { client, upstream, target } = to;
     client.counts.connect_failed(error);
     let (upstream, target) = (&upstream.name, &target.label);
     let needs_operator = !matches!(error, ConnectError::Refused(_) | ConnectError::Timeout);
-    if needs_operator && pool.may_warn() {
+    if needs_operator && pool.warnings.admit() {
         tracing::warn!(%upstream, %target, %error, "can't connect to a target");
     } else {
         tracing::debug!(%upstream, %target, %error, "can't connect to a target");

@@ -7,6 +7,7 @@ use std::{
     rc::Rc,
 };
 
+use base::log_limit::LogLimit;
 use gateway_core::{
     client::connection_auth::LoginOwner,
     support::{limits::Limits, timer},
@@ -18,9 +19,6 @@ use super::{
     http2_pool::{Http2Connections, StreamSlot},
     idle_limit::IdleLimit,
 };
-
-/// How often a worker warns that it can't connect to a target, in milliseconds.
-const WARNING_INTERVAL_MS: u64 = 10_000;
 
 /// If requests wait here and at other targets of the upstream, one in this many connections is
 /// closed to make room for the others.
@@ -83,8 +81,8 @@ pub(crate) struct Pool {
     idle_max: usize,
     idle_limit: IdleLimit,
     pub(crate) http2: Http2Connections,
-    /// When the last warning was logged.
-    warned_at_ms: Cell<u64>,
+    /// Limits the warnings about failed connections.
+    pub(crate) warnings: LogLimit,
     /// How many requests of this worker wait for a connection to this target.
     pub(crate) waiting: Cell<u32>,
     /// Wakes one waiting request after a connection was returned.
@@ -210,17 +208,6 @@ impl Pool {
             }
     }
 
-    /// True if the next connection failure should be logged as a warning.
-    pub(crate) fn may_warn(&self) -> bool {
-        let now = timer::now_ms();
-        let last = self.warned_at_ms.get();
-        let may = last == 0 || now.saturating_sub(last) >= WARNING_INTERVAL_MS;
-        if may {
-            self.warned_at_ms.set(now);
-        }
-        may
-    }
-
     /// Returns a connection to the pool after its request has ended.
     pub(crate) fn put(&self, connection: Http1Connection) {
         let (waiting, returned_count) = (self.waiting.get(), self.returned_count.get().wrapping_add(1));
@@ -266,6 +253,7 @@ impl Pool {
 mod tests {
     use std::{net::IpAddr, time::Duration};
 
+    use base::log_limit::LogLimit;
     use gateway_core::{client::connection_auth::Logins, message::h1::io::Io};
 
     use super::*;
