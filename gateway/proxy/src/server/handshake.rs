@@ -1,17 +1,11 @@
 //! The TLS handshake with a client, using the certificate for the host that the client requests.
 
-use std::{
-    io,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
+use base::log_limit::LogLimit;
 use gateway_core::{
     client::{connection::Connection, watched::Watched},
-    support::{limits::Limit, timer},
+    support::limits::Limit,
     tls::{
         Handshake,
         certificate::{self, ServerCertificate},
@@ -27,8 +21,8 @@ use tokio_rustls::{
 
 use crate::proxy::services::Services;
 
-/// The least time between two warnings about a missing certificate, in milliseconds.
-const WARNING_INTERVAL_MS: u64 = 60_000;
+/// The least time between two warnings about a missing certificate.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A client connection after its TLS handshake.
 pub(crate) struct Accepted {
@@ -134,9 +128,8 @@ async fn handshake(
 
 /// Warns regularly that there is no certificate at all.
 fn warn_about_missing_certificates() {
-    static NEXT_MS: AtomicU64 = AtomicU64::new(0);
-    let (now, next) = (timer::now_ms(), NEXT_MS.load(Relaxed));
-    if now >= next && NEXT_MS.compare_exchange(next, now + WARNING_INTERVAL_MS, Relaxed, Relaxed).is_ok() {
+    static LIMIT: LogLimit = LogLimit::new(1, WARNING_INTERVAL);
+    if LIMIT.admit() {
         tracing::warn!(
             "clients connect with TLS, but there is no certificate. Add one with `gwctl certificate add`"
         );
