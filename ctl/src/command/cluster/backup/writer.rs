@@ -1,7 +1,6 @@
 //! Writes a backup to a file or to standard output, and encrypts it if necessary.
 
 use std::{
-    fs::File,
     io::{self, Write},
     path::Path,
 };
@@ -53,7 +52,7 @@ impl Output {
         if let Some(temporary) = destination.file {
             temporary.as_file().sync_all()?;
             temporary.persist_noclobber(file).map_err(|error| error.error)?;
-            File::open(folder(file))?.sync_all()?;
+            base::file::sync_parent(file)?;
         }
         Ok(destination.bytes)
     }
