@@ -13,7 +13,11 @@ mod types;
 use std::{mem, sync::Arc};
 
 use gateway_core::{
-    message::{changed_body::DIGEST_HEADERS, encoded::Form, vary},
+    message::{
+        changed_body::{DIGEST_HEADERS, has_whole_body},
+        encoded::Form,
+        vary,
+    },
     observe::metrics::Exported,
 };
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
@@ -218,16 +222,9 @@ fn weaken(headers: &mut HeaderMap) {
 impl Settings {
     /// True if the response should be compressed for clients that support it.
     fn should_compress(&self, response: &Response<ResponseBody>) -> bool {
-        let (status, headers) = (response.status(), response.headers());
-        let has_content = !status.is_informational()
-            && !matches!(
-                status,
-                StatusCode::NO_CONTENT
-                    | StatusCode::RESET_CONTENT
-                    | StatusCode::PARTIAL_CONTENT
-                    | StatusCode::NOT_MODIFIED
-            );
-        has_content
+        let headers = response.headers();
+        // The response to HEAD gets the same headers as the response to GET.
+        has_whole_body(&Method::GET, response.status())
             && !headers.contains_key(header::CONTENT_ENCODING)
             && !headers.contains_key(header::CONTENT_RANGE)
             && headers.get(header::CONTENT_TYPE).is_some_and(|kind| self.types.contain(kind))
