@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use base::clock::millis;
 use rustix::time::{ClockId, clock_gettime};
 use slab::Slab;
 
@@ -51,11 +52,6 @@ pub fn refresh() -> Instant {
 /// Returns the time at which this thread last read the clock.
 pub fn last() -> Instant {
     LAST.get().unwrap_or_else(refresh)
-}
-
-/// Returns the duration in milliseconds, at most `u64::MAX`.
-pub fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The deadlines of a worker's exchanges. All are checked together at each tick, so setting and
