@@ -123,7 +123,7 @@ impl Limiter {
 
     /// True if these nodes may use only a fraction of each limit, because they reach too few
     /// members.
-    pub fn is_cut_off(&self) -> bool {
+    pub fn is_isolated(&self) -> bool {
         self.fraction() < 1.0
     }
 
@@ -344,7 +344,7 @@ impl Limiter {
         // used.
         let others = || base + blocks.peer_reports(block, window, now).map(|peer| peer.current).sum::<f64>();
         let limit = match rule.period() {
-            Some(_) if self.is_cut_off() => {
+            Some(_) if self.is_isolated() => {
                 let others = others();
                 others + (f64::from(rule.limit()) - others).max(0.0) * self.fraction()
             }

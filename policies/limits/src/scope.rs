@@ -58,7 +58,7 @@ impl Counting {
 impl OnPartition {
     /// Returns a refusal if this node is isolated and the policy refuses requests in this case.
     pub(super) fn refusal(self, exchange: &Exchange<'_>) -> Option<Refusal> {
-        let is_refused = self == Self::Deny && exchange.rates.limiter().is_cut_off();
+        let is_refused = self == Self::Deny && exchange.rates.limiter().is_isolated();
         is_refused.then(|| {
             let text = "Rate limits can't be checked at the moment. Try again later.";
             Refusal::new(Code::Unavailable, Reason::CutOff, text)

@@ -86,7 +86,7 @@ fn the_scope_decides_how_much_an_isolated_node_admits() {
     let admitted_with_scope = |scope| {
         let (limiter, _pusher) = limiter(1);
         limiter.set_nodes(1, 0.25);
-        assert!(limiter.is_cut_off());
+        assert!(limiter.is_isolated());
         admitted(&limiter, Rule::new(100, 1_000).unwrap().with_scope(scope), NOW_US, 200)
     };
     assert_eq!(

@@ -52,16 +52,16 @@ fn a_node_sends_hellos_and_is_isolated_when_it_receives_none() {
         counters.send_due(&members, at, |body, to| sent.push((body.to_vec(), to.to_vec())))
     };
     send_due(&mut counters, start);
-    assert!(!counters.rates().limiter().is_cut_off(), "no datagram can have arrived yet");
+    assert!(!counters.rates().limiter().is_isolated(), "no datagram can have arrived yet");
     for node in [2, 3] {
         counters.receive(NodeId(node), 1, &wire::encode(&[]), start).unwrap();
     }
     let next = send_due(&mut counters, start + UPDATE_INTERVAL);
-    assert!(!counters.rates().limiter().is_cut_off());
+    assert!(!counters.rates().limiter().is_isolated());
     assert!(next <= start + 2 * UPDATE_INTERVAL);
     send_due(&mut counters, start + 2 * HELLO_INTERVAL);
     send_due(&mut counters, start + HEARD_FOR + UPDATE_INTERVAL);
-    assert!(counters.rates().limiter().is_cut_off(), "no datagram arrived for a second");
+    assert!(counters.rates().limiter().is_isolated(), "no datagram arrived for a second");
     assert_eq!(sent, [(vec![1], vec![NodeId(2), NodeId(3)]), (vec![1], vec![NodeId(2), NodeId(3)])]);
 }
 

@@ -83,7 +83,7 @@ impl View {
     /// admit only a share of the limits.
     pub(crate) fn reached(&self) -> (u32, bool) {
         let limiter = self.rates.limiter();
-        (limiter.nodes(), limiter.is_cut_off())
+        (limiter.nodes(), limiter.is_isolated())
     }
 
     /// Sets the known processes, and takes over the key names that workers have reported.
