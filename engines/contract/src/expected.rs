@@ -80,7 +80,7 @@ pub(crate) fn add(
                 None => violations.push(Violation::new(own, "must have one of the allowed forms")),
             }
         }
-        kind => violations.push(Violation { place: own, expected: describe(kind) }),
+        kind => violations.push(Violation { location: own, expected: describe(kind) }),
     }
 }
 

@@ -79,25 +79,25 @@ enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The path of the value, such as `query.limit` or `body.items[0].price`.
-    pub place: String,
+    pub location: String,
     /// The expectation, such as `must be a whole number`.
     pub expected: String,
 }
 
 impl Violation {
-    fn new(place: impl Into<String>, expected: impl Into<String>) -> Self {
-        Self { place: place.into(), expected: expected.into() }
+    fn new(location: impl Into<String>, expected: impl Into<String>) -> Self {
+        Self { location: location.into(), expected: expected.into() }
     }
 
     /// The violation of a name that a target can take for a name in the document.
-    fn misspelled(place: String) -> Self {
-        Self::new(place, "must be spelled exactly as in the description")
+    fn misspelled(location: String) -> Self {
+        Self::new(location, "must be spelled exactly as in the description")
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.place, self.expected)
+        write!(f, "{} {}", self.location, self.expected)
     }
 }
 

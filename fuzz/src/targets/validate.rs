@@ -43,7 +43,7 @@ fn check_messages(target: &str, body: &[u8]) {
         operation.check_response(200, &headers, Some(body), &Unlimited),
     ] {
         assert!(violations.len() <= VIOLATIONS_MAX);
-        assert!(violations.iter().all(|violation| violation.place.len() < 2_000), "places are short");
+        assert!(violations.iter().all(|violation| violation.location.len() < 2_000), "locations are short");
     }
 }
 

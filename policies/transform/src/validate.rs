@@ -301,9 +301,9 @@ fn unknown_operation() -> Refusal {
     Refusal::new(Code::NotFound, Reason::OperationUnknown, text)
 }
 
-/// The refusal of a request that breaks the description. It names the places, but never the values.
+/// The refusal of a request that breaks the description. It has locations, but no values.
 fn refusal(violations: &[contract::Violation]) -> Refusal {
-    let errors = violations.iter().map(|one| json!({"place": one.place, "expected": one.expected}));
+    let errors = violations.iter().map(|one| json!({"location": one.location, "expected": one.expected}));
     let detail = violations.first().map(|first| format!("{first}.")).unwrap_or_default();
     let mut refusal = Refusal::new(Code::Invalid, Reason::ContractBroken, detail);
     refusal.form.get_or_insert_default().members.insert("errors".to_owned(), errors.collect());

@@ -39,7 +39,7 @@ fn requests_to_kubernetes_are_checked() {
     assert!(contract.find("PUT", path).is_none());
     let list = contract.find("GET", path).unwrap();
     assert_eq!(list.check_head(Some("limit=5&watch=true"), &HeaderMap::new(), &Unlimited), []);
-    assert_eq!(list.check_head(Some("limit=all"), &HeaderMap::new(), &Unlimited)[0].place, "query.limit");
+    assert_eq!(list.check_head(Some("limit=all"), &HeaderMap::new(), &Unlimited)[0].location, "query.limit");
 
     let create = contract.find("POST", path).unwrap();
     let check = |port: Value| {
