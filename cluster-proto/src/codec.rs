@@ -27,7 +27,7 @@ static SCHEMA: &[(&str, &[(u32, Content)])] = include!(concat!(env!("OUT_DIR"), 
 enum Content {
     /// A message of the type with this index in [`SCHEMA`].
     Message(usize),
-    /// A packed list of numbers. Each byte counts as a field, because it can be a whole number.
+    /// A packed list of numbers. Each byte counts as a field, because it can be an integer.
     Numbers,
 }
 

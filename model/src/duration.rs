@@ -21,7 +21,7 @@ pub const PATTERN: &str = "([0-9]+(ms|s|m|h|d))+";
 /// [`MAX`].
 pub fn parse(text: &str) -> Result<Duration, String> {
     let bad = || {
-        format!("{text:?} is not a duration: write whole numbers with ms, s, m, h or d, as in 250ms or 1m30s")
+        format!("{text:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s")
     };
     let (mut rest, mut shorter_units, mut ms) = (text, UNITS.iter(), 0u64);
     loop {

@@ -15,7 +15,7 @@ pub const MAX: u64 = 1 << 50;
 pub fn parse(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
-    let bad = || format!("{text:?} is not a size: write a whole number and B, KiB, MiB or GiB, as in 64KiB");
+    let bad = || format!("{text:?} is not a size: write an integer and B, KiB, MiB or GiB, as in 64KiB");
     let number: u64 = number.parse().map_err(|_| bad())?;
     let unit = if unit.is_empty() { "B" } else { unit };
     let (_, bytes) = UNITS.iter().find(|(name, _)| *name == unit).ok_or_else(bad)?;

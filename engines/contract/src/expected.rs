@@ -149,7 +149,7 @@ fn name(own: JsonType) -> &'static str {
     match own {
         JsonType::Null => "null",
         JsonType::Boolean => "true or false",
-        JsonType::Integer => "a whole number",
+        JsonType::Integer => "an integer",
         JsonType::Number => "a number",
         JsonType::String => "a text",
         JsonType::Array => "a list",

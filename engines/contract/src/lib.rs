@@ -14,7 +14,7 @@
 //! let contract = Contract::compile(document.as_bytes(), &Options::default()).unwrap();
 //! let operation = contract.find("GET", "/orders/seven").unwrap();
 //! let violations = operation.check_head(None, &HeaderMap::new(), &Unlimited);
-//! assert_eq!(violations[0].to_string(), "path.id must be a whole number");
+//! assert_eq!(violations[0].to_string(), "path.id must be an integer");
 //! ```
 //!
 //! Each check has limits that are linear in the size of the message, and a [`Budget`] of its caller.
@@ -80,7 +80,7 @@ enum Kind {
 pub struct Violation {
     /// The path of the value, such as `query.limit` or `body.items[0].price`.
     pub location: String,
-    /// The expectation, such as `must be a whole number`.
+    /// The expectation, such as `must be an integer`.
     pub expected: String,
 }
 

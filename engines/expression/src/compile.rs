@@ -155,7 +155,7 @@ impl<'c> Compiler<'c> {
         let code = self.code(tree);
         match &code {
             Code::Constant(value) if value.is_key(&mut Cost::unlimited()) != Ok(true) => {
-                self.report_error(tree.at, "the name of a member must be a text, a whole number or a boolean")
+                self.report_error(tree.at, "the name of a member must be a text, an integer or a boolean")
             }
             _ => code,
         }

@@ -106,7 +106,7 @@ fn list(value: &Value) -> Result<Elements<'_>, Failure> {
 
 /// Returns an integer.
 fn to_integer(value: &Value, cost: &mut Cost<'_>) -> Result<i64, Failure> {
-    number(value, cost)?.to_int().ok_or_else(|| Failure::invalid("expected a whole number"))
+    number(value, cost)?.to_int().ok_or_else(|| Failure::invalid("expected an integer"))
 }
 
 /// Returns a position in a text or list, which may be its length.

@@ -220,7 +220,7 @@ mod tests {
                 "! `'a' + body.id`: a text and a number can't be added; write string(x) for a number",
             ),
             ("body.customer.mail > 3", "! `body.customer.mail > 3`: a text and a number can't be compared"),
-            ("int(body.customer.mail)", "! `int(body.customer.mail)`: this text is not a whole number"),
+            ("int(body.customer.mail)", "! `int(body.customer.mail)`: this text is not an integer"),
             ("body.id / 0", "! `body.id / 0`: division by zero"),
         ] {
             assert_eq!(evaluate(text), expected, "{text}");

@@ -195,7 +195,7 @@ fn to_json(name: &str, text: &str, schema: &Value) -> Result<Value, String> {
             let (min, max) = (schema["minimum"].as_u64().unwrap_or(0), schema["maximum"].as_u64());
             let number = text.parse().ok().filter(|number| (min..=max.unwrap_or(u64::MAX)).contains(number));
             let to = max.map(|max| format!(" to {max}")).unwrap_or_default();
-            number.map(Value::from).ok_or_else(|| format!("{name} must be a whole number from {min}{to}"))
+            number.map(Value::from).ok_or_else(|| format!("{name} must be an integer from {min}{to}"))
         }
         _ => Ok(text.into()),
     }
@@ -275,14 +275,14 @@ mod tests {
     #[test]
     fn errors_name_the_parameter() {
         let list = |query| error::<ListObjects>(&format!("/v1/routes?{query}"));
-        assert_eq!(list("limit=0"), "limit must be a whole number from 1 to 10000");
+        assert_eq!(list("limit=0"), "limit must be an integer from 1 to 10000");
         assert_eq!(list("last_use=yes"), "last_use must be true or false");
         assert_eq!(list("q=a&q=b"), "the query has the parameter q twice");
         assert!(list("traffic=soon").starts_with("traffic: \"soon\" is not a duration"));
         assert!(list("consistency=linearisable").ends_with("did you mean linearizable?"));
         assert!(error::<Apply>("/v1/apply?wait=some").starts_with("wait: must be all, quorum"));
         assert_eq!(error::<GetDiff>("/v1/diff?to=1"), "the query parameter from is missing");
-        assert_eq!(error::<GetTraffic>("/v1/traffic?to_s=-1"), "to_s must be a whole number from 0");
+        assert_eq!(error::<GetTraffic>("/v1/traffic?to_s=-1"), "to_s must be an integer from 0");
     }
 
     #[test]

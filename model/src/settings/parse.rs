@@ -61,9 +61,9 @@ pub fn switch() -> Parser<bool> {
     one_of("on|off", &[("on", true), ("off", false)])
 }
 
-/// A whole number in this range.
+/// An integer in this range.
 pub fn number_in<T: FromStr + PartialOrd + Display + 'static>(range: RangeInclusive<T>) -> Parser<T> {
-    from_str("N", "a whole number").and_then(move |number: T| match range.contains(&number) {
+    from_str("N", "an integer").and_then(move |number: T| match range.contains(&number) {
         true => Ok(number),
         false => Err(format!("{number} is not {} to {}", range.start(), range.end())),
     })

@@ -90,7 +90,7 @@ fn read_entry(key: &str, value: Value) -> Result<(&'static str, Vec<String>), St
     let texts = values.into_iter().map(|value| match value {
         Value::String(text) => Ok(text),
         Value::Integer(number) => Ok(number.to_string()),
-        other => Err(format!("has the type {}, but must be a text or a whole number", other.type_str())),
+        other => Err(format!("has the type {}, but must be a text or an integer", other.type_str())),
     });
     Ok((setting.name, texts.collect::<Result<_, _>>()?))
 }

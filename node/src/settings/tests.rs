@@ -141,7 +141,7 @@ fn errors_in_the_file_are_reported_with_all_others() {
     let expected = [
         "colour: there is no such field",
         "worker: there is no such field: did you mean workers?",
-        "headers_max: \"many\" is not a whole number",
+        "headers_max: \"many\" is not an integer",
         "grace: \"soon\"",
         "console: has the type boolean",
         "tcp: must be a list",

@@ -138,7 +138,7 @@ pub(super) fn token_file() -> Parser<PathBuf> {
 }
 
 pub(super) fn cluster_size() -> Parser<usize> {
-    from_str("NUMBER", "a whole number").and_then(|size: usize| match size {
+    from_str("NUMBER", "an integer").and_then(|size: usize| match size {
         0 => Err("must be at least 1".to_owned()),
         _ => Ok(size),
     })

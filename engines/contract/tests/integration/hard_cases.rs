@@ -51,9 +51,9 @@ fn no_value_hides_behind_another_one() {
     );
     for (query, violation) in [
         ("ids=1%2C2&deep[n]=1&n=1&json=1", ""),
-        ("ids=1&ids=x", "query.ids[1] must be a whole number"),
+        ("ids=1&ids=x", "query.ids[1] must be an integer"),
         ("deep[n]=x&deep[n]=1", "query.deep.n may occur only once"),
-        ("deep[n][0]=x", "query.deep.n must be a whole number"),
+        ("deep[n][0]=x", "query.deep.n must be an integer"),
         ("deep=x", "query.deep must be an object"),
         ("deep=x&deep[n]=1", "query.deep may occur only once"),
         ("n=x&n=1", "query.flat.n may occur only once"),
@@ -69,7 +69,7 @@ fn no_value_hides_behind_another_one() {
         let headers = values.iter().map(|value| (name.clone(), HeaderValue::from_bytes(value).unwrap()));
         first(&operation.check_head(None, &headers.collect(), &Unlimited))
     };
-    assert_eq!(check(header::COOKIE, &[b"c=x; other=\xe4"]), "cookies.c must be a whole number");
+    assert_eq!(check(header::COOKIE, &[b"c=x; other=\xe4"]), "cookies.c must be an integer");
     assert_eq!(check(header::CONTENT_TYPE, &[b"a/b", b"c/d"]), "headers.content-type may occur only once");
 }
 
@@ -85,8 +85,8 @@ fn brackets_in_forms_make_objects_and_lists() {
     for (form, violation) in [
         ("own[]=1&tags[]=1&tags[]=2&counts[a]=1&items%5B0%5D[price][cents]=7", ""),
         ("tags=", ""),
-        ("ids[0]=1&ids[10]=x&ids[2]=1", "body.ids[2] must be a whole number"),
-        ("items[0][price][cents]=x", "body.items[0].price.cents must be a whole number"),
+        ("ids[0]=1&ids[10]=x&ids[2]=1", "body.ids[2] must be an integer"),
+        ("items[0][price][cents]=x", "body.items[0].price.cents must be an integer"),
         ("items[a]=1", "body.items must be a list"),
         ("counts[a]=1&counts[a]=2", "body.counts.a may occur only once"),
         (&*format!("counts{}=1", "[a]".repeat(100_000)), "body has too many brackets in its names"),
@@ -116,7 +116,7 @@ fn yaml_can_have_long_numbers_and_merge_keys() {
         "{<<: *number, maximum: 9}",
         "N: &number {minimum: -9223372036854776000, type: integer}",
     );
-    assert_eq!([check("-1"), check("1.5")], ["", "body must be a whole number"]);
+    assert_eq!([check("-1"), check("1.5")], ["", "body must be an integer"]);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn no_parameter_gets_around_its_rules_by_another_spelling() {
         ("tenant=a&tenant[name]=b&ids[]=1&ids[0]=2&tenants=b&deep[n]=1&max=1", ""),
         ("tenant=a&tenant%5B%5D=b", "query['tenant[]'] must be spelled"),
         ("Tenant=b", "query.Tenant must be spelled"),
-        ("ids[]=x", "query.ids[0] must be a whole number"),
+        ("ids[]=x", "query.ids[0] must be an integer"),
         ("ids[a]=x", "query['ids[a]'] must be spelled"),
         ("Deep[n]=x", "query['Deep[n]'] must be spelled"),
         ("deep[N]=x", "query.deep.N must be spelled"),

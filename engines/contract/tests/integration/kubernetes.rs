@@ -50,6 +50,6 @@ fn requests_to_kubernetes_are_checked() {
     assert_eq!(check(json!(80)), []);
     assert_eq!(
         check(json!("http"))[0].to_string(),
-        "body.spec.template.spec.containers[0].ports[0].containerPort must be a whole number"
+        "body.spec.template.spec.containers[0].ports[0].containerPort must be an integer"
     );
 }

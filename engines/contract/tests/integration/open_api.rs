@@ -62,12 +62,12 @@ fn parameters_have_the_types_of_their_schemas() {
         ("", &none[..]),
         ("limit=100&other=x", &none),
         ("limit=101", &["query.limit must be at most 100"]),
-        ("limit=many", &["query.limit must be a whole number"]),
+        ("limit=many", &["query.limit must be an integer"]),
         ("limit=1&limit=2", &["query.limit may occur only once"]),
         ("tag=blue&tag=new", &none),
         ("tag=red", &["query.tag[0] must be one of \"blue\", \"new\""]),
         ("ids=1,2,3", &none),
-        ("ids=1,a,3,4", &["query.ids must have at most 3 elements", "query.ids[1] must be a whole number"]),
+        ("ids=1,a,3,4", &["query.ids must have at most 3 elements", "query.ids[1] must be an integer"]),
         ("filter[paid]=true&filter%5Bmin%5D=1.5", &none),
         ("filter[paid]=maybe", &["query.filter.paid must be true or false"]),
         ("filter[other]=1", &["query.filter.other is not allowed"]),
@@ -85,7 +85,7 @@ fn parameters_have_the_types_of_their_schemas() {
     assert_eq!(short, ["cookies.session must have at least 4 characters"]);
     assert_eq!(get("/orders/7", &[]), none);
     assert_eq!(get("/orders/%37", &[]), none);
-    assert_eq!(get("/orders/seven", &[]), ["path.id must be a whole number"]);
+    assert_eq!(get("/orders/seven", &[]), ["path.id must be an integer"]);
     assert_eq!(get("/orders/3000000000", &[]), ["path.id must have the format int32"]);
 }
 
@@ -122,7 +122,7 @@ fn bodies_match_their_schemas() {
 fn forms_and_other_types_are_checked_as_far_as_possible() {
     let form = "application/x-www-form-urlencoded";
     assert_eq!(post(form, "name=a+b&count=2&tags=x&tags=y"), [""; 0]);
-    assert_eq!(post(form, "count=two"), ["body.name is required", "body.count must be a whole number"]);
+    assert_eq!(post(form, "count=two"), ["body.name is required", "body.count must be an integer"]);
     assert_eq!(post(form, "name=a&name=b"), ["body.name may occur only once"]);
     assert_eq!(post("text/plain", "x"), [""; 0]);
     let wrong =
@@ -142,7 +142,7 @@ fn responses_are_checked_by_their_status() {
     assert_eq!(check(200, &[json, ("x-total", "1")], r#"[{"id": 1, "name": "pen"}]"#), [""; 0]);
     assert_eq!(
         check(200, &[json, ("x-total", "one")], r#"[{"name": "pen", "secret": "x"}]"#),
-        ["headers.x-total must be a whole number", "body[0].id is required"]
+        ["headers.x-total must be an integer", "body[0].id is required"]
     );
     assert_eq!(check(404, &[json], "anything"), [""; 0]);
     assert_eq!(check(500, &[json], "{}"), ["status must be one that the document has"]);
@@ -177,7 +177,7 @@ fn a_json_schema_checks_all_bodies() {
         texts(operation.check_body(kind, body.as_bytes(), &Unlimited))
     };
     assert_eq!(check("POST", Some("text/plain"), r#"{"a": 1}"#), [""; 0]);
-    assert_eq!(check("POST", None, r#"{"a": "1"}"#), ["body.a must be a whole number"]);
+    assert_eq!(check("POST", None, r#"{"a": "1"}"#), ["body.a must be an integer"]);
     assert_eq!(check("POST", None, "{}"), ["body.a is required"]);
     assert_eq!(check("PUT", None, ""), ["body is required"]);
     assert_eq!(check("GET", None, ""), [""; 0]);

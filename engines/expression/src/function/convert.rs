@@ -64,7 +64,7 @@ fn to_double(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
 fn to_int(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     if let Some(text) = values[0].read_text(cost)? {
         cost.spend_memory(text.len())?;
-        return text.parse::<i64>().map(Value::from).map_err(|_| not_a("a whole number"));
+        return text.parse::<i64>().map(Value::from).map_err(|_| not_a("an integer"));
     }
     let number = match number(&values[0], cost)? {
         Number::Double(value) => Number::Double(value.trunc()),
@@ -77,7 +77,7 @@ fn to_uint(values: &[Value], cost: &mut Cost<'_>) -> Result<Value, Failure> {
     let value = match values[0].read_text(cost)? {
         Some(text) => {
             cost.spend_memory(text.len())?;
-            text.parse().map_err(|_| not_a("a whole number without sign"))?
+            text.parse().map_err(|_| not_a("an unsigned integer"))?
         }
         None => {
             let number = number(&values[0], cost)?;

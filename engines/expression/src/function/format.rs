@@ -85,7 +85,7 @@ fn format_integer(value: &Value, cost: &mut Cost<'_>, digits: fn(u64) -> String)
     if let Number::Uint(size) = number {
         return Ok(digits(size));
     }
-    let integer = number.to_int().ok_or_else(|| Failure::invalid("this verb needs a whole number"))?;
+    let integer = number.to_int().ok_or_else(|| Failure::invalid("this verb needs an integer"))?;
     let digits = digits(integer.unsigned_abs());
     Ok(if integer < 0 { format!("-{digits}") } else { digits })
 }

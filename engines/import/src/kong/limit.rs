@@ -36,7 +36,7 @@ impl Kong<'_> {
         let kinds = [("rate-limit", "limit", self.limit_fields(config)), ("quota", "quota", month)];
         if config.get("year").is_some() || kinds.iter().all(|(_, _, fields)| fields.is_none()) {
             return rule
-                .close(position, "limits need a whole number for a second, minute, hour, day or month");
+                .close(position, "limits need an integer for a second, minute, hour, day or month");
         }
         let by = match config.text("limit_by").unwrap_or("consumer") {
             "consumer" => json!("consumer"),

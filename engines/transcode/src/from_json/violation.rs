@@ -93,10 +93,10 @@ pub(crate) fn shorten(name: &str) -> String {
 pub(super) fn expected(kind: &Kind) -> String {
     let text = match kind {
         Kind::Double | Kind::Float => "a number",
-        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => "a whole number with 32 bits",
-        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => "a whole number with 64 bits",
-        Kind::Uint32 | Kind::Fixed32 => "a whole number with 32 bits that is not negative",
-        Kind::Uint64 | Kind::Fixed64 => "a whole number with 64 bits that is not negative",
+        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => "a 32-bit integer",
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => "a 64-bit integer",
+        Kind::Uint32 | Kind::Fixed32 => "an unsigned 32-bit integer",
+        Kind::Uint64 | Kind::Fixed64 => "an unsigned 64-bit integer",
         Kind::Bool => "true or false",
         Kind::String => "a text",
         Kind::Bytes => "base64",

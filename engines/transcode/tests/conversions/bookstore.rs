@@ -67,11 +67,11 @@ fn paths_queries_and_bodies_become_one_message() {
 fn parameters_have_the_types_of_their_fields() {
     for (query, message) in [
         ("pageSize=3&page_size=4", Err("The query parameter `page_size` may occur only once.")),
-        ("page_size=a", Err("The query parameter `page_size` must be a whole number with 32 bits.")),
-        ("page_size=3000000000", Err("The query parameter `page_size` must be a whole number with 32 bits.")),
+        ("page_size=a", Err("The query parameter `page_size` must be a 32-bit integer.")),
+        ("page_size=3000000000", Err("The query parameter `page_size` must be a 32-bit integer.")),
         (
             "skip=-1",
-            Err("The query parameter `skip` must be a whole number with 32 bits that is not negative."),
+            Err("The query parameter `skip` must be an unsigned 32-bit integer."),
         ),
         ("genres=NOVEL&genres=2", Ok(&b"\x12\x02\x01\x02"[..])),
         ("genres=novel", Err("The query parameter `genres` must be one of UNKNOWN, NOVEL, POETRY.")),
@@ -101,16 +101,16 @@ fn parameters_have_the_types_of_their_fields() {
 #[test]
 fn errors_name_the_wrong_member() {
     for (body, error) in [
-        (r#"{"id": "a"}"#, "`id` must be a whole number with 64 bits."),
+        (r#"{"id": "a"}"#, "`id` must be a 64-bit integer."),
         (r#"{"titel": "a"}"#, "`titel` is unknown."),
         (r#"{"title": 1}"#, "`title` must be a text."),
         (
             r#"{"authors": [{}, {"year_born": 1.5}]}"#,
-            "`authors[1].year_born` must be a whole number with 32 bits.",
+            "`authors[1].year_born` must be a 32-bit integer.",
         ),
         (r#"{"authors": {}}"#, "`authors` must be a list."),
         (r#"{"authors": [1]}"#, "`authors[0]` must be an object."),
-        (r#"{"copies": {"a": "x"}}"#, "`copies.a` must be a whole number with 32 bits."),
+        (r#"{"copies": {"a": "x"}}"#, "`copies.a` must be a 32-bit integer."),
         (r#"{"published": 1}"#, "`published` must be a time such as 2026-01-31T12:00:00Z."),
         (r#"{"price": 1, "isFree": true}"#, "`isFree` can't be combined with `price`."),
         ("[]", "The body must be an object."),
@@ -123,11 +123,11 @@ fn errors_name_the_wrong_member() {
     assert!(injected.unwrap_err().contains("not valid JSON"));
     assert_eq!(
         request("POST", "/v1/shelves/a/books", r#"{"id": false}"#).unwrap_err(),
-        "`book.id` must be a whole number with 64 bits."
+        "`book.id` must be a 64-bit integer."
     );
     assert_eq!(
         request("PUT", "/v1/books/x", "").unwrap_err(),
-        "`id` in the path must be a whole number with 64 bits."
+        "`id` in the path must be a 64-bit integer."
     );
     assert!(request("PUT", "/v1/books/1", &"{\"a\":".repeat(100_000)).is_err());
 }

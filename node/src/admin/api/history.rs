@@ -53,7 +53,7 @@ impl<'a> Filter<'a> {
             parameters.since.map_or(0, |since| clock::unix_ms().saturating_sub(clock::millis(since)));
         let limit = parameters.limit.unwrap_or(PAGE);
         if limit > limit_max {
-            return Err(Refusal::invalid(format!("limit must be a whole number from 1 to {limit_max}")));
+            return Err(Refusal::invalid(format!("limit must be an integer from 1 to {limit_max}")));
         }
         Ok(Self { since_ms, by: parameters.by.as_deref(), limit })
     }

@@ -157,7 +157,7 @@ enum CostSource {
 #[serde(deny_unknown_fields)]
 #[schemars(inline)]
 struct CostComputed {
-    /// The expression. Its value must be a whole number.
+    /// The expression. Its value must be an integer.
     value: String,
     /// The cost if the expression fails.
     #[serde(default = "cost_default")]

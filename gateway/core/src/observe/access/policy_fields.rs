@@ -11,7 +11,7 @@ use super::line::Item;
 pub enum LogField {
     /// A field with a text. In traces, it becomes the attribute `phalanx.NAME`.
     Text(&'static str),
-    /// A field with a whole number.
+    /// A field with an integer.
     Number(&'static str),
 }
 
