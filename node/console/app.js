@@ -79,7 +79,7 @@ async function load() {
     next = { ...page.value, loadedAt: Date.now(), silent: [...api.silentNodes] };
   } catch (error) {
     const status = error instanceof api.Failure ? error.status : 0;
-    if (status === 401 && known.session?.has_cookie) return await showLogin("The session has ended.");
+    if (status === 401 && known.session?.has_cookie) return await showLogin("The session has expired.");
     const isStillThere = wanted === shown.subject && status !== 404;
     next = { ...(isStillThere ? shown : {}), problem: error instanceof Error ? error.message : `${error}` };
   }

@@ -246,7 +246,7 @@ def asks_nothing_while_hidden(ana):
 def is_logged_out_with_the_token(ana):
     shell(f"gwctl token delete {CLUSTER['operator']['id']}")
     ana.refresh()
-    ana.sees("The session has ended")
+    ana.sees("The session has expired")
     ana.check_log(401)
 
 

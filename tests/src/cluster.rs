@@ -64,7 +64,7 @@ fn run_gwctl(gwnode: &Path, contexts: &Path, arguments: &[&str]) -> String {
 /// Backs up the cluster of this node, and restores the backup as a temporary cluster with one node.
 /// The original cluster keeps running. Returns the state before and after.
 pub fn back_up_and_restore(admin: &Admin) -> Restored {
-    let dir = TempDir::new().expect("a temporary folder");
+    let dir = TempDir::new().expect("a temporary directory");
     let (file, socket) = (dir.path().join("backup"), admin.socket().display().to_string());
     let words = ["--socket", &socket, "cluster", "backup", &file.display().to_string()];
     let before = until("the config does not change during the backup", || {
@@ -137,7 +137,7 @@ impl Cluster {
         links: Option<Links>,
         folders: Vec<PathBuf>,
     ) -> Self {
-        let dir = TempDir::new().expect("a temporary folder");
+        let dir = TempDir::new().expect("a temporary directory");
         Self { nodes: Vec::new(), formed: Value::Null, links, folders, program, environment, dir }
     }
 
@@ -159,7 +159,7 @@ impl Cluster {
     /// Like [`Cluster::restored`], with more options for `gwnode restore`, such as the key of an
     /// encrypted backup.
     pub fn restored_with(source: &Path, options: &[&str]) -> Self {
-        let (program, dir) = (gwnode(), TempDir::new().expect("a temporary folder"));
+        let (program, dir) = (gwnode(), TempDir::new().expect("a temporary directory"));
         let mut node = Node::new(&program, dir.path().join("node1"), None);
         let restored = node.restore_with(source, options);
         assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));

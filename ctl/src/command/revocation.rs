@@ -104,7 +104,7 @@ impl Command {
 
 /// Formats the revocations as a table.
 fn table(items: &[Object]) -> String {
-    let mut table = Table::new(&["ID", "ISSUER", "TOKENS", "ISSUED BEFORE", "ENDS"]);
+    let mut table = Table::new(&["ID", "ISSUER", "TOKENS", "ISSUED BEFORE", "EXPIRES"]);
     for item in items {
         let tokens = match item.spec["tokens"].as_object().and_then(|tokens| tokens.iter().next()) {
             Some((claim, value)) => format!("{claim} {}", value.as_str().unwrap_or_default()),

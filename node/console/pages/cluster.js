@@ -69,7 +69,7 @@ export async function load() {
           },
           ...figures(["requests", "errors", "p99"], trafficOf),
           {
-            name: "Certificate ends",
+            name: "Certificate expires",
             field: "certificate",
             style: "number",
             value: (member) => member.certificate_expires_at_ms ?? undefined,

@@ -133,7 +133,7 @@ function keyTable(rows) {
         cell: ({ spec }) => spec.last_used_s && relative(spec.last_used_s),
       },
       {
-        name: "End",
+        name: "Expiry",
         field: "end",
         style: "short",
         value: (key) => key.spec.expires_at_s,
@@ -143,7 +143,7 @@ function keyTable(rows) {
         name: "Actions",
         style: "number",
         cell: (key) => [
-          changeButton("Replace", (forms) => forms.rotateKey(key), "small"),
+          changeButton("Rotate", (forms) => forms.rotateKey(key), "small"),
           " ",
           changeButton("Revoke", (forms) => forms.remove(key), "small", true),
         ],

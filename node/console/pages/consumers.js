@@ -11,7 +11,7 @@ import { timeRange } from "../state.js";
 
 /** @import * as Api from "../types.d.ts" */
 
-/** A key that ends within this time is marked, in seconds. */
+/** A key that expires within this time is marked, in seconds. */
 const SOON_S = 7 * 86400;
 
 export const title = () => "Consumers";
@@ -66,17 +66,17 @@ export async function load() {
   ];
 }
 
-/** When a key ends. @param {number} at seconds since 1970 */
+/** When a key expires. @param {number} at seconds since 1970 */
 export function ending(at) {
   const left = at - Date.now() / 1000;
-  const text = `${left > 0 ? "ends" : "ended"} ${relative(at)}`;
+  const text = `${left > 0 ? "expires" : "expired"} ${relative(at)}`;
   return left > 0 && left < SOON_S ? badge("warn", text) : h("span", { class: "quiet" }, text);
 }
 
-/** The number of valid keys, and the first end. @param {Api.ShownKey[]} keys */
+/** The number of valid keys, and the first expiry. @param {Api.ShownKey[]} keys */
 function describeKeys(keys) {
   const ends = keys.map((key) => key.expires_at_s ?? Infinity).filter((at) => at > Date.now() / 1000);
-  if (ends.length === 0) return keys.length ? badge("bad", "all have ended") : undefined;
+  if (ends.length === 0) return keys.length ? badge("bad", "all expired") : undefined;
   const first = Math.min(...ends);
   return [ends.length, first < Infinity && ["\u2002", ending(first)]];
 }

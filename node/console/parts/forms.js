@@ -254,7 +254,7 @@ export function issueKey(consumer) {
 export function rotateKey({ name, spec: { consumer, label } }) {
   const times = [["7d", "7 days"], ["1d", "A day"], ["1h", "An hour"]];
   propose(
-    `Replace key ${name}`,
+    `Rotate key ${name}`,
     field("The old key stays valid for at most", select("overlap", times)),
     (data) => {
       const overlap = textOf(data, "overlap");

@@ -78,7 +78,7 @@ pub(crate) async fn run(from: PathBuf, key: Key, settings: Option<Settings>) -> 
          1. Stop all members of the old cluster that still run: they would keep serving the old config.\n\
          2. Start this node: gwnode run --data {} ...\n\
          3. Delete the admin tokens that were revoked since the backup: gwctl --socket {socket} token list\n\
-         4. Replace the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
+         4. Rotate the old secrets, which are valid again: gwctl --socket {socket} cluster rotate-secrets\n\
          5. Let the other nodes join with empty data directories: gwctl --socket {socket} cluster token create --uses 16\n\n\
          All changes since the backup are lost. API keys and admin tokens that were revoked since then are valid again: \
          revoke them once more.",

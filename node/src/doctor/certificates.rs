@@ -28,8 +28,8 @@ pub(super) fn check(visit: &Visit<'_>) -> Vec<Finding> {
         found.push(Finding::new(
             ProblemKind::CertificateEnds,
             "",
-            "the certificate of the node itself ends soon, and could not be renewed",
-            "not affected; the node loses its connection to the others when the certificate ends",
+            "the node's own certificate expires soon, and could not be renewed",
+            "not affected; the node loses its connection to the others when the certificate expires",
             "the log of the node has the reason",
         ));
     }
@@ -41,17 +41,17 @@ fn describe_order(name: &Name, error: &str, is_valid: bool) -> Finding {
         ProblemKind::CertificateEnds,
         name,
         format!("the order of certificate {name} has failed: {error}"),
-        if is_valid { "not affected until the present certificate ends" } else { "reject the certificate" },
+        if is_valid { "not affected until the current certificate expires" } else { "reject the certificate" },
         "remove the cause. The leader tries again within an hour, and at once after `gwctl cluster transfer`",
     )
 }
 
 fn describe(name: &str, days_left: i64) -> Finding {
     let (what, clients) = match days_left {
-        ..0 => (format!("certificate {name} has ended"), "reject the certificate"),
-        0 => (format!("certificate {name} ends within a day"), "not affected yet"),
-        1 => (format!("certificate {name} ends in 1 day"), "not affected yet"),
-        days => (format!("certificate {name} ends in {days} days"), "not affected yet"),
+        ..0 => (format!("certificate {name} has expired"), "reject the certificate"),
+        0 => (format!("certificate {name} expires within a day"), "not affected yet"),
+        1 => (format!("certificate {name} expires in 1 day"), "not affected yet"),
+        days => (format!("certificate {name} expires in {days} days"), "not affected yet"),
     };
     let next = format!("gwctl certificate set {name} --chain FILE --key FILE");
     Finding::new(ProblemKind::CertificateEnds, name, what, clients, next)
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn a_certificate_that_has_ended_affects_clients() {
-        assert_eq!(describe("a", 13).what, "certificate a ends in 13 days");
+        assert_eq!(describe("a", 13).what, "certificate a expires in 13 days");
         assert_eq!(describe("a", -1).clients, "reject the certificate");
     }
 }

@@ -69,7 +69,7 @@ async fn rotate_due(consensus: &Consensus, catalog: &Catalog, config: &Config) {
     let edit = Edit { author: AUTHOR.to_owned(), ops, ..Edit::default() };
     match consensus.change(edit, TIMEOUT).await {
         Ok(_) => tracing::info!(target: "audit", author = AUTHOR, count, "created keys of policies"),
-        Err(error) => tracing::debug!(%error, "keys of policies are replaced later"),
+        Err(error) => tracing::debug!(%error, "key rotation for policies is postponed"),
     }
 }
 

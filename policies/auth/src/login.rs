@@ -219,7 +219,7 @@ impl SessionProblem {
         match self {
             Self::Missing => "the request has no session",
             Self::Unreadable => "the session is damaged, for another host, or encrypted with an old key",
-            Self::Ended => "the session has ended",
+            Self::Ended => "the session has expired",
             Self::Revoked => "a revocation refuses the session: see `gwctl revocation list`",
         }
     }
@@ -333,7 +333,7 @@ impl Login {
             return self.ask_to_log_in(exchange, problem);
         }
         let text =
-            "The request has no login session, or one that has ended. Open a page of this site to log in.";
+            "The request has no login session, or its session has expired. Open a page of this site to log in.";
         let mut refusal = Refusal::new(Code::Unauthenticated, Reason::SessionMissing, text);
         // RFC 9110, section 15.5.2. Browsers show no dialog for a scheme that they don't know.
         refusal.headers.push((header::WWW_AUTHENTICATE, NO_SESSION));

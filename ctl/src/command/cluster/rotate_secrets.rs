@@ -37,7 +37,7 @@ pub(super) async fn run(global: &Global) -> Result<(), Failure> {
 
 fn text(rotated: &RotateSecretsResult, contexts: &[String]) -> String {
     let mut text = "The cluster has a new CA, gossip key, pepper and secret of TLS session tickets.\n\
-                    Join tokens, login sessions and the access tokens of token issuers have ended.\n\
+                    Join tokens, login sessions and the access tokens of token issuers are revoked.\n\
                     API keys and admin tokens are still valid.\n"
         .to_owned();
     for id in &rotated.waiting {

@@ -193,7 +193,7 @@ impl Flow<'_> {
             unless_revoked(uploader, forwarding).await
         };
         let Some(forwarded) = forwarded else {
-            let text = "The access of this caller has ended.";
+            let text = "The caller's access has expired or was revoked.";
             return Err(Rejection::Refusal(Refusal::new(Code::Denied, Reason::AccessEnded, text)));
         };
         if let Some(copies) = copies {

@@ -179,7 +179,7 @@ async fn delete(node: Arc<Node>, call: Call<DeleteObject>) -> Answer<WriteResult
     let Call { context: call, parameters: DeleteObject { kind, name }, .. } = call;
     if kind == Kind::RotatingKey {
         return Err(Refusal::invalid(
-            "the cluster deletes this key itself; to replace it: gwctl issuer rotate",
+            "the cluster deletes this key itself; to rotate it: gwctl issuer rotate",
         ));
     }
     let expect = write::expect(&call.headers, kind, &name)?;

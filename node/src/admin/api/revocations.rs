@@ -85,7 +85,7 @@ async fn rotate_issuer(node: Arc<Node>, call: Call<RotateIssuer>) -> Answer<Writ
     let is_waiting = |key: &RotatingKey| key.policy == name && key.used_from_s > now_s;
     if !request.now && config.rotating_keys.values().any(|key| is_waiting(&key.spec)) {
         let text = format!(
-            "{name} has a new key already, which is used within a day; --now replaces all keys at once"
+            "{name} has a new key already, which is used within a day; --now rotates all keys at once"
         );
         return Err(Refusal::of_code(Code::Conflict, text));
     }

@@ -66,7 +66,7 @@ impl Caller {
             return Err(Refusal::removed());
         }
         let caller = credential.verify(&member.consensus.cluster().borrow());
-        caller.map(drop).ok_or_else(|| Refusal::unauthenticated("the admin token or the session has ended"))
+        caller.map(drop).ok_or_else(|| Refusal::unauthenticated("the admin token or the session has expired or was revoked"))
     }
 }
 
@@ -175,6 +175,6 @@ async fn identify(
             let detail = "the cookie of a session is only valid in requests of the console itself";
             Err(refuse(Some(&caller.label), detail))
         }
-        None => Err(refuse(None, "the session has ended: log in again")),
+        None => Err(refuse(None, "the session has expired: log in again")),
     }
 }

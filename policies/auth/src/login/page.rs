@@ -65,7 +65,7 @@ pub(super) fn looping(problem: Option<SessionProblem>, again: &str) -> Refusal {
             "The gateway can't read the session that it has just created. Its log has more about this."
         }
         Some(SessionProblem::Ended) => {
-            "Your session ends at once. Perhaps a clock of the gateway is wrong, or the access tokens of the identity \
+            "Your session expires immediately. Perhaps a clock of the gateway is wrong, or the access tokens of the identity \
              provider expire too early."
         }
         Some(SessionProblem::Revoked) => "Your access was taken away. Ask the people who run this site.",
