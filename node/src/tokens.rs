@@ -28,7 +28,7 @@ pub enum BadToken {
         prefix: &'static str,
     },
     /// The checksum does not match, so the text has a typo.
-    #[error("the token is mistyped or cut off: its checksum does not fit")]
+    #[error("the token is mistyped or truncated: its checksum does not fit")]
     Checksum,
 }
 

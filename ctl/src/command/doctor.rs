@@ -72,7 +72,7 @@ mod tests {
         let found = FoundProblem {
             problem: ProblemKind::TargetsOut,
             subject: "orders".into(),
-            what: "1 of 3 targets of upstream orders is out of use".into(),
+            what: "1 of 3 targets of upstream orders is unavailable".into(),
             clients: "not affected".into(),
             next: "gwctl targets --upstream orders".into(),
             since_ms: 0,
@@ -85,7 +85,7 @@ mod tests {
             silent: Vec::new(),
         };
         let want = "\
-TargetsOut: 1 of 3 targets of upstream orders is out of use
+TargetsOut: 1 of 3 targets of upstream orders is unavailable
   Found: 5m ago by all nodes
   Clients: not affected
   Next: gwctl targets --upstream orders

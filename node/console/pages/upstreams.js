@@ -1,4 +1,4 @@
-// All targets: which are out of use, and why.
+// All targets: which are unavailable, and why.
 
 import * as api from "../api.js";
 import { badge, card, changeButton, heading, named } from "../parts/blocks.js";
@@ -36,8 +36,8 @@ export async function load() {
   const [{ items, targets, out }, traffic] = await Promise.all([api.targets(), loadTraffic()]);
   const rows = withTraffic(items, traffic);
   const state = out === 0
-    ? "The servers behind the routes. All of them are in use."
-    : `Out of use on this node: ${count(out)} of ${plural(targets, "target")}.`;
+    ? "The servers behind the routes. All of them are healthy."
+    : `Unavailable on this node: ${count(out)} of ${plural(targets, "target")}.`;
   return () => [
     heading("Upstreams", [
       state,

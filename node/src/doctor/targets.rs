@@ -69,7 +69,7 @@ fn describe(catalog: &Catalog, past: &Past, upstream: &Name, out: &[TargetHealth
         _ => format!("{} of {total} targets", out.len()),
     };
     let verb = if is_one { "is" } else { "are" };
-    let what = format!("{which} of upstream {upstream} {verb} out of use{reasons}");
+    let what = format!("{which} of upstream {upstream} {verb} unavailable{reasons}");
     Finding::new(ProblemKind::TargetsOut, upstream, what, clients, next)
 }
 
@@ -130,7 +130,7 @@ mod tests {
         }];
         let past = Past { config: Config::default(), history: raft::History::default() };
         let found = describe(&policies::standard(), &past, &name, &out, 3);
-        assert_eq!(found.what, "1 of 3 targets of upstream orders is out of use (connection refused)");
+        assert_eq!(found.what, "1 of 3 targets of upstream orders is unavailable (connection refused)");
         assert_eq!(found.next, "gwctl targets --upstream orders");
         let alone = describe(&policies::standard(), &past, &name, &out, 1);
         assert!(alone.what.starts_with("the only target") && alone.clients.contains("no route uses"));

@@ -40,7 +40,7 @@ fn problems_are_found_and_gone_after_the_cure() {
     let changed = cluster.admin(0).must("PUT", "/v1/upstreams/origin", &spec);
     let report = until_found(&cluster, &["TargetsOut"]);
     let (found, revision) = (&report["problems"][0], &changed["revision"]);
-    assert!(found["what"].as_str().unwrap().starts_with("1 of 2 targets of upstream origin is out of use"));
+    assert!(found["what"].as_str().unwrap().starts_with("1 of 2 targets of upstream origin is unavailable"));
     assert!(found["next"].as_str().unwrap().ends_with(&format!("gwctl revert {revision}")), "{report}");
     cluster.admin(0).must("POST", "/v1/revert", &json!({"revision": revision}));
     until_found(&cluster, &[]);

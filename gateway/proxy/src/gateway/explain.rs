@@ -206,7 +206,7 @@ impl<'p> Checks<'p> {
         };
         explained.why = match refused {
             Some(Reason::Isolated) => Some(
-                "this node is cut off from the cluster, and the policy has `on_partition: deny`".to_owned(),
+                "this node is isolated from the cluster, and the policy has `on_partition: deny`".to_owned(),
             ),
             // The refusal itself says why.
             Some(Reason::OriginDenied) => None,
