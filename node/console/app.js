@@ -112,7 +112,7 @@ function draw() {
   if (shown.subject !== subject()) return;
   const title = page?.title() ?? "Not available";
   document.title = `${title} – Phalanx`;
-  const age = loadedAt ? `These numbers are from ${time(loadedAt / 1000)}. ` : "";
+  const age = loadedAt ? `These statistics are from ${time(loadedAt / 1000)}. ` : "";
   const content = h("div", { class: "page", "data-key": shown.subject }, view?.() ?? h("h1", {}, title));
   const failure = problem && notice("bad", age, sentence(problem));
   update(root(), frame({ failure, content, silent, command: page?.command() }));

@@ -85,7 +85,7 @@ impl Traffic {
         registry: &gateway::Registry,
     ) -> Result<Arc<Self>, prometheus::Error> {
         let disk_bytes =
-            IntGauge::new("phalanx_traffic_disk_bytes", "Size of the stored numbers of earlier traffic.")?;
+            IntGauge::new("phalanx_traffic_disk_bytes", "Size of the stored traffic statistics.")?;
         registry.register(Box::new(disk_bytes.clone()))?;
         let traffic = Self {
             samples: Arc::default(),

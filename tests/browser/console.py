@@ -266,7 +266,7 @@ def survives_dead_nodes(viewer):
     viewer.check_log()
     os.kill(CLUSTER["pids"][2], signal.SIGKILL)
     viewer.refresh()
-    viewer.sees("These numbers are from")
+    viewer.sees("These statistics are from")
     viewer.sees("Busiest routes")
     viewer.check_log(502)
 

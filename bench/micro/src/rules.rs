@@ -14,7 +14,7 @@ pub(crate) fn read_rules(archive: Option<&str>) -> RuleSet {
         let bytes = std::fs::read(path).expect("the archive can be read");
         Files::from_archive(&bytes).expect("the file is an archive of rules")
     } else {
-        println!("Using a few sample rules. For real figures, name an archive of the Core Rule Set.");
+        println!("Using a few sample rules. For real results, name an archive of the Core Rule Set.");
         let mut files = Files::default();
         files.insert("rules/sample.conf", include_str!("rules.conf"));
         files

@@ -17,7 +17,7 @@ service:
   # Local keeps the addresses of clients.
   externalTrafficPolicy: Local
 
-# The config and the numbers of earlier traffic.
+# The config and the traffic statistics.
 storage:
   size: 2Gi
   # The default class of the cluster if it is empty.

@@ -192,7 +192,7 @@ function suspicion(what, when, { revision, author, message }, events) {
     revisionLink(revision),
     author && ` by ${author}`,
     message && `: “${message}”`,
-    undo && [". Undone by ", revisionLink(undo), "; the numbers take some minutes to recover."],
+    undo && [". Undone by ", revisionLink(undo), "; the statistics take a few minutes to recover."],
   ], [
     h("a", { class: "button", href: link({ page: "revision", revision }) }, "Compare"),
     !undo && changeButton("Revert", (forms) => forms.undo("revert", revision), "primary"),

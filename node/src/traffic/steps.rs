@@ -25,7 +25,7 @@ struct Step {
 impl Step {
     fn summary(&self, parts: Parts) -> Option<Summary> {
         let decoded = Summary::decode(&self.encoded, parts);
-        decoded.inspect_err(|error| tracing::warn!(%error, "some numbers of the traffic can't be read")).ok()
+        decoded.inspect_err(|error| tracing::warn!(%error, "some traffic statistics can't be read")).ok()
     }
 }
 

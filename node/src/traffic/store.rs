@@ -47,7 +47,7 @@ impl Store {
         }
         let opened = Archive::open(Arc::new(SystemFiles), folder, &SERIES, bytes_max);
         let archive = opened.inspect_err(|error| {
-            tracing::warn!(%error, "can't read the numbers of earlier traffic; new ones are not stored");
+            tracing::warn!(%error, "can't read the stored traffic statistics; new ones are not stored");
         });
         Self { archive: archive.ok().map(Mutex::new), days: Mutex::default() }
     }
@@ -63,7 +63,7 @@ impl Store {
     /// Changes the size that the summaries may have.
     pub(super) fn set_bytes_max(&self, bytes_max: u64) {
         if let Some(Err(error)) = self.archive().map(|mut archive| archive.set_bytes_max(bytes_max)) {
-            tracing::warn!(%error, "can't delete old numbers of the traffic");
+            tracing::warn!(%error, "can't delete old traffic statistics");
         }
     }
 
@@ -92,7 +92,7 @@ impl Store {
         if let Some(mut archive) = self.archive()
             && let Err(error) = archive.append(series, time_s, &summary.encode())
         {
-            tracing::warn!(%error, series = SERIES[series].name, "can't store the numbers of the traffic");
+            tracing::warn!(%error, series = SERIES[series].name, "can't store the traffic statistics");
         }
     }
 
@@ -139,7 +139,7 @@ impl Store {
             Err(error) => vec![error],
         };
         for error in errors {
-            tracing::warn!(%error, "some numbers of earlier traffic can't be read");
+            tracing::warn!(%error, "some stored traffic statistics can't be read");
         }
     }
 
@@ -153,7 +153,7 @@ impl Store {
     ) {
         self.read_records(series, times_s, &mut |time_s, record| match Summary::decode(record, parts) {
             Ok(summary) => each(time_s, &summary),
-            Err(error) => tracing::warn!(%error, "some numbers of earlier traffic can't be read"),
+            Err(error) => tracing::warn!(%error, "some stored traffic statistics can't be read"),
         });
     }
 

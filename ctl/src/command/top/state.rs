@@ -51,7 +51,7 @@ pub(super) enum Reaction {
 }
 
 const HELP: &str = "\
-Numbers are those of the last 10 to 20 s. A row with ! needs attention.
+Statistics cover the last 10 to 20 s. A row with ! needs attention.
 
 1 2 3 4, tab   routes, consumers, upstreams, nodes
 up, down, j k  select a row
@@ -60,7 +60,7 @@ enter          the consumers of a route, the routes of a consumer or node,
 d              the change that has made a route worse, or the last change
 /              show only rows that contain a text
 s              sort by requests, errors, time or name
-space          pause, or go on
+space          pause or resume
 esc            back
 q              quit";
 

@@ -163,7 +163,7 @@ fn old_and_paused_numbers_are_marked() {
     type_keys(&mut state, " ");
     let lines = screen(&mut state);
     assert!(lines[1].ends_with("PAUSED") && !state.needs_refresh(), "{lines:?}");
-    assert_eq!(lines[2], "! these numbers are old: no node can be reached");
+    assert_eq!(lines[2], "! these statistics are stale: no node can be reached");
     assert!(lines[6].contains("orders 812"), "{lines:?}");
     // Another view needs its first rows even while paused.
     type_keys(&mut state, "4");

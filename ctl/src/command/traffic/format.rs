@@ -265,7 +265,7 @@ pub(super) fn unused(unused: &UnusedRoutes, period_s: u64) -> String {
     text.push_str(&format!(" since {}\n", time(unused.from_s)));
     let known_s = clock::unix_s().saturating_sub(unused.from_s);
     if known_s < period_s - period_s / 10 {
-        text.push_str(&format!("Careful: the nodes have numbers of only {}\n", format_span(known_s)));
+        text.push_str(&format!("Warning: the nodes have statistics for only {}\n", format_span(known_s)));
     }
     unused.routes.iter().for_each(|route| text.push_str(&format!("{route}\n")));
     text + &format_silent_nodes(&unused.silent)
