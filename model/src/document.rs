@@ -140,7 +140,7 @@ impl Document {
         match top.get("version") {
             Some(version) if version.as_u64() == Some(VERSION) => {}
             Some(other) => violations
-                .push(violation("version", format!("is {other}, but this program only supports version 1"))),
+                .push(violation("version", format!("is {other}, but this binary only supports version 1"))),
             None => violations.push(violation("version", "is missing: write version: 1")),
         }
         for (field, value) in &top {

@@ -20,9 +20,8 @@ pub const PATTERN: &str = "([0-9]+(ms|s|m|h|d))+";
 /// Parses integers with units, the longest unit first: `90s` or `1m30s`. The result is at most
 /// [`MAX`].
 pub fn parse(text: &str) -> Result<Duration, String> {
-    let bad = || {
-        format!("{text:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s")
-    };
+    let bad =
+        || format!("{text:?} is not a duration: write integers with ms, s, m, h or d, as in 250ms or 1m30s");
     let (mut rest, mut shorter_units, mut ms) = (text, UNITS.iter(), 0u64);
     loop {
         let (number, after) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());

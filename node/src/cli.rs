@@ -39,7 +39,7 @@ enum Command {
     },
     /// Run three nodes and two origins on this machine, to try Phalanx
     Demo {
-        /// Keep the data in this folder; without it, everything is deleted at the end
+        /// Keep the data in this directory; without it, everything is deleted on exit
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
@@ -84,7 +84,7 @@ enum Command {
     /// Print the schema of the config, the settings and the metrics as JSON, for the docs
     #[command(hide = true)]
     Describe {
-        /// New folder for the data of a temporary node
+        /// New data directory for a temporary node
         data: PathBuf,
     },
 }

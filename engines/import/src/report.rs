@@ -91,8 +91,8 @@ impl fmt::Display for Finding {
         write!(f, "{}", self.text)?;
         match self.positions.len() {
             0 | 1 => Ok(()),
-            2 => f.write_str(" (and in another place)"),
-            count => write!(f, " (and in {} other places)", count - 1),
+            2 => f.write_str(" (and in 1 other location)"),
+            count => write!(f, " (and in {} other locations)", count - 1),
         }
     }
 }

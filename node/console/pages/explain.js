@@ -25,7 +25,7 @@ export async function load() {
   const url = parameter("url");
   const pairs = headers.map((line) => [line.split(":")[0].trim(), line.split(":").slice(1).join(":").trim()]);
   const result = url && await api.explain({ method: method(), url, headers: pairs }).catch((error) => {
-    // The form must stay, so that the user can correct the mistake.
+    // The form must stay, so that the user can correct the error.
     if (error instanceof api.Failure && error.status === 400) return error;
     throw error;
   });

@@ -113,7 +113,7 @@ pub(crate) async fn run(dir: Option<PathBuf>) -> anyhow::Result<()> {
 fn temporary_folder() -> anyhow::Result<TempDir> {
     let private = Permissions::from_mode(0o700);
     let made = tempfile::Builder::new().prefix("phalanx-demo-").permissions(private).tempdir();
-    made.context("make a temporary folder")
+    made.context("create a temporary directory")
 }
 
 /// Shows why the demo failed, before its folder is removed.
@@ -127,7 +127,7 @@ fn print_end_of_log(node: &Node) {
 fn start(number: u16, dir: &Path) -> anyhow::Result<Node> {
     let data = dir.join(format!("node{number}"));
     let log = create_private(&dir.join(format!("node{number}.log"))).context("make a node's log")?;
-    let child = Command::new(std::env::current_exe().context("find this program")?)
+    let child = Command::new(std::env::current_exe().context("find this binary")?)
         .arg("run")
         .args(["--name", &format!("node{number}"), "--promote-after", "1s", "--workers", "1"])
         .args(["--proxy", &localhost(PROXY + number).to_string()])
@@ -255,7 +255,7 @@ async fn fill(node: &Node) -> anyhow::Result<String> {
 }
 
 fn explain(nodes: &[Node], leader: usize, key: &str) -> anyhow::Result<()> {
-    let gwctl = std::env::current_exe().context("find this program")?.with_file_name("gwctl");
+    let gwctl = std::env::current_exe().context("find this binary")?.with_file_name("gwctl");
     let gwctl = match gwctl.exists() {
         true => gwctl.display().to_string(),
         false => "cargo run -q --bin gwctl --".to_owned(),

@@ -106,9 +106,10 @@ impl Peer for PeerService {
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
         self.caller(&request, request.get_ref().header.as_ref())?;
-        let pending = self.responders.respond(&request.get_ref().question).map_err(|error| {
-            Status::unimplemented(format!("this node does not know the question: {error}"))
-        })?;
+        let pending = self
+            .responders
+            .respond(&request.get_ref().question)
+            .map_err(|error| Status::unimplemented(format!("this node does not know the query: {error}")))?;
         let answer = pending.await.map_err(|reason| status(Code::Unavailable, reason))?;
         Ok(Response::new(AskReply { answer: answer.into() }))
     }

@@ -41,7 +41,11 @@ fn describe_order(name: &Name, error: &str, is_valid: bool) -> Finding {
         ProblemKind::CertificateEnds,
         name,
         format!("the order of certificate {name} has failed: {error}"),
-        if is_valid { "not affected until the current certificate expires" } else { "reject the certificate" },
+        if is_valid {
+            "not affected until the current certificate expires"
+        } else {
+            "reject the certificate"
+        },
         "remove the cause. The leader tries again within an hour, and at once after `gwctl cluster transfer`",
     )
 }

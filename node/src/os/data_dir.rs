@@ -50,7 +50,7 @@ pub(crate) fn make_private(folder: &Path) -> io::Result<()> {
         }
         Err(error) => tracing::warn!(
             folder = %folder.display(), %error,
-            "other users can enter the data directory: give the node a folder of its own, with mode 0700"
+            "other users can enter the data directory: give the node its own directory, with mode 0700"
         ),
     }
     // Files are closed too, because another process may already have the folder open, or closing

@@ -27,7 +27,7 @@ const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 #[error(
     "another process already runs as node {node} at {address}. Two processes with the same identity damage the \
-     cluster, so this one stops. If its data directory is a copy, empty the folder and join the cluster as a new node"
+     cluster, so this one stops. If its data directory is a copy, empty it and join the cluster as a new node"
 )]
 pub(crate) struct Duplicate {
     node: NodeId,

@@ -73,7 +73,7 @@ impl TrafficQuestion {
         };
         match self.sums.len() <= SUMS_MAX && self.steps.iter().all(is_small) {
             true => Ok(()),
-            false => Err("the question about the traffic is too large"),
+            false => Err("the traffic query is too large"),
         }
     }
 

@@ -24,7 +24,7 @@ pub(super) const LEFT_OUT: [&str; 3] = ["consumer", "groups", "headers"];
 
 const CHALLENGE: HeaderValue = HeaderValue::from_static("ApiKey");
 
-/// Accepts only callers with a valid API key, and tells the upstream the name of the consumer.
+/// Accepts only callers with a valid API key, and sends the consumer's name to the upstream.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
@@ -204,7 +204,7 @@ pub(super) fn owner<'a>(exchange: &Exchange<'a>, credential: &str) -> Result<Cal
 pub(super) fn explain(exchange: &Exchange<'_>, credential: &str, reason: Reason) -> Option<String> {
     let Some(key) = exchange.directory.key(credential).map(|known| &known.stored) else {
         let text = match reason {
-            Reason::KeyMalformed => "the text is no API key: it has a typing mistake, or a part is missing",
+            Reason::KeyMalformed => "the text is no API key: it has a typo, or a part is missing",
             _ => "the config has no such API key: it may have been revoked",
         };
         return Some(text.to_owned());

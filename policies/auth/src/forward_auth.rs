@@ -74,7 +74,7 @@ struct Acceptance {
 impl PolicyType for ForwardAuthPolicy {
     const NAME: &'static str = "forward-auth";
     const STAGE: Stage = Stage::Authenticate;
-    const EXPLAIN: Explain = Explain::Unable("it would ask an upstream: see `gwctl route try`");
+    const EXPLAIN: Explain = Explain::Unable("it would call an upstream: see `gwctl route try`");
     type Spec = WithShared<Spec>;
 
     fn build(name: &Name, WithShared(spec, shared): Self::Spec, context: BuildContext<'_>) -> BuildResult {

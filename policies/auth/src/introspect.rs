@@ -223,7 +223,7 @@ impl Introspect {
                 tracing::warn!(%policy, "the identity provider can't be reached; the level debug has the cause");
             }
             Some(ProviderFailure::Refused(status)) => {
-                tracing::warn!(%policy, status, "the identity provider does not answer questions about tokens; check the client and its secret");
+                tracing::warn!(%policy, status, "the identity provider rejects introspection requests; check the client and its secret");
             }
         }
     }

@@ -332,8 +332,7 @@ impl Login {
             self.identity.stats().count_reason(Reason::SessionMissing);
             return self.ask_to_log_in(exchange, problem);
         }
-        let text =
-            "The request has no login session, or its session has expired. Open a page of this site to log in.";
+        let text = "The request has no login session, or its session has expired. Open a page of this site to log in.";
         let mut refusal = Refusal::new(Code::Unauthenticated, Reason::SessionMissing, text);
         // RFC 9110, section 15.5.2. Browsers show no dialog for a scheme that they don't know.
         refusal.headers.push((header::WWW_AUTHENTICATE, NO_SESSION));

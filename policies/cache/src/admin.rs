@@ -88,7 +88,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     match tags.len() + urls.len() + prefixes.len() + routes.len() {
         0 => return Err("name at least one tag, url, prefix or route".to_owned()),
         1..=NAMES_MAX => {}
-        count => return Err(format!("{count} names are too many: the most are {NAMES_MAX}")),
+        count => return Err(format!("{count} names are too many: the maximum is {NAMES_MAX}")),
     }
     let mut marks = Vec::new();
     for tag in tags {
@@ -99,7 +99,7 @@ fn read(request: &PurgeRequest) -> Result<Vec<Purge>, String> {
     }
     for url in urls {
         if let Some(folder) = url.strip_suffix('*').filter(|folder| folder.ends_with('/')) {
-            return Err(format!("a URL has no wildcards: purge the prefix {folder} in place of {url}"));
+            return Err(format!("a URL has no wildcards: purge the prefix {folder} instead of {url}"));
         }
         marks.extend(PageAddress::parse(url)?.page());
     }

@@ -35,7 +35,7 @@ pub(crate) struct Settings {
     pub(crate) query: QueryRules,
     /// Response headers with tags.
     pub(crate) tags: Vec<HeaderName>,
-    /// The largest body that is stored.
+    /// The maximum size of a stored body.
     pub(crate) bytes_max: u64,
     /// True if clients can ask for a new response.
     pub(crate) honors_clients: bool,
@@ -53,7 +53,7 @@ pub(crate) struct Spec {
     /// and 302, or by status, such as `{2xx: 30s, "404": 5s}`.
     #[serde(default)]
     ttl: Ttl,
-    /// Use `ttl` and `stale` in place of the caching headers that targets send.
+    /// Use `ttl` and `stale` instead of the caching headers that targets send.
     #[serde(default, rename = "override")]
     overrides: bool,
     /// Responses are the same for all callers, as if the target had sent `public`.
@@ -93,7 +93,7 @@ pub(crate) struct Spec {
     /// partitioned, at least 5s.
     #[serde(default = "partition_after_default", with = "model::duration::Text")]
     partition_after: Duration,
-    /// Tell clients in `Cache-Status` what the cache has done.
+    /// Report in `Cache-Status` what the cache has done.
     #[serde(default = "yes")]
     headers: bool,
 }

@@ -31,7 +31,7 @@ pub(crate) struct Spec {
     /// Add `Content-Digest` to responses.
     #[serde(default)]
     response: bool,
-    /// The largest body to check. Requests with larger bodies are refused.
+    /// The maximum size of a body to check. Requests with larger bodies are refused.
     #[serde(with = "model::size::Text", default = "max_default")]
     max: u64,
 }

@@ -16,7 +16,7 @@ use serde::Deserialize;
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Spec {
-    /// The largest body to accept.
+    /// The maximum size of a request body.
     #[serde(with = "model::size::Text")]
     max: u64,
 }

@@ -61,7 +61,7 @@ impl PartialEq for Computed {
 
 impl Eq for Computed {}
 
-/// One part of a request that tells for whom it is counted.
+/// One part of a request that determines for whom it is counted.
 #[derive(Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[schemars(rename = "CountedBy")]

@@ -61,7 +61,7 @@ pub(crate) struct Spec {
     /// Also write members that have their default value, such as 0.
     #[serde(default)]
     defaults: bool,
-    /// The largest body of a request, and the largest message of a response; at most 16MiB.
+    /// The maximum size of a request body and of a response message; at most 16MiB.
     #[serde(default = "max_default", with = "model::size::Text")]
     max: u64,
 }

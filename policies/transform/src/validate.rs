@@ -49,7 +49,7 @@ pub(crate) struct Spec {
     /// Also check the responses of targets. A wrong one becomes 502.
     #[serde(default)]
     responses: bool,
-    /// The largest body, at most 16MiB. Requests with a larger one are refused.
+    /// The maximum body size, at most 16MiB. Requests with a larger one are refused.
     #[serde(default = "max_default", with = "model::size::Text")]
     max: u64,
 }

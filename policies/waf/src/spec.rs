@@ -40,7 +40,7 @@ pub(crate) struct Spec {
     #[serde(default)]
     #[schemars(length(max = EXCEPTIONS_MAX))]
     except: Vec<ExceptionSpec>,
-    /// The largest body that is inspected, up to 16MiB.
+    /// The maximum size of an inspected body, up to 16MiB.
     #[serde(with = "model::size::Text", default = "max_default")]
     pub(super) max: u64,
     /// What to do with a request whose body is larger.
@@ -55,7 +55,7 @@ pub(crate) struct Spec {
 struct ExceptionSpec {
     /// The ids of the rules.
     rules: Option<Vec<u32>>,
-    /// A tag of the rules, in place of their ids.
+    /// A tag of the rules, instead of their ids.
     tag: Option<String>,
     /// The value, as in ModSecurity: `ARGS:comment`, or `REQUEST_COOKIES:/^pref_/` with a pattern for its
     /// name. Without it, the rules ignore the request.

@@ -106,7 +106,8 @@ pub(super) fn as_text(snapshot: &Snapshot, scope: &Scope) -> String {
 pub(super) fn screen(frame: &mut Frame<'_>, state: &mut State) {
     let context = state.context.as_deref().map(|name| format!("{}  ", sanitize(name))).unwrap_or_default();
     let mut head = vec![Line::styled(format!(" {context}{}", summary(&state.snapshot)), BOLD), tabs(state)];
-    let failure = state.failure.iter().map(|failure| format!("these statistics are stale: {}", sanitize(failure)));
+    let failure =
+        state.failure.iter().map(|failure| format!("these statistics are stale: {}", sanitize(failure)));
     let warnings = failure.chain(warnings(&state.snapshot)).take(WARNINGS_MAX);
     head.extend(warnings.map(|warning| Line::styled(format!(" ! {warning}"), BAD)));
     let height = u16::try_from(head.len() + 1).unwrap_or(u16::MAX);

@@ -35,8 +35,7 @@ impl Kong<'_> {
             config.number("month").map(|requests| json!({"limit": {"requests": requests, "per": "month"}}));
         let kinds = [("rate-limit", "limit", self.limit_fields(config)), ("quota", "quota", month)];
         if config.get("year").is_some() || kinds.iter().all(|(_, _, fields)| fields.is_none()) {
-            return rule
-                .close(position, "limits need an integer for a second, minute, hour, day or month");
+            return rule.close(position, "limits need an integer for a second, minute, hour, day or month");
         }
         let by = match config.text("limit_by").unwrap_or("consumer") {
             "consumer" => json!("consumer"),

@@ -45,7 +45,7 @@ impl<'n> Nginx<'n> {
             match (reply, parse(text, path)) {
                 (Some(reply), Some(Branch::Refused(expression))) if status >= 400 => {
                     if status != 403 {
-                        let text = format!("clients get 403 in place of {status}");
+                        let text = format!("clients get 403 instead of {status}");
                         self.output.report_change(&reply.position, text);
                     }
                     rule.refused.push(expression);

@@ -69,10 +69,7 @@ fn parameters_have_the_types_of_their_fields() {
         ("pageSize=3&page_size=4", Err("The query parameter `page_size` may occur only once.")),
         ("page_size=a", Err("The query parameter `page_size` must be a 32-bit integer.")),
         ("page_size=3000000000", Err("The query parameter `page_size` must be a 32-bit integer.")),
-        (
-            "skip=-1",
-            Err("The query parameter `skip` must be an unsigned 32-bit integer."),
-        ),
+        ("skip=-1", Err("The query parameter `skip` must be an unsigned 32-bit integer.")),
         ("genres=NOVEL&genres=2", Ok(&b"\x12\x02\x01\x02"[..])),
         ("genres=novel", Err("The query parameter `genres` must be one of UNKNOWN, NOVEL, POETRY.")),
         ("like.title=a+b", Ok(b"\x1a\x05\x12\x03a b")),
@@ -104,10 +101,7 @@ fn errors_name_the_wrong_member() {
         (r#"{"id": "a"}"#, "`id` must be a 64-bit integer."),
         (r#"{"titel": "a"}"#, "`titel` is unknown."),
         (r#"{"title": 1}"#, "`title` must be a text."),
-        (
-            r#"{"authors": [{}, {"year_born": 1.5}]}"#,
-            "`authors[1].year_born` must be a 32-bit integer.",
-        ),
+        (r#"{"authors": [{}, {"year_born": 1.5}]}"#, "`authors[1].year_born` must be a 32-bit integer."),
         (r#"{"authors": {}}"#, "`authors` must be a list."),
         (r#"{"authors": [1]}"#, "`authors[0]` must be an object."),
         (r#"{"copies": {"a": "x"}}"#, "`copies.a` must be a 32-bit integer."),
@@ -125,10 +119,7 @@ fn errors_name_the_wrong_member() {
         request("POST", "/v1/shelves/a/books", r#"{"id": false}"#).unwrap_err(),
         "`book.id` must be a 64-bit integer."
     );
-    assert_eq!(
-        request("PUT", "/v1/books/x", "").unwrap_err(),
-        "`id` in the path must be a 64-bit integer."
-    );
+    assert_eq!(request("PUT", "/v1/books/x", "").unwrap_err(), "`id` in the path must be a 64-bit integer.");
     assert!(request("PUT", "/v1/books/1", &"{\"a\":".repeat(100_000)).is_err());
 }
 

@@ -33,7 +33,7 @@ pub(super) async fn read(
     if !(1..=BOUNDARY_BYTES_MAX).contains(&boundary.len()) {
         return Err(Unclear::Malformed("its multipart body has no boundary"));
     }
-    const BOUNDARY: Unclear = Unclear::Malformed("its body has a boundary in the wrong place");
+    const BOUNDARY: Unclear = Unclear::Malformed("its body has a misplaced boundary");
     let delimiter = [b"--", boundary.as_bytes()].concat();
     let finder = memmem::Finder::new(&delimiter);
     let mut rest = raw.strip_prefix(&*delimiter).ok_or(BOUNDARY)?;

@@ -35,7 +35,7 @@ impl<T, E: fmt::Display> FromIterator<(NodeId, Result<T, E>)> for Answers<T> {
             match result {
                 Ok(answer) => drop(answers.insert(node, answer)),
                 Err(reason) => {
-                    tracing::debug!(%node, %reason, "a member has not answered a question");
+                    tracing::debug!(%node, %reason, "a member has not answered a query");
                     silent.push(node);
                 }
             }
@@ -78,13 +78,13 @@ impl Responders {
             Ok(Box::pin(async move { serde_json::to_vec(&answer.await?).map_err(|error| error.to_string()) }))
         };
         let replaced = self.0.insert(Q::NAME, Arc::new(responder));
-        assert!(replaced.is_none(), "two questions have the name {}", Q::NAME);
+        assert!(replaced.is_none(), "two queries have the name {}", Q::NAME);
     }
 
     /// Starts to answer an encoded question.
     ///
     /// # Errors
-    /// Fails if this node does not know the question, for example because its version is older.
+    /// Fails if this node does not know the query, for example because its version is older.
     pub fn respond(&self, encoded: &[u8]) -> Result<PendingAnswer, BoxError> {
         let mut named: BTreeMap<String, &RawValue> = serde_json::from_slice(encoded)?;
         let (name, question) = named.pop_first().ok_or("it has no name")?;
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "two questions have the name subtract")]
+    #[should_panic(expected = "two queries have the name subtract")]
     fn a_name_has_only_one_responder() {
         let mut responders = Responders::default();
         responders.add(&5, subtract);

@@ -179,7 +179,7 @@ async fn a_sentence_says_why_an_api_key_is_not_accepted() {
         ("x-api-key", issued(2), "`keys` decides: the API key `k2` has expired 24 h ago"),
         ("x-api-key", issued(3), "`allow` names neither the consumer `other` nor one of its groups"),
         ("x-api-key", issued(4), "the config has no such API key"),
-        ("x-api-key", issued(4)[..30].to_owned(), "it has a typing mistake"),
+        ("x-api-key", issued(4)[..30].to_owned(), "it has a typo"),
         (
             "authorization",
             basic(&format!("acme:{}", issued(3))),

@@ -66,7 +66,9 @@ impl Caller {
             return Err(Refusal::removed());
         }
         let caller = credential.verify(&member.consensus.cluster().borrow());
-        caller.map(drop).ok_or_else(|| Refusal::unauthenticated("the admin token or the session has expired or was revoked"))
+        caller.map(drop).ok_or_else(|| {
+            Refusal::unauthenticated("the admin token or the session has expired or was revoked")
+        })
     }
 }
 

@@ -35,7 +35,7 @@ impl Api for Outage {
             _ => {
                 let detail = format!(
                     "the disk of this node accepts no writes. Until it has space again, the node only serves clients, \
-                     from revision {}. Ask another node, and free some space",
+                     from revision {}. Use another node, and free some space",
                     self.revision
                 );
                 let refusal = Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "disk", detail);

@@ -42,8 +42,8 @@ impl Refusal {
 
     pub(crate) fn violations(violations: Vec<Violation>) -> Self {
         let detail = match violations.len() {
-            1 => "the request has one mistake; nothing was changed".to_owned(),
-            many => format!("the request has {many} mistakes; nothing was changed"),
+            1 => "the request has 1 error; nothing was changed".to_owned(),
+            many => format!("the request has {many} errors; nothing was changed"),
         };
         Self { violations, ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "invalid", detail) }
     }
@@ -75,7 +75,7 @@ impl Refusal {
     }
 
     pub(crate) fn removed() -> Self {
-        let detail = "this node was removed from its cluster; nothing was changed. Ask another node \
+        let detail = "this node was removed from its cluster; nothing was changed. Use another node \
                       (gwctl --address HOST:PORT). To use this one again, stop it and empty its data directory";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "removed", detail)
     }

@@ -39,7 +39,7 @@ pub(crate) struct Spec {
     /// Where clients send the token: one source, or a list.
     #[serde(rename = "in", default)]
     sources: SourcesSpec,
-    /// Where the keys of the provider are. By default, its discovery document tells this.
+    /// Where the keys of the provider are. By default, its discovery document has this URL.
     keys: Option<KeysSpec>,
     /// How to connect to the provider.
     #[serde(default)]

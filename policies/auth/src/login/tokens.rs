@@ -155,7 +155,7 @@ impl Login {
         let subject = |claims: &Value| Some(claims.member("sub")?.to_text()?.into_owned());
         if more.as_ref().and_then(subject).is_none_or(|one| Some(one) != subject(claims)) {
             let (policy, status) = (self.identity.name(), response.status().as_u16());
-            tracing::warn!(%policy, status, "the identity provider does not tell the claims of a person");
+            tracing::warn!(%policy, status, "the identity provider does not return the user's claims");
             return None;
         }
         Some(response.body().clone())

@@ -171,7 +171,7 @@ async fn answer(
         () = sender.closed() => return,
     };
     let response = response.map_err(|error| {
-        tracing::debug!(%url, %error, "can't ask an identity provider");
+        tracing::debug!(%url, %error, "a request to an identity provider has failed");
         ProviderFailure::Unreachable
     });
     // The client may have left.

@@ -84,7 +84,7 @@ impl PageAddress {
                 return Err(format!("the prefix {host}{path} must end with a slash, as {host}{path}/"));
             }
             Mark::prefix(host, path).ok_or_else(|| {
-                format!("the prefix {host}{path} has too many segments: the most are {SEGMENTS_MAX}")
+                format!("the prefix {host}{path} has too many segments: the maximum is {SEGMENTS_MAX}")
             })
         });
         marks.collect()

@@ -58,7 +58,7 @@ pub(crate) struct Spec<A> {
     /// Only count which requests would be refused, and refuse none.
     #[serde(default)]
     shadow: bool,
-    /// Tell clients in `RateLimit` headers how much of the limit is left.
+    /// Report in `RateLimit` headers how much of the limit is left.
     #[serde(default = "headers_default")]
     headers: bool,
     /// The response to refused requests.
@@ -131,7 +131,7 @@ pub(crate) struct Rate {
     burst: Option<u32>,
 }
 
-/// What a request costs: a number, or a header or an expression that tells it.
+/// What a request costs: a number, or a header or an expression that provides it.
 #[derive(JsonSchema)]
 #[schemars(untagged, inline)]
 enum CostSpec {

@@ -39,7 +39,7 @@ pub(crate) struct RequestSpec {
     pub(super) soap: Option<SoapVersion>,
     /// Changes to members of a JSON body.
     edit: Option<EditSpec>,
-    /// An expression for the whole body, in place of `edit`.
+    /// An expression for the whole body, instead of `edit`.
     body: Option<String>,
     /// Changes to the headers, as in a route.
     #[serde(default)]
@@ -47,7 +47,7 @@ pub(crate) struct RequestSpec {
     /// Changes to the query.
     #[serde(default)]
     query: QueryChanges,
-    /// The largest body that is read, up to 16MiB.
+    /// The maximum size of a body that is read, up to 16MiB.
     #[serde(with = "model::size::Text", default = "max_default")]
     max: u64,
     /// What to do with a request whose body is larger: refuse it, or forward it unchanged.
@@ -82,7 +82,7 @@ pub(crate) struct MappingSpec {
     pub(super) soap: Option<SoapVersion>,
     /// Changes to members of a JSON body.
     pub(super) edit: Option<EditSpec>,
-    /// An expression for the whole body, in place of `edit`.
+    /// An expression for the whole body, instead of `edit`.
     pub(super) body: Option<String>,
     /// An expression for the status, from 200 to 599.
     pub(super) status: Option<String>,
@@ -92,7 +92,7 @@ pub(crate) struct MappingSpec {
     /// Only requests have a query.
     #[serde(skip)]
     pub(super) query: QueryChanges,
-    /// The largest body that is read, up to 16MiB.
+    /// The maximum size of a body that is read, up to 16MiB.
     #[serde(with = "model::size::Text", default = "max_default")]
     pub(super) max: u64,
     /// What to do with a response whose body is larger: answer with 502, or pass it on unchanged.
@@ -153,7 +153,7 @@ pub(super) struct EditSpec {
 pub(super) struct QueryChanges {
     /// Parameters to remove.
     pub(super) remove: Vec<String>,
-    /// Parameters to set, in place of other values. A list repeats the parameter.
+    /// Parameters to set, instead of other values. A list repeats the parameter.
     pub(super) set: BTreeMap<String, String>,
     /// Parameters to add. Other values stay.
     pub(super) add: BTreeMap<String, String>,

@@ -156,7 +156,7 @@ impl Expected<'_> {
         let repeats_removal = removal_target(job).is_some_and(|node| !is_member(node));
         match job.conditions.caller {
             Some(caller) if !is_member(caller) && !repeats_removal => {
-                let reason = format!("node {caller} was removed in the meantime: ask another node");
+                let reason = format!("node {caller} was removed in the meantime: use another node");
                 Err(Error::Refused { code: Code::Unavailable, reason })
             }
             _ => Ok(()),

@@ -101,7 +101,7 @@ async fn compute<T: Send + 'static>(is_short: bool, work: impl FnOnce() -> T + S
 }
 
 fn stopped() -> StepFailure {
-    StepFailure::expression("the gateway ends")
+    StepFailure::expression("the gateway is shutting down")
 }
 
 /// Evaluates an expression: on this thread if it needs little time.

@@ -70,7 +70,7 @@ impl From<Unreadable> for StepFailure {
             }
             Unreadable::Json(error) => format!("the response is not valid JSON: {error}").into(),
             Unreadable::Text => "the text of the response is not UTF-8".into(),
-            Unreadable::Stopped => "the gateway ends".into(),
+            Unreadable::Stopped => "the gateway is shutting down".into(),
         })
         .into()
     }
