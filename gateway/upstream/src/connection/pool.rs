@@ -253,7 +253,6 @@ impl Pool {
 mod tests {
     use std::{net::IpAddr, time::Duration};
 
-    use base::log_limit::LogLimit;
     use gateway_core::{client::connection_auth::Logins, message::h1::io::Io};
 
     use super::*;
