@@ -8,8 +8,6 @@
 #![warn(clippy::too_many_lines)]
 
 #[doc(hidden)]
-pub mod benching;
-#[doc(hidden)]
 pub mod fuzzing;
 mod gateway;
 mod plan;

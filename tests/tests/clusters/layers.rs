@@ -137,11 +137,13 @@ const LAYERS: &[(&str, &[&str])] = &[
             "expression",
             "formats",
             "gateway",
+            "gateway-core",
             "limits",
             "model",
             "policies",
             "tests",
             "traffic",
+            "upstream",
             "waf",
         ],
     ),
@@ -301,11 +303,11 @@ fn a_circle_is_found_through_any_kind_of_path() {
 /// The layers of the package `gateway`, from top to bottom. A layer uses only the layers below it.
 const GATEWAY_LAYERS: &[&str] = &["gateway", "server", "proxy", "settings", "plan"];
 
-/// Returns the imports that do not lead to a lower layer. Benchmarks and fuzzing may use all layers.
+/// Returns the imports that do not lead to a lower layer. Fuzzing may use all layers.
 fn upward_imports(imports: &BTreeSet<Import>) -> Vec<String> {
     let level = |module: &str| GATEWAY_LAYERS.iter().position(|layer| *layer == module);
     let is_allowed = |import: &Import| {
-        ["benching", "fuzzing"].contains(&import.from.as_str())
+        import.from == "fuzzing"
             || level(&import.from).zip(level(&import.to)).is_some_and(|(from, to)| from < to)
     };
     imports.iter().filter(|import| !is_allowed(import)).map(ToString::to_string).collect()

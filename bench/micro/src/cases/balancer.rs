@@ -1,10 +1,17 @@
 //! Selecting one of 3 and of 100 targets with each balancing strategy.
 
-use std::hint::black_box;
+use std::{
+    hint::black_box,
+    net::{IpAddr, Ipv4Addr},
+};
 
-use gateway::benching;
+use http::HeaderMap;
 use model::{Config, Kind};
 use serde_json::json;
+use upstream::{
+    balance::Choice,
+    compiled::{CompiledUpstream, affinity::Affinity},
+};
 
 use crate::{
     fixtures::{BROWSER_HEADERS, compile, header_map, put},
@@ -28,8 +35,16 @@ pub(super) fn run(bench: &Bench) {
             let plan = compile(&config);
             let upstream = plan.upstream(&"u".parse().expect("a name")).expect("an upstream");
             bench.measure(&format!("{name}, {count} targets"), || {
-                benching::choose(black_box(upstream), black_box(&headers)).expect("a target")
+                choose(black_box(upstream), black_box(&headers)).expect("a target")
             });
         }
     }
+}
+
+/// Selects the first target for a request with these headers.
+fn choose<'u>(upstream: &'u CompiledUpstream, headers: &HeaderMap) -> Option<&'u str> {
+    let client = || IpAddr::V4(Ipv4Addr::LOCALHOST);
+    let affinity =
+        upstream.affinity.as_ref().map_or_else(Affinity::default, |rules| rules.read(headers, None, client));
+    Choice::with_affinity(upstream, affinity).pick().map(|picked| &*picked.endpoint.label)
 }

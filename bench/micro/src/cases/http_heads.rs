@@ -2,8 +2,19 @@
 
 use std::hint::black_box;
 
-use gateway::benching::{self, RequestHeads};
-use http::HeaderValue;
+use bytes::BytesMut;
+use gateway_core::{
+    message::{
+        forwarded,
+        h1::{
+            encode::{self, Framing, Persistence},
+            request::Reader,
+        },
+        headers::{self, Trust},
+    },
+    support::limits::Limits,
+};
+use http::{HeaderValue, StatusCode, Version};
 
 use crate::{
     fixtures::{BROWSER_HEADERS, header_map},
@@ -26,8 +37,12 @@ pub(super) fn run(bench: &Bench) {
     let lines = BROWSER_HEADERS.map(|(name, value)| format!("{name}: {value}\r\n")).concat();
     let browser = format!("GET /orders/17?full=1 HTTP/1.1\r\n{lines}\r\n");
     for (name, head) in [("read a small request head", small), ("read a browser's request head", browser)] {
-        let mut heads = RequestHeads::default();
-        bench.measure(name, || heads.read(black_box(head.as_bytes())).expect("a valid head"));
+        let (mut buf, mut reader, limits) = (BytesMut::new(), Reader::default(), Limits::default());
+        bench.measure(name, || {
+            buf.extend_from_slice(black_box(head.as_bytes()));
+            let head = reader.read(&mut buf, &limits).ok().flatten().expect("a valid head");
+            (head.parts.headers.len(), head.keep_alive)
+        });
     }
 
     let peer = HeaderValue::from_static("192.0.2.7");
@@ -35,15 +50,31 @@ pub(super) fn run(bench: &Bench) {
     let mut forged = usual.clone();
     forged.insert("x-forwarded-for", HeaderValue::from_static("203.0.113.9"));
     forged.insert("connection", HeaderValue::from_static("keep-alive, x-trace"));
-    for (name, headers) in [("clean a request", usual), ("clean a request with headers to drop", forged)] {
-        bench.measure_with(name, || headers.clone(), |headers| benching::clean_request(headers, &peer));
+    for (name, request) in [("clean a request", usual), ("clean a request with headers to drop", forged)] {
+        bench.measure_with(
+            name,
+            || request.clone(),
+            |request| {
+                headers::clean_request(request, Trust::default());
+                forwarded::add(request, &peer, false, None, Version::HTTP_11, false)
+            },
+        );
     }
 
     let response = header_map(&RESPONSE_HEADERS);
-    bench.measure_with("clean a response", || response.clone(), benching::clean_response);
+    bench.measure_with(
+        "clean a response",
+        || response.clone(),
+        |response| {
+            let is_valid = !headers::has_ambiguous_framing(response);
+            headers::clean_response(response, false);
+            is_valid
+        },
+    );
     let mut out = Vec::with_capacity(4096);
     bench.measure("write a response head", || {
         out.clear();
-        benching::write_response(black_box(&mut out), black_box(&response), 1024);
+        let (out, response) = (black_box(&mut out), black_box(&response));
+        encode::response(out, StatusCode::OK, response, Framing::Length(1024), Persistence::Implied, None);
     });
 }
