@@ -2,7 +2,15 @@
 //! parser. The first byte of an input is the size of the pieces in which the rest, the stream,
 //! arrives.
 
-use gateway::fuzzing::{Item, Stream};
+use bytes::BytesMut;
+use gateway_core::{
+    message::h1::{
+        self,
+        decoder::{Decoded, Decoder},
+    },
+    support::limits::Limits,
+};
+use http::{HeaderName, HeaderValue};
 
 use crate::Input;
 
@@ -16,6 +24,71 @@ pub(super) fn fuzz(data: &[u8]) {
     assert_eq!(read(stream, 1), whole, "the result differs if the stream arrives byte by byte");
     assert_eq!(read(stream, cut + 1), whole, "the result differs if the stream arrives in pieces");
     compare(stream, &whole);
+}
+
+/// Reads the stream of a client like a connection.
+#[derive(Debug)]
+struct Stream {
+    buf: BytesMut,
+    reader: h1::request::Reader,
+    decoder: Decoder,
+    limits: Limits,
+}
+
+/// An item of a stream.
+#[derive(Debug, PartialEq, Eq)]
+enum Item {
+    /// A request head: method, target and header lines.
+    Head(String, String, Vec<(String, Vec<u8>)>),
+    /// Data of the body.
+    Data(Vec<u8>),
+    /// An invalid message, with the description for the client. Nothing follows.
+    Refused(&'static str),
+}
+
+impl Stream {
+    /// Creates the reader for a new stream.
+    fn new() -> Self {
+        Self {
+            buf: BytesMut::new(),
+            reader: h1::request::Reader::default(),
+            decoder: Decoder::Length(0),
+            limits: Limits::default(),
+        }
+    }
+
+    /// Reads more bytes of the stream.
+    fn feed(&mut self, bytes: &[u8]) -> Vec<Item> {
+        self.buf.extend_from_slice(bytes);
+        let mut items = Vec::new();
+        loop {
+            let item = if self.decoder.is_done() { self.head() } else { self.body() };
+            match item {
+                Ok(Some(item)) => items.push(item),
+                Ok(None) => return items,
+                Err(error) => {
+                    items.push(Item::Refused(error.detail()));
+                    return items;
+                }
+            }
+        }
+    }
+
+    fn head(&mut self) -> Result<Option<Item>, h1::ParseError> {
+        let Some(head) = self.reader.read(&mut self.buf, &self.limits)? else { return Ok(None) };
+        self.decoder = head.decoder;
+        let line = |(name, value): (&HeaderName, &HeaderValue)| (name.to_string(), value.as_bytes().to_vec());
+        let lines = head.parts.headers.iter().map(line).collect();
+        Ok(Some(Item::Head(head.parts.method.to_string(), head.parts.uri.to_string(), lines)))
+    }
+
+    fn body(&mut self) -> Result<Option<Item>, h1::ParseError> {
+        Ok(match self.decoder.decode(&mut self.buf)? {
+            Decoded::Data(data) => Some(Item::Data(data.to_vec())),
+            Decoded::Trailers(_) | Decoded::End => Some(Item::Data(Vec::new())),
+            Decoded::More => None,
+        })
+    }
 }
 
 /// Reads a stream in pieces of this length. Returns the data of each body in one piece.

@@ -2,8 +2,11 @@
 //! header lines. Bit 0: the peer is a trusted proxy. Bit 1: the response is an upgrade. Bit 2: the
 //! peer is trusted with the client's identity.
 
-use gateway::fuzzing;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use gateway_core::message::{
+    forwarded,
+    headers::{self, HopInfo, Trust},
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Version, header};
 
 use crate::Input;
 
@@ -120,13 +123,6 @@ const NEVER_IN_REQUEST_TRAILERS: [&str; 15] = [
     "host",
 ];
 
-/// Which protected headers a peer may send.
-#[derive(Debug, Clone, Copy)]
-struct Trust {
-    addresses: bool,
-    identity: bool,
-}
-
 pub(super) fn fuzz(data: &[u8]) {
     let mut input = Input(data);
     let flags = input.byte();
@@ -191,7 +187,7 @@ fn assert_is_subset(left: &HeaderMap, all: &HeaderMap) {
 
 fn request(before: &HeaderMap, trust: Trust) {
     let mut after = before.clone();
-    let (upgrade, trailers) = fuzzing::clean_request(&mut after, trust.addresses, trust.identity);
+    let HopInfo { upgrade, trailers, .. } = headers::clean_request(&mut after, trust);
     assert_is_subset(&after, before);
     let tokens = tokens(before);
     assert_eq!(upgrade, tokens.iter().any(|token| token == "upgrade") && before.contains_key("upgrade"));
@@ -207,7 +203,8 @@ fn request(before: &HeaderMap, trust: Trust) {
     let mut again = after.clone();
     again.remove(header::UPGRADE);
     let once = again.clone();
-    assert_eq!(fuzzing::clean_request(&mut again, trust.addresses, trust.identity), (false, false));
+    let hop = headers::clean_request(&mut again, trust);
+    assert_eq!((hop.upgrade, hop.trailers), (false, false));
     assert_eq!(again, once);
     forwarded(after, trust.addresses);
 }
@@ -217,7 +214,7 @@ fn forwarded(mut headers: HeaderMap, trusted: bool) {
     let mut before =
         headers.get_all("x-forwarded-for").iter().map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
     let entries = headers.get_all(header::VIA).iter().count();
-    let _ = fuzzing::add_forwarded(&mut headers, &peer, trusted);
+    let _ = forwarded::add(&mut headers, &peer, trusted, None, Version::HTTP_11, false);
     assert!(trusted || before.is_empty(), "the X-Forwarded-For header of an untrusted client was forwarded");
     before.push(peer.as_bytes().to_vec());
     let chain: Vec<_> = headers.get_all("x-forwarded-for").iter().collect();
@@ -229,7 +226,7 @@ fn forwarded(mut headers: HeaderMap, trusted: bool) {
 
 fn trailers(before: &HeaderMap) {
     let mut after = before.clone();
-    fuzzing::clean_trailers(&mut after);
+    headers::clean_trailers(&mut after);
     assert_is_subset(&after, before);
     for name in before.keys().map(HeaderName::as_str) {
         let of_head = OF_HEADS.contains(&name) || NEVER_IN_REQUEST_TRAILERS.contains(&name);
@@ -240,7 +237,7 @@ fn trailers(before: &HeaderMap) {
 
 fn response_trailers(before: &HeaderMap) {
     let mut after = before.clone();
-    fuzzing::clean_response_trailers(&mut after);
+    headers::clean_response_trailers(&mut after);
     assert_is_subset(&after, before);
     for name in before.keys().map(HeaderName::as_str) {
         let is_removed = HOP.contains(&name) || OF_HEADS.contains(&name);
@@ -250,7 +247,7 @@ fn response_trailers(before: &HeaderMap) {
 
 fn response(before: &HeaderMap, upgrade: bool) {
     let mut after = before.clone();
-    fuzzing::clean_response(&mut after, upgrade);
+    headers::clean_response(&mut after, upgrade);
     assert_is_subset(&after, before);
     let tokens = tokens(before);
     for name in before.keys().map(HeaderName::as_str) {
@@ -270,5 +267,5 @@ fn response(before: &HeaderMap, upgrade: bool) {
         ([], [encoding]) => encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked"),
         _ => false,
     };
-    assert_eq!(fuzzing::has_ambiguous_framing(before), !plain, "{before:?}");
+    assert_eq!(headers::has_ambiguous_framing(before), !plain, "{before:?}");
 }

@@ -5,11 +5,18 @@
 
 use std::sync::LazyLock;
 
-use gateway::fuzzing::{ProducesTickets, client_hello, ticketer};
+use gateway::fuzzing::client_hello;
+use gateway_core::tls::tickets::{ClientAuthContext, Tickets};
+use rustls::server::ProducesTickets;
 
 use crate::Input;
 
-static TICKETER: LazyLock<Box<dyn ProducesTickets>> = LazyLock::new(|| Box::new(ticketer()));
+/// A ticketer for TLS sessions with a fixed secret.
+static TICKETER: LazyLock<Box<dyn ProducesTickets>> = LazyLock::new(|| {
+    let tickets = Tickets::new(true);
+    tickets.set_secret(Some(&[7; 32]));
+    Box::new(tickets.for_context(ClientAuthContext::NO_CLIENT))
+});
 
 pub(super) fn fuzz(data: &[u8]) {
     check_ticket(data);

@@ -3,32 +3,29 @@
 
 use std::net::SocketAddr;
 
-use gateway::{
-    ProxyProtocol,
-    fuzzing::{ProxyHeader, proxy_header},
-};
+use gateway_core::client::proxy_protocol::{Parsed, ProxyProtocol, parse};
 
 pub(super) fn fuzz(data: &[u8]) {
     for accepted in [ProxyProtocol::V1, ProxyProtocol::V2, ProxyProtocol::Any] {
-        let whole = proxy_header(data, accepted);
+        let whole = parse(data, accepted).ok();
         for end in 0..data.len() {
-            match proxy_header(&data[..end], accepted) {
-                ProxyHeader::Incomplete => {}
+            match parse(&data[..end], accepted).ok() {
+                Some(Parsed::Incomplete) => {}
                 known => assert_eq!(known, whole, "at {end}"),
             }
         }
-        if let ProxyHeader::Complete(length, source) = whole {
+        if let Some(Parsed::Header(length, source)) = whole {
             let header = &data[..length];
-            assert_eq!(proxy_header(header, accepted), whole, "data after the header changes the result");
+            assert_eq!(parse(header, accepted).ok(), whole, "data after the header changes the result");
             assert!(
                 source.is_none_or(|source| contains(header, source)),
                 "{header:?} does not contain {source:?}"
             );
         }
     }
-    let [v1, v2, any] = [ProxyProtocol::V1, ProxyProtocol::V2, ProxyProtocol::Any]
-        .map(|accepted| proxy_header(data, accepted));
-    if matches!(any, ProxyHeader::Complete(..)) {
+    let [v1, v2, any] =
+        [ProxyProtocol::V1, ProxyProtocol::V2, ProxyProtocol::Any].map(|accepted| parse(data, accepted).ok());
+    if matches!(any, Some(Parsed::Header(..))) {
         assert!((v1 == any) != (v2 == any), "exactly one version matches");
     }
 }

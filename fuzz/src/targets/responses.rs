@@ -2,7 +2,9 @@
 //! end of the head. The first byte of an input is the size of the pieces in which the rest, the
 //! stream, arrives.
 
-use gateway::fuzzing::response_heads;
+use bytes::BytesMut;
+use gateway_core::message::h1;
+use http::Method;
 
 use crate::Input;
 
@@ -36,6 +38,21 @@ pub(super) fn fuzz(data: &[u8]) {
             return;
         }
     }
+}
+
+/// Reads response heads from these pieces of a target's stream. Returns `true` if the final head is
+/// complete, and `None` if a head is invalid.
+fn response_heads<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Option<bool> {
+    let (mut buf, mut lines) = (BytesMut::new(), h1::lines::Lines::default());
+    for piece in pieces {
+        buf.extend_from_slice(piece);
+        while let Some(head) = h1::response::read(&mut lines, &mut buf, &Method::GET, usize::MAX).ok()? {
+            if !head.is_interim() {
+                return Some(true);
+            }
+        }
+    }
+    Some(false)
 }
 
 /// Returns the length and status of a head, or `None` if it is incomplete.

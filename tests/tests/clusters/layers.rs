@@ -115,6 +115,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "expression",
             "formats",
             "gateway",
+            "gateway-core",
             "import",
             "journal",
             "limits",

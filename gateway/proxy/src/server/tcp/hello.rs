@@ -109,9 +109,9 @@ impl Reader {
     }
 }
 
-/// Reads a ClientHello from a stream that arrives in these pieces. Returns the server name and the
-/// number of bytes read.
-pub(crate) fn read_pieces<'p>(
+/// Reads a ClientHello from a stream that arrives in these pieces. Returns the server name or the
+/// reason for an error, and the number of bytes read.
+pub fn read_pieces<'p>(
     pieces: impl IntoIterator<Item = &'p [u8]>,
 ) -> (Result<Option<String>, &'static str>, usize) {
     let mut reader = Reader::default();
