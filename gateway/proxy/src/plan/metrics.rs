@@ -9,81 +9,128 @@ mod upstreams;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use gateway_core::observe::metrics::{Registry, counter, family, gauge};
-use prometheus::proto::MetricType;
+use gateway_core::observe::metrics::{
+    Registry, counter, family, gauge, labels,
+    responses::{Families, Responses},
+};
+use prometheus::proto::{Metric, MetricType};
 
 use crate::plan::Plan;
 pub(crate) use routes::{CounterIndex, RouteCounts};
 
-/// Registers the metrics of all objects in the current Plan.
-pub(crate) fn register(registry: &Registry, plan: &Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
-    let parts = [
-        register_policies,
-        routes::register,
-        sinks::register,
-        upstreams::register,
-        compose::register,
-        register_certificates,
-        tcp::register,
-    ];
-    parts.into_iter().try_for_each(|register| register(registry, plan.clone()))
-}
-
-const POLICY: (&str, &str) = (
-    "phalanx_policy_requests_total",
-    "Requests that a policy `admitted` or `refused`, or `would_refuse` if it only observes.",
-);
-const AUTH_REFUSALS: (&str, &str) = (
-    "phalanx_auth_refusals_total",
-    "Requests that a policy for API keys, tokens, logins or rules has refused. With \
-     `shadow: true`, the requests that it would refuse. Refusals by the service of \
-     `forward-auth` count as `rule_denied`.",
-);
-const REVOCATIONS: (&str, &str) = (
-    "phalanx_revocations",
-    "Revocations of tokens and sessions, logouts included. Above 80,000, a logout \
-     only deletes the cookies of the browser.",
-);
-const OUTCOMES: [&str; 3] = ["admitted", "refused", "would_refuse"];
-
-/// Registers the counters of the policies in the current Plan.
-fn register_policies(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
-    let metrics: &[(_, &[&str])] =
-        &[(POLICY, &["policy", "outcome"]), (AUTH_REFUSALS, &["policy", "reason"]), (REVOCATIONS, &[])];
-    registry.add_all(metrics, move || {
-        let plan = plan.load();
-        let (mut counters, mut refusals) = (Vec::new(), Vec::new());
-        for (name, stats) in plan.stats() {
-            for (reason, value) in stats.reasons() {
-                refusals.push(counter(&[("policy", name.as_str()), ("reason", reason.as_str())], value));
-            }
-            for (outcome, value) in OUTCOMES.into_iter().zip(stats.sums()) {
-                counters.push(counter(&[("policy", name.as_str()), ("outcome", outcome)], value));
-            }
-        }
-        vec![
-            family(POLICY, MetricType::COUNTER, counters),
-            family(AUTH_REFUSALS, MetricType::COUNTER, refusals),
-            family(REVOCATIONS, MetricType::GAUGE, vec![gauge(&[], plan.config.revocations.len() as f64)]),
-        ]
-    })
-}
-
-const CERTIFICATE: (&str, &str) = (
-    "phalanx_certificate_expiry_seconds",
-    "When a certificate expires, in seconds since 1970. Only for the 1,000 \
-     certificates that expire first.",
-);
+/// The maximum number of certificates with a metric.
 const CERTIFICATES_MAX: usize = 1_000;
 
-/// Registers the expiry dates of the certificates in the current Plan.
-fn register_certificates(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
-    registry.add_all(&[(CERTIFICATE, &["certificate"])], move || {
-        let plan = plan.load();
-        let mut ends: Vec<_> = plan.certificates.ends().map(|(name, end)| (end, name)).collect();
-        ends.sort_unstable();
-        ends.truncate(CERTIFICATES_MAX);
-        let gauges = ends.into_iter().map(|(end, name)| gauge(&[("certificate", name.as_str())], end as f64));
-        vec![family(CERTIFICATE, MetricType::GAUGE, gauges.collect())]
-    })
+/// Registers the metrics of all objects in the current Plan.
+pub(crate) fn register(registry: &Registry, plan: &Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
+    let parts: [fn(&Plan) -> Vec<Family>; 7] = [
+        policies,
+        routes::collect,
+        sinks::collect,
+        upstreams::collect,
+        compose::collect,
+        certificates,
+        tcp::collect,
+    ];
+    for collect in parts {
+        let declared = collect(&plan.load());
+        let specs: Vec<_> = declared.iter().map(|one| ((one.name, one.help), &one.labels[..])).collect();
+        let plan = plan.clone();
+        registry.add_all(&specs, move || {
+            let all = collect(&plan.load()).into_iter();
+            all.map(|one| family((one.name, one.help), one.kind, one.values)).collect()
+        })?;
+    }
+    Ok(())
+}
+
+/// A metric with its values at one scrape. Each scrape returns all families, also the empty ones,
+/// because the first scrape declares them.
+struct Family {
+    kind: MetricType,
+    name: &'static str,
+    labels: Vec<&'static str>,
+    help: &'static str,
+    values: Vec<Metric>,
+}
+
+impl Family {
+    fn new(kind: MetricType, name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
+        Self { kind, name, labels: labels.to_vec(), help, values: Vec::new() }
+    }
+
+    fn counter(name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
+        Self::new(MetricType::COUNTER, name, labels, help)
+    }
+
+    fn gauge(name: &'static str, labels: &[&'static str], help: &'static str) -> Self {
+        Self::new(MetricType::GAUGE, name, labels, help)
+    }
+
+    /// Returns the counter by status class and the histogram for these routes or upstreams.
+    fn responses(spec: &Families, all: &[(&str, Responses)]) -> [Self; 2] {
+        let mut counts = Self::counter(spec.responses.0, &[spec.label, "class"], spec.responses.1);
+        let mut durations = Self::new(MetricType::HISTOGRAM, spec.duration.0, &[spec.label], spec.duration.1);
+        [counts.values, durations.values] = spec.collect(all).map(|mut family| family.take_metric());
+        [counts, durations]
+    }
+
+    /// Adds a value of a counter or gauge. `label_values` has the order of the labels.
+    fn add(&mut self, label_values: &[&str], value: u64) {
+        let is_gauge = self.kind == MetricType::GAUGE;
+        self.push(label_values, if is_gauge { gauge(&[], value as f64) } else { counter(&[], value) });
+    }
+
+    /// Like [`add`](Self::add), for a fraction or a histogram.
+    fn push(&mut self, label_values: &[&str], mut value: Metric) {
+        let pairs: Vec<_> = self.labels.iter().copied().zip(label_values.iter().copied()).collect();
+        value.set_label(labels(&pairs));
+        self.values.push(value);
+    }
+}
+
+fn policies(plan: &Plan) -> Vec<Family> {
+    let mut requests = Family::counter(
+        "phalanx_policy_requests_total",
+        &["policy", "outcome"],
+        "Requests that a policy `admitted` or `refused`, or `would_refuse` if it only observes.",
+    );
+    let mut refusals = Family::counter(
+        "phalanx_auth_refusals_total",
+        &["policy", "reason"],
+        "Requests that a policy for API keys, tokens, logins or rules has refused. With \
+         `shadow: true`, the requests that it would refuse. Refusals by the service of \
+         `forward-auth` count as `rule_denied`.",
+    );
+    let mut revocations = Family::gauge(
+        "phalanx_revocations",
+        &[],
+        "Revocations of tokens and sessions, logouts included. Above 80,000, a logout \
+         only deletes the cookies of the browser.",
+    );
+    for (name, stats) in plan.stats() {
+        for (reason, value) in stats.reasons() {
+            refusals.add(&[name.as_str(), reason.as_str()], value);
+        }
+        for (outcome, value) in ["admitted", "refused", "would_refuse"].into_iter().zip(stats.sums()) {
+            requests.add(&[name.as_str(), outcome], value);
+        }
+    }
+    revocations.add(&[], plan.config.revocations.len() as u64);
+    vec![requests, refusals, revocations]
+}
+
+fn certificates(plan: &Plan) -> Vec<Family> {
+    let mut expiry = Family::gauge(
+        "phalanx_certificate_expiry_seconds",
+        &["certificate"],
+        "When a certificate expires, in seconds since 1970. Only for the 1,000 \
+         certificates that expire first.",
+    );
+    let mut all: Vec<_> = plan.certificates.ends().map(|(name, at_s)| (at_s, name)).collect();
+    all.sort_unstable();
+    for (at_s, name) in all.into_iter().take(CERTIFICATES_MAX) {
+        expiry.add(&[name.as_str()], at_s);
+    }
+    vec![expiry]
 }

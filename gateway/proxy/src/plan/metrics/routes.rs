@@ -5,17 +5,17 @@
 //! needs no look-up, no lock and no memory that another worker writes.
 
 use std::sync::{
-    Arc, Mutex, OnceLock, PoisonError,
+    Mutex, OnceLock, PoisonError,
     atomic::{AtomicU32, Ordering::Relaxed},
 };
 
-use arc_swap::ArcSwap;
 use gateway_core::observe::metrics::{
-    OTHERS, Registry,
+    OTHERS,
     responses::{Families, ResponseCounts, Responses},
 };
 use model::{Name, Revision};
 
+use super::Family;
 use crate::plan::{CompiledRoute, Plan};
 
 /// The maximum number of routes with their own metrics.
@@ -134,26 +134,21 @@ impl Indexes {
     }
 }
 
-/// Registers the counters of the routes in the current Plan.
-pub(super) fn register(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
-    let metrics: &[(_, &[&str])] =
-        &[(FAMILIES.responses, &["route", "class"]), (FAMILIES.duration, &["route"])];
-    registry.add_all(metrics, move || {
-        let plan = plan.load();
-        let counts = &plan.route_counts;
-        let assigned = counts.indexes.lock().unwrap_or_else(PoisonError::into_inner).assigned.clone();
-        let named =
-            (0..).zip(&assigned).filter(|(index, (name, _))| is_current(&plan, name, *index as usize));
-        let named = named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
-        let rest = Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());
-        FAMILIES.collect(&named.chain(rest).collect::<Vec<_>>()).into()
-    })
+pub(super) fn collect(plan: &Plan) -> Vec<Family> {
+    let counts = &plan.route_counts;
+    let assigned = counts.indexes.lock().unwrap_or_else(PoisonError::into_inner).assigned.clone();
+    let named = (0..).zip(&assigned).filter(|(index, (name, _))| is_current(plan, name, *index as usize));
+    let named = named.map(|(index, (name, before))| (name.as_str(), counts.sum(index).since(before)));
+    let rest = Some((OTHERS, counts.sum(OTHERS_INDEX))).filter(|(_, sum)| *sum != Responses::default());
+    Family::responses(&FAMILIES, &named.chain(rest).collect::<Vec<_>>()).into()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{sync::Arc, time::Duration};
 
+    use arc_swap::ArcSwap;
+    use gateway_core::observe::metrics::Registry;
     use http::StatusCode;
     use model::{Config, Kind, config::StoredObject};
 
@@ -181,7 +176,7 @@ mod tests {
         };
         (0..ROUTES_MAX + 2).for_each(request);
         let registry = Registry::new();
-        register(&registry, plan.clone()).unwrap();
+        crate::plan::metrics::register(&registry, &plan).unwrap();
         let text = || prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
         let before = text();
         assert!(before.contains("phalanx_route_requests_total{route=\"r999\",class=\"2xx\"} 1\n"));

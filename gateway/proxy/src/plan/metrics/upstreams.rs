@@ -1,16 +1,14 @@
 //! Metrics of each upstream in the current Plan.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
-use arc_swap::ArcSwap;
 use gateway_core::{
     observe::metrics::{
-        OTHERS, Registry, counter, family, gauge,
+        Count, OTHERS,
         responses::{Families, Responses},
     },
     support::timer,
 };
-use prometheus::proto::{Metric, MetricType};
 use upstream::{
     compiled::{
         CompiledUpstream,
@@ -19,6 +17,7 @@ use upstream::{
     endpoint::health,
 };
 
+use super::Family;
 use crate::plan::Plan;
 
 /// The maximum number of upstreams with their own metrics. All others are added up.
@@ -37,52 +36,37 @@ const RESPONSES: Families = Families {
     ),
 };
 
-type Read = fn(&UpstreamStats) -> u64;
+type Read = fn(&UpstreamStats) -> &Count;
 
 const COUNTERS: [(&str, &str, Read); 13] = [
-    ("phalanx_upstream_requests_total", "Requests to forward.", |f| f.requests.get()),
-    ("phalanx_upstream_attempts_total", "Attempts to send requests to targets.", |f| f.attempts.get()),
-    ("phalanx_upstream_attempt_failures_total", "Attempts that failed because of the target.", |f| {
-        f.failures.get()
+    ("phalanx_upstream_requests_total", "Requests to forward.", |s| &s.requests),
+    ("phalanx_upstream_attempts_total", "Attempts to send requests to targets.", |s| &s.attempts),
+    ("phalanx_upstream_attempt_failures_total", "Attempts that failed because of the target.", |s| {
+        &s.failures
     }),
-    ("phalanx_upstream_retries_refused_total", "Retries prevented by the retry budget.", |f| {
-        f.retries_refused.get()
+    ("phalanx_upstream_retries_refused_total", "Retries prevented by the retry budget.", |s| {
+        &s.retries_refused
     }),
     (
         "phalanx_upstream_hedges_total",
         "Hedges: attempts that began while an earlier one was still running.",
-        |f| f.hedges.get(),
+        |s| &s.hedges,
     ),
-    ("phalanx_upstream_hedges_won_total", "Hedges whose response was forwarded.", |f| f.hedges_won.get()),
-    ("phalanx_upstream_hedges_refused_total", "Hedges prevented by the retry budget.", |f| {
-        f.hedges_refused.get()
-    }),
+    ("phalanx_upstream_hedges_won_total", "Hedges whose response was forwarded.", |s| &s.hedges_won),
+    ("phalanx_upstream_hedges_refused_total", "Hedges prevented by the retry budget.", |s| &s.hedges_refused),
     (
         "phalanx_upstream_overflows_total",
         "Requests rejected because the upstream had reached its limits.",
-        |f| f.overflows.get(),
+        |s| &s.overflows,
     ),
-    ("phalanx_upstream_ejections_total", "Targets ejected because their requests failed.", |f| {
-        f.ejections.get()
+    ("phalanx_upstream_ejections_total", "Targets ejected because their requests failed.", |s| &s.ejections),
+    ("phalanx_upstream_mirrors_total", "Copies of requests that were sent to the upstream.", |s| &s.mirrors),
+    ("phalanx_upstream_mirrors_dropped_total", "Copies of requests that were dropped.", |s| {
+        &s.mirrors_dropped
     }),
-    ("phalanx_upstream_mirrors_total", "Copies of requests that were sent to the upstream.", |f| {
-        f.mirrors.get()
-    }),
-    ("phalanx_upstream_mirrors_dropped_total", "Copies of requests that were dropped.", |f| {
-        f.mirrors_dropped.get()
-    }),
-    ("phalanx_upstream_checks_total", "Health checks of targets.", |f| f.checks.get()),
-    ("phalanx_upstream_checks_failed_total", "Failed health checks of targets.", |f| f.checks_failed.get()),
+    ("phalanx_upstream_checks_total", "Health checks of targets.", |s| &s.checks),
+    ("phalanx_upstream_checks_failed_total", "Failed health checks of targets.", |s| &s.checks_failed),
 ];
-const RETRIES: (&str, &str) =
-    ("phalanx_upstream_retries_total", "Retries, by reason: `connect`, `reset`, `timeout` or `status`.");
-
-const TARGETS: (&str, &str) = ("phalanx_upstream_targets", "Targets, by state: `in_use` or `out`.");
-
-const CHECKED: (&str, &str) = (
-    "phalanx_upstream_checked_targets",
-    "Targets with health checks, by the node that checks them: `here` or `others`.",
-);
 
 /// Returns the upstreams with traffic or health checks, in the order of their names. The first
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
@@ -103,58 +87,55 @@ fn sum(upstreams: &[&CompiledUpstream], read: impl Fn(&UpstreamStats) -> u64) ->
     upstreams.iter().fold(0, |sum, upstream| sum.wrapping_add(upstream.state.stats.sum(&read)))
 }
 
-/// Returns how many targets this node checks, and how many only other nodes check.
-fn checked(used: &[(&str, Vec<&CompiledUpstream>)]) -> Vec<Metric> {
-    let of_one = |(name, of): &(&str, Vec<&CompiledUpstream>)| {
-        let checked = of.iter().filter(|upstream| upstream.spec.health.active.is_some());
-        let endpoints: Vec<_> = checked.flat_map(|upstream| upstream.endpoints.all()).collect();
-        let left =
-            endpoints.iter().filter(|endpoint| endpoint.state.is_checked_by_others.load(Relaxed)).count();
-        [("here", endpoints.len() - left), ("others", left)]
-            .map(|(by, count)| gauge(&[("upstream", name), ("by", by)], count as f64))
-    };
-    used.iter().flat_map(of_one).collect()
-}
-
-/// Registers the counters of the upstreams in the current Plan.
-pub(super) fn register(registry: &Registry, plan: Arc<ArcSwap<Plan>>) -> Result<(), prometheus::Error> {
-    let mut metrics = vec![
-        (RETRIES, &["upstream", "reason"][..]),
-        (TARGETS, &["upstream", "state"][..]),
-        (CHECKED, &["upstream", "by"][..]),
-        (RESPONSES.responses, &["upstream", "class"][..]),
-        (RESPONSES.duration, &["upstream"][..]),
-    ];
-    metrics.extend(COUNTERS.map(|(name, help, _)| ((name, help), &["upstream"][..])));
-    registry.add_all(&metrics, move || {
-        let plan = plan.load();
-        let used = used(&plan);
-        let mut families = Vec::new();
-        for (name, help, read) in COUNTERS {
-            let metrics = used.iter().map(|(name, of)| counter(&[("upstream", name)], sum(of, read)));
-            families.push(family((name, help), MetricType::COUNTER, metrics.collect()));
+pub(super) fn collect(plan: &Plan) -> Vec<Family> {
+    let mut retries = Family::counter(
+        "phalanx_upstream_retries_total",
+        &["upstream", "reason"],
+        "Retries, by reason: `connect`, `reset`, `timeout` or `status`.",
+    );
+    let mut targets = Family::gauge(
+        "phalanx_upstream_targets",
+        &["upstream", "state"],
+        "Targets, by state: `in_use` or `out`.",
+    );
+    let mut checked = Family::gauge(
+        "phalanx_upstream_checked_targets",
+        &["upstream", "by"],
+        "Targets with health checks, by the node that checks them: `here` or `others`.",
+    );
+    let mut counters = COUNTERS.map(|(name, help, _)| Family::counter(name, &["upstream"], help));
+    let mut responses = Vec::new();
+    timer::refresh();
+    for (name, upstreams) in used(plan) {
+        for (counter, (_, _, read)) in counters.iter_mut().zip(COUNTERS) {
+            counter.add(&[name], sum(&upstreams, |stats| read(stats).get()));
         }
-        let retries = used.iter().flat_map(|(name, of)| {
-            REASONS.iter().enumerate().map(move |(at, reason)| -> Metric {
-                counter(&[("upstream", name), ("reason", reason)], sum(of, |f| f.retries[at].get()))
-            })
-        });
-        families.push(family(RETRIES, MetricType::COUNTER, retries.collect()));
-        timer::refresh();
-        let targets = used.iter().flat_map(|(name, of)| {
-            let endpoints = || of.iter().flat_map(|upstream| upstream.endpoints.all());
-            let out = endpoints().filter(|endpoint| health::is_unavailable(&endpoint.state)).count();
-            [("in_use", endpoints().count() - out), ("out", out)]
-                .map(|(state, count)| gauge(&[("upstream", name), ("state", state)], count as f64))
-        });
-        families.push(family(TARGETS, MetricType::GAUGE, targets.collect()));
-        let responses = used.iter().map(|(name, of)| {
-            let mut sum = Responses::default();
-            of.iter().for_each(|upstream| upstream.state.stats.each(|stats| sum.add(&stats.responses)));
-            (*name, sum)
-        });
-        families.extend(RESPONSES.collect(&responses.collect::<Vec<_>>()));
-        families.push(family(CHECKED, MetricType::GAUGE, checked(&used)));
-        families
-    })
+        for (at, reason) in REASONS.into_iter().enumerate() {
+            retries.add(&[name, reason], sum(&upstreams, |stats| stats.retries[at].get()));
+        }
+        let (mut healthy, mut unhealthy, mut here, mut by_others) = (0, 0, 0, 0);
+        let mut total = Responses::default();
+        for upstream in upstreams {
+            upstream.state.stats.each(|stats| total.add(&stats.responses));
+            for endpoint in upstream.endpoints.all() {
+                if health::is_unavailable(&endpoint.state) {
+                    unhealthy += 1;
+                } else {
+                    healthy += 1;
+                }
+                match upstream.spec.health.active {
+                    Some(_) if endpoint.state.is_checked_by_others.load(Relaxed) => by_others += 1,
+                    Some(_) => here += 1,
+                    None => {}
+                }
+            }
+        }
+        targets.add(&[name, "in_use"], healthy);
+        targets.add(&[name, "out"], unhealthy);
+        checked.add(&[name, "here"], here);
+        checked.add(&[name, "others"], by_others);
+        responses.push((name, total));
+    }
+    let responses = Family::responses(&RESPONSES, &responses);
+    [retries, targets, checked].into_iter().chain(responses).chain(counters).collect()
 }
