@@ -3,11 +3,11 @@
 
 mod stale;
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use aws_lc_rs::hmac;
 use gateway_core::{support::violations::Violations, tls};
-use model::{Code, Config, Entry, Name, Violation, objects::Diff};
+use model::{Config, Entry, Name, Violation, objects::Diff};
 use policy::{BuildContext, Catalog, GroupedPolicy};
 use upstream::compiled::CompiledUpstream;
 
@@ -18,7 +18,7 @@ use crate::plan::{
 
 /// A config can't be compiled. The current Plan stays in use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("can't compile revision {revision}: {}{}", FirstViolation(.violations.first()), MoreCount(.violations.len()))]
+#[error("can't compile revision {revision}: {}", summary(.violations))]
 pub struct CompileError {
     /// The revision of the config.
     pub revision: model::Revision,
@@ -26,26 +26,12 @@ pub struct CompileError {
     pub violations: Vec<Violation>,
 }
 
-impl CompileError {
-    /// Returns the kind of the error.
-    pub fn code(&self) -> Code {
-        Code::Invalid
-    }
-}
-
-struct FirstViolation<'a>(Option<&'a Violation>);
-
-impl fmt::Display for FirstViolation<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.map_or(Ok(()), |violation| violation.fmt(f))
-    }
-}
-
-struct MoreCount(usize);
-
-impl fmt::Display for MoreCount {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0 > 1 { write!(f, " (and {} more)", self.0 - 1) } else { Ok(()) }
+/// Describes the first violation, and how many others there are.
+fn summary(violations: &[Violation]) -> String {
+    match violations {
+        [] => String::new(),
+        [only] => only.to_string(),
+        [first, more @ ..] => format!("{first} (and {} more)", more.len()),
     }
 }
 
@@ -243,8 +229,7 @@ impl Plan {
     }
 
     fn install_consumers(&mut self, config: &Config) {
-        let old = self.config.consumers.clone();
-        for item in old.diff(&config.consumers) {
+        for item in self.config.consumers.diff(&config.consumers) {
             match item {
                 Diff::Removed(name, _) => self.consumers.remove(name),
                 Diff::Put(name, _, entry) => self.consumers.insert(name.clone(), entry.spec.clone()),
@@ -253,8 +238,7 @@ impl Plan {
     }
 
     fn install_revocations(&mut self, config: &Config) {
-        let old = self.config.revocations.clone();
-        for item in old.diff(&config.revocations) {
+        for item in self.config.revocations.diff(&config.revocations) {
             let (name, old, new) = match item {
                 Diff::Removed(name, old) => (name, Some(old), None),
                 Diff::Put(name, old, new) => (name, old, Some(new)),
@@ -294,8 +278,7 @@ impl Plan {
         config: &Config,
         violations: &mut Violations,
     ) {
-        let compiled = compile_route(&self.catalog, name, entry, config);
-        let mut route = match compiled {
+        let mut route = match compile_route(&self.catalog, name, entry, config) {
             Ok(route) => route,
             Err(more) => return violations.extend(more),
         };
@@ -354,8 +337,7 @@ impl Plan {
     /// Returns the names of new and changed certificates.
     fn install_certificates(&mut self, config: &Config, violations: &mut Violations) -> BTreeSet<Name> {
         let mut renewed = BTreeSet::new();
-        let old = self.config.certificates.clone();
-        for item in old.diff(&config.certificates) {
+        for item in self.config.certificates.diff(&config.certificates) {
             match item {
                 Diff::Removed(name, _) => self.certificates.remove(name),
                 Diff::Put(name, _, entry) => {
