@@ -34,7 +34,7 @@ pub struct ExplainRequest {
 }
 
 /// The response to an [`ExplainRequest`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Explanation {
     /// The revision of the config that was used.
     pub revision: Revision,

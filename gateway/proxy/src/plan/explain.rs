@@ -56,21 +56,7 @@ impl Plan {
 
     /// Like [`explain`](Self::explain), with only the values of the config that this role may see.
     pub(crate) fn explain_for(&self, request: &ExplainRequest, role: Role) -> Explanation {
-        let mut explanation = Explanation {
-            revision: self.revision(),
-            host: String::new(),
-            path: String::new(),
-            refused: None,
-            reason: None,
-            tcp_route: None,
-            route: None,
-            dropped_headers: Vec::new(),
-            policies: Vec::new(),
-            action: None,
-            steps: Vec::new(),
-            candidates: Vec::new(),
-            candidates_left_out: 0,
-        };
+        let mut explanation = Explanation { revision: self.revision(), ..Explanation::default() };
         let parsed = match ParsedRequest::read(request, &self.limits) {
             Ok(parsed) => parsed,
             Err((why, refused)) => {
@@ -194,7 +180,8 @@ fn reason(reason: Reason) -> Option<String> {
     Some(reason.as_str().to_owned())
 }
 
-fn host_matches(pattern: &str, host: &str) -> bool {
+/// True if an exact, wildcard or empty pattern matches this host.
+pub(crate) fn host_matches(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix('*') {
         Some(suffix) => host.len() > suffix.len() && host.ends_with(suffix) && !host.starts_with('.'),
         None => pattern.is_empty() || pattern == host,

@@ -7,6 +7,7 @@ use model::{
 
 use crate::plan::{
     Plan,
+    explain::host_matches,
     tcp::{self, CompiledTcpRoute},
 };
 
@@ -92,14 +93,7 @@ impl Plan {
 
 /// True if the pattern matches this host.
 fn matches(pattern: &str, host: Option<&str>) -> bool {
-    match (pattern, pattern.strip_prefix('*'), host) {
-        ("*", ..) => true,
-        (_, _, None) => false,
-        (_, Some(behind), Some(host)) => {
-            host.len() > behind.len() && host.ends_with(behind) && !host.starts_with('.')
-        }
-        (pattern, None, Some(host)) => pattern == host,
-    }
+    pattern == "*" || host.is_some_and(|host| !pattern.is_empty() && host_matches(pattern, host))
 }
 
 #[cfg(test)]
