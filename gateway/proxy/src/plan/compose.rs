@@ -105,18 +105,18 @@ impl Composition {
         let mut reader = Reader::new(&names, &variables, spec, kinds, violations);
         let (mut steps, mut facts) = (Vec::with_capacity(spec.steps.len()), Vec::new());
         for (at, (name, step)) in spec.steps.iter().enumerate() {
-            reader.begin_step(at);
+            reader.begin(Some(at));
             steps.extend(PlannedStep::compile(name, step, &format!("{path}.steps.{name}"), &mut reader));
             let after = spec.steps.keys().enumerate().filter(|(_, other)| step.after.contains(other));
-            let needs = after.fold(reader.needs(), |needs, (other, _)| needs.with(StepSet::of(other)));
+            let needs = after.fold(reader.needs, |needs, (other, _)| needs.with(StepSet::of(other)));
             facts.push(StepFacts { needs, writes: !step.is_safe(), optional: step.optional });
         }
-        reader.begin_response();
+        reader.begin(None);
         let respond = spec
             .respond
             .as_ref()
             .map(|respond| Respond::compile(respond, &format!("{path}.respond"), &mut reader));
-        let uses = reader.finish();
+        let uses = reader.uses;
         let waits = order(spec, &facts, path, violations);
         let credentials = |name: &HeaderName| model::credential::is_credential(name.as_str());
         let sent: Vec<HeaderName> = steps.iter().flat_map(|step| step.send.iter().cloned()).collect();
@@ -157,27 +157,16 @@ impl Respond {
                 RespondStatus::Fixed(StatusCode::from_u16(*status).unwrap_or_default())
             }
             Some(Status::Expression(text)) => {
-                match reader.program_not_null(&format!("{path}.status"), text) {
-                    Some(program) => {
-                        let is_status = |value: &expression::Value| {
-                            value.as_int().is_some_and(|value| (200..=599).contains(&value))
-                        };
-                        if program.as_constant().is_some_and(|value| !is_status(value)) {
-                            reader.add(
-                                format!("{path}.status"),
-                                "must be from 200 to 599, or an expression for it",
-                            );
-                        }
-                        RespondStatus::Expression(program)
-                    }
-                    None => RespondStatus::default(),
+                let path = format!("{path}.status");
+                let program = reader.program_not_null(&path, text);
+                let constant = program.as_ref().and_then(Program::as_constant);
+                if constant.is_some_and(|value| !matches!(value.as_int(), Some(200..=599))) {
+                    reader.add(path, "must be from 200 to 599, or an expression for it");
                 }
+                program.map(RespondStatus::Expression).unwrap_or_default()
             }
         };
-        let headers = spec.headers.iter();
-        let headers = headers
-            .filter_map(|(name, text)| reader.header(&format!("{path}.headers.{name}"), name, text))
-            .collect();
+        let headers = reader.headers(path, &spec.headers);
         let body = spec.body.as_ref().and_then(|text| reader.program(&format!("{path}.body"), text));
         Self { status, headers, body }
     }

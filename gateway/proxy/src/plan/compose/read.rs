@@ -1,5 +1,7 @@
 //! Compiles the expressions of a composition, and records which values they read.
 
+use std::collections::BTreeMap;
+
 use expression::{Name, Program, Scope, Template};
 use gateway_core::{message::changes::HeaderText, support::violations::Violations};
 use http::HeaderName;
@@ -24,8 +26,9 @@ pub(super) struct Reader<'r, 'k> {
     /// The steps whose values may be absent where the current expressions run.
     absences: Absences<'r>,
     kinds: &'r PolicyKinds<'k>,
-    needs: StepSet,
-    uses: Uses,
+    /// The steps that the expressions of the current step name.
+    pub(super) needs: StepSet,
+    pub(super) uses: Uses,
     violations: &'r mut Violations,
 }
 
@@ -50,16 +53,10 @@ impl<'r, 'k> Reader<'r, 'k> {
         Self { names, variables, spec, extended: None, absences, kinds, needs, uses, violations }
     }
 
-    /// The following expressions belong to this step.
-    pub(super) fn begin_step(&mut self, step: usize) {
+    /// The following expressions belong to this step, or to the response if it is `None`.
+    pub(super) fn begin(&mut self, step: Option<usize>) {
         (self.needs, self.extended) = (StepSet::EMPTY, None);
-        self.absences = Absences::new(self.spec, &self.names.sources, Some(step));
-    }
-
-    /// The following expressions belong to the response.
-    pub(super) fn begin_response(&mut self) {
-        (self.needs, self.extended) = (StepSet::EMPTY, None);
-        self.absences = Absences::new(self.spec, &self.names.sources, None);
+        self.absences = Absences::new(self.spec, &self.names.sources, step);
     }
 
     /// The following expressions know the current element by this name.
@@ -67,23 +64,9 @@ impl<'r, 'k> Reader<'r, 'k> {
         self.extended = Some(self.names.scope.clone().value(item));
     }
 
-    /// The steps that the expressions of the current step name.
-    pub(super) fn needs(&self) -> StepSet {
-        self.needs
-    }
-
-    /// The client's body is forwarded unchanged.
-    pub(super) fn forward_body(&mut self) {
-        self.uses.client_body.is_forwarded = true;
-    }
-
     /// True if an expression outside of `each` reads only what the client has sent.
     pub(super) fn is_of_client(&self, program: &Program) -> bool {
         are_of_client(&self.names.sources, program.names(), false)
-    }
-
-    pub(super) fn finish(self) -> Uses {
-        self.uses
     }
 
     pub(super) fn add(&mut self, path: String, message: impl Into<String>) {
@@ -130,12 +113,20 @@ impl<'r, 'k> Reader<'r, 'k> {
         Some(template)
     }
 
-    /// Compiles a header.
-    pub(super) fn header(&mut self, path: &str, name: &str, text: &str) -> Option<(HeaderName, HeaderText)> {
-        // The name is checked with the other rules for routes.
-        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
-        let template = self.template(path, text)?;
-        Some((name, HeaderText::from_template(template, path, self.violations)?))
+    /// Compiles the headers of the step or response at `path`.
+    pub(super) fn headers(
+        &mut self,
+        path: &str,
+        spec: &BTreeMap<String, String>,
+    ) -> Box<[(HeaderName, HeaderText)]> {
+        let compile = |(name, text): (&String, &String)| {
+            let path = format!("{path}.headers.{name}");
+            // The name is checked with the other rules for routes.
+            let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
+            let template = self.template(&path, text)?;
+            Some((name, HeaderText::from_template(template, &path, self.violations)?))
+        };
+        spec.iter().filter_map(compile).collect()
     }
 
     /// Returns the policies of a step in the order in which they run.
@@ -158,24 +149,19 @@ impl<'r, 'k> Reader<'r, 'k> {
     fn compile(&mut self, path: &str, text: &str) -> Option<Program> {
         let compiled = Program::compile(text, self.extended.as_ref().unwrap_or(&self.names.scope));
         let program = self.report(path, compiled)?;
-        self.note(path, program.names());
+        self.record_reads(path, program.names());
         Some(program)
     }
 
     fn compile_template(&mut self, path: &str, text: &str) -> Option<Template> {
         let compiled = Template::compile(text, self.extended.as_ref().unwrap_or(&self.names.scope));
         let template = self.report(path, compiled)?;
-        self.note(path, template.names());
+        self.record_reads(path, template.names());
         Some(template)
     }
 
     fn report<T>(&mut self, path: &str, compiled: Result<T, Vec<expression::Problem>>) -> Option<T> {
-        let problems = match compiled {
-            Ok(compiled) => return Some(compiled),
-            Err(problems) => problems,
-        };
-        self.violations.add_problems(path, &problems);
-        None
+        compiled.map_err(|problems| self.violations.add_problems(path, &problems)).ok()
     }
 
     fn check_absent(&mut self, path: &str, program: &Program, must_not_be_null: bool) {
@@ -184,8 +170,8 @@ impl<'r, 'k> Reader<'r, 'k> {
         }
     }
 
-    /// Notes what an expression reads.
-    fn note(&mut self, path: &str, names: &[Name]) {
+    /// Records what an expression reads.
+    fn record_reads(&mut self, path: &str, names: &[Name]) {
         for name in names {
             match source(&self.names.sources, name) {
                 Source::Variable(variable) => {
@@ -202,9 +188,7 @@ impl<'r, 'k> Reader<'r, 'k> {
                     self.needs.insert(step);
                 }
                 Source::Request(Fact::Body) => self.uses.client_body.is_json = true,
-                Source::Request(Fact::Headers | Fact::Caller(_)) => {
-                    self.uses.reads_client = true;
-                }
+                Source::Request(Fact::Headers | Fact::Caller(_)) => self.uses.reads_client = true,
                 _ => {}
             }
         }

@@ -92,29 +92,20 @@ impl PlannedStep {
             Some(text) => Some(reader.condition(&format!("{path}.when"), text)?),
             None => None,
         };
-        let each = match &spec.each {
-            Some(each) => {
-                let list = reader.program_not_null(&format!("{path}.each.in"), &each.list);
-                reader.begin_items(&each.item);
-                list.map(|list| {
-                    let most = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
-                    let add = each.add.as_deref().map(Into::into);
-                    let (calls_max, parallel) = (most(each.max_calls), most(each.parallel));
-                    let is_of_client = reader.is_of_client(&list);
-                    Box::new(Each { list, is_of_client, add, calls_max, parallel })
-                })
-            }
-            None => None,
-        };
+        let each = spec.each.as_ref().and_then(|each| {
+            let list = reader.program_not_null(&format!("{path}.each.in"), &each.list);
+            reader.begin_items(&each.item);
+            let (list, add) = (list?, each.add.as_deref().map(Into::into));
+            let limit = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
+            let (calls_max, parallel) = (limit(each.max_calls), limit(each.parallel));
+            Some(Box::new(Each { is_of_client: reader.is_of_client(&list), list, add, calls_max, parallel }))
+        });
         let target = compile_target(spec, path, reader);
-        let headers = spec.headers.iter();
-        let headers: Box<[(HeaderName, HeaderText)]> = headers
-            .filter_map(|(name, text)| reader.header(&format!("{path}.headers.{name}"), name, text))
-            .collect();
+        let headers = reader.headers(path, &spec.headers);
         let body = match spec.body.as_deref() {
             None => RequestBody::None,
             Some(text) if text.trim() == "body" => {
-                reader.forward_body();
+                reader.uses.client_body.is_forwarded = true;
                 RequestBody::OfClient
             }
             Some(text) => RequestBody::Expression(reader.program(&format!("{path}.body"), text)?),
