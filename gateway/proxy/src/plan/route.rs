@@ -30,7 +30,11 @@ use policy::{
 use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
 
-use crate::plan::{compose::Composition, metrics::CounterIndex, new_path::PathText};
+use crate::plan::{
+    compose::{Composition, PlannedStep},
+    metrics::CounterIndex,
+    new_path::PathText,
+};
 use rare::RareParts;
 pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
 pub(crate) use weighted::Weighted;
@@ -237,12 +241,16 @@ impl CompiledRoute {
         }
     }
 
+    /// Returns the steps of the composition. Other routes have none.
+    pub(crate) fn steps(&self) -> &[PlannedStep] {
+        if let Action::Compose(composition) = &self.action { &composition.steps } else { &[] }
+    }
+
     /// True if a match has a condition for this request header, or a step sends it.
     pub(crate) fn names_header(&self, name: &HeaderName) -> bool {
-        let steps = if let Action::Compose(composition) = &self.action { &*composition.steps } else { &[] };
         let mut matched = self.spec.matches.iter().flat_map(|one| one.headers.keys());
         matched.any(|text| text.eq_ignore_ascii_case(name.as_str()))
-            || steps.iter().any(|step| step.send.contains(name))
+            || self.steps().iter().any(|step| step.send.contains(name))
     }
 
     /// Returns the timeouts that replace the upstream's timeouts.
@@ -258,19 +266,17 @@ impl CompiledRoute {
     /// Returns all upstreams to which the route refers.
     pub(crate) fn upstreams(&self) -> impl Iterator<Item = &Name> {
         let weighted = if let Action::Forward(weighted) = &self.action { Some(weighted) } else { None };
-        let steps = if let Action::Compose(composition) = &self.action { &*composition.steps } else { &[] };
         let mirrors = self.mirrors().iter().map(|mirror| &mirror.upstream);
         weighted
             .into_iter()
             .flat_map(Weighted::all)
-            .chain(steps.iter().map(|step| &step.upstream))
+            .chain(self.steps().iter().map(|step| &step.upstream))
             .chain(mirrors)
     }
 
     /// True if the route or a step of its composition has policies.
     pub(crate) fn has_policies(&self) -> bool {
-        let steps = if let Action::Compose(composition) = &self.action { &*composition.steps } else { &[] };
-        !self.policies.is_empty() || steps.iter().any(|step| !step.policies.is_empty())
+        !self.policies.is_empty() || self.steps().iter().any(|step| !step.policies.is_empty())
     }
 
     /// Replaces the names of upstreams by shared copies from `known`, which are more likely to be

@@ -17,7 +17,7 @@ use super::{
     forward::origin_form,
     services::{PinnedPlan, Services},
 };
-use crate::plan::{Action, CompiledRoute, Matched};
+use crate::plan::{CompiledRoute, Matched};
 
 /// The rest of the route that a request has taken.
 pub(super) struct RouteChain<'f> {
@@ -34,8 +34,7 @@ impl RemainingChain for RouteChain<'_> {
     fn effect(&self, after: &Name) -> Effect {
         let Matched { route, index } = self.matched;
         let later = route.policies.iter().skip_while(|name| *name != after).skip(1);
-        let steps = if let Action::Compose(composition) = &route.action { &*composition.steps } else { &[] };
-        let later = later.chain(steps.iter().flat_map(|step| &step.policies));
+        let later = later.chain(route.steps().iter().flat_map(|step| &step.policies));
         let later = later.filter_map(|name| self.plan.policies.get(name)).map(|policy| policy.effect());
         let of_route = Effect {
             // The match decides which prefix of the path is replaced.
