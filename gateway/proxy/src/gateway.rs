@@ -75,7 +75,7 @@ pub struct Gateway {
     installed: watch::Receiver<Installed>,
     started_s: u64,
     /// Dropping it ends the threads that install configs and resolve names.
-    _installer: watch::Sender<()>,
+    _running: watch::Sender<()>,
 }
 
 impl Gateway {
@@ -100,15 +100,15 @@ impl Gateway {
         initial.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
         initial.limits = Arc::new(settings.limits.clone());
         initial.is_trial = settings.is_trial;
-        let (publish, installed) = watch::channel(Installed::new(initial.revision()));
         let plan = Arc::new(ArcSwap::from_pointee(initial));
         let first = config.borrow_and_update().clone();
-        let failures = Failures::new(registry)?;
-        let (installer, ended) = watch::channel(());
-        let figures = names::DnsMetrics::new(registry)?;
-        names::start(names, unresolved, settings.options.dns_servers.clone(), figures, ended.clone())?;
+        let installer = Installer::new(plan.clone(), registry)?;
+        let installed = installer.publish.subscribe();
+        let (running, ended) = watch::channel(());
+        let dns_metrics = names::DnsMetrics::new(registry)?;
+        names::start(names, unresolved, settings.options.dns_servers.clone(), dns_metrics, ended.clone())?;
         start_policy_types(&plan, &settings, registry, ended.clone())?;
-        panics::with_stack(INSTALL_THREAD, STACK_BYTES, || install(&plan, &first, &publish, &failures));
+        panics::with_stack(INSTALL_THREAD, STACK_BYTES, || installer.install(&first));
         let settings = Arc::new(settings);
         let sink_counts = WorkerCounts::default();
         let all_counts = (&counts[..], sink_counts.clone());
@@ -117,24 +117,24 @@ impl Gateway {
         register_counts(registry, &counts, others)?;
         metrics::register(registry, &plan)?;
         register_body_memory(registry, server.memories.clone())?;
-        spawn_installer(plan.clone(), config, changes, publish, failures, ended)?;
+        installer.spawn(config, changes, ended)?;
         let started_s = clock::unix_s();
-        Ok(Self { server, settings, plan, installed, started_s, _installer: installer })
+        Ok(Self { server, settings, plan, installed, started_s, _running: running })
     }
 
     /// Returns the address of the HTTP listener.
     pub fn address(&self) -> SocketAddr {
-        self.server.address()
+        self.server.address
     }
 
     /// Returns the address of the TLS listener, if there is one.
     pub fn address_tls(&self) -> Option<SocketAddr> {
-        self.server.address_tls()
+        self.server.address_tls
     }
 
     /// Returns the addresses of the listeners that only have TCP routes.
     pub fn addresses_tcp(&self) -> &[(Name, SocketAddr)] {
-        self.server.addresses_tcp()
+        &self.server.addresses_tcp
     }
 
     /// Returns the state of the config, as a channel that reports changes.
@@ -266,97 +266,89 @@ fn register_body_memory(registry: &Registry, memories: [Arc<Memory>; 2]) -> Resu
     })
 }
 
-/// The metrics of configs that could not be installed. `revision` is 0 while the latest config is
-/// installed.
-struct Failures {
-    total: IntCounter,
-    revision: GenericGauge<AtomicU64>,
-}
-
-impl Failures {
-    fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
-        let (total, revision) = (
-            ("phalanx_config_failures_total", "Configs that could not be installed on this node."),
-            ("phalanx_config_failed_revision", "The revision that could not be installed; 0 if none."),
-        );
-        let failures = Self {
-            total: IntCounter::new(total.0, total.1)?,
-            revision: GenericGauge::new(revision.0, revision.1)?,
-        };
-        registry.register(Box::new(failures.total.clone()))?;
-        registry.register(Box::new(failures.revision.clone()))?;
-        Ok(failures)
-    }
-}
-
-/// Starts the thread that installs new configs and changes of DNS names. Because it is a separate
-/// thread, compiling a large config delays no request.
-fn spawn_installer(
+/// Installs new configs and changes of DNS names.
+struct Installer {
     plan: Arc<ArcSwap<Plan>>,
-    mut config: watch::Receiver<Arc<Config>>,
-    mut names: watch::Receiver<()>,
     publish: watch::Sender<Installed>,
-    failures: Failures,
-    mut ended: watch::Receiver<()>,
-) -> Result<(), Error> {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(Error::Worker)?;
-    let installing = async move {
-        let mut has_sender = true;
-        loop {
-            tokio::select! {
-                // If the sender of configs is gone, the last config stays in use.
-                changed = config.changed(), if has_sender => match changed {
-                    Ok(()) => {
-                        let newest = config.borrow_and_update().clone();
-                        install(&plan, &newest, &publish, &failures);
-                    }
-                    Err(_) => has_sender = false,
-                },
-                Ok(()) = names.changed() => refresh(&plan),
-                _ = ended.changed() => return,
-            }
-        }
-    };
-    let thread = std::thread::Builder::new().name(INSTALL_THREAD.into()).stack_size(STACK_BYTES);
-    thread.spawn(move || runtime.block_on(installing)).map_err(Error::Worker)?;
-    Ok(())
+    failures: IntCounter,
+    /// The revision that could not be installed, or 0 while the latest config is installed.
+    failed_revision: GenericGauge<AtomicU64>,
 }
 
-/// Updates the Plan after DNS names have changed, and notifies requests that wait for the first
-/// addresses.
-fn refresh(plan: &ArcSwap<Plan>) {
-    let old = plan.load_full();
-    let Ok(Some(new)) = panics::catch(|| old.refreshed()) else { return };
-    plan.store(Arc::new(new));
-    for upstream in old.upstreams.values().filter(|upstream| upstream.is_resolving) {
-        upstream.state.resolved.notify_waiters();
+impl Installer {
+    fn new(plan: Arc<ArcSwap<Plan>>, registry: &Registry) -> Result<Self, prometheus::Error> {
+        let help = "Configs that could not be installed on this node.";
+        let failures = IntCounter::new("phalanx_config_failures_total", help)?;
+        let help = "The revision that could not be installed; 0 if none.";
+        let failed_revision = GenericGauge::<AtomicU64>::new("phalanx_config_failed_revision", help)?;
+        registry.register(Box::new(failures.clone()))?;
+        registry.register(Box::new(failed_revision.clone()))?;
+        let publish = watch::Sender::new(Installed::new(plan.load().revision()));
+        Ok(Self { plan, publish, failures, failed_revision })
     }
-}
 
-/// Installs a config. If that fails or panics, the previous Plan stays in use.
-fn install(plan: &ArcSwap<Plan>, config: &Config, publish: &watch::Sender<Installed>, failures: &Failures) {
-    let old = plan.load_full();
-    let (error, panic_location) = match panics::catch(|| old.install(config)) {
-        Ok(Ok(new)) => {
-            let revision = new.revision();
-            plan.store(Arc::new(new));
-            failures.revision.set(0);
-            publish.send_replace(Installed::new(revision));
-            return;
+    /// Continues on a separate thread, so that compiling a large config delays no request.
+    fn spawn(
+        self,
+        mut config: watch::Receiver<Arc<Config>>,
+        mut names: watch::Receiver<()>,
+        mut ended: watch::Receiver<()>,
+    ) -> Result<(), Error> {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(Error::Worker)?;
+        let installing = async move {
+            loop {
+                tokio::select! {
+                    // If the sender of configs is gone, the last config stays in use.
+                    Ok(()) = config.changed() => {
+                        let newest = config.borrow_and_update().clone();
+                        self.install(&newest);
+                    }
+                    Ok(()) = names.changed() => self.refresh(),
+                    _ = ended.changed() => return,
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name(INSTALL_THREAD.into()).stack_size(STACK_BYTES);
+        thread.spawn(move || runtime.block_on(installing)).map_err(Error::Worker)?;
+        Ok(())
+    }
+
+    /// Updates the Plan after DNS names have changed, and notifies requests that wait for the first
+    /// addresses.
+    fn refresh(&self) {
+        let old = self.plan.load_full();
+        let Ok(Some(new)) = panics::catch(|| old.refreshed()) else { return };
+        self.plan.store(Arc::new(new));
+        for upstream in old.upstreams.values().filter(|upstream| upstream.is_resolving) {
+            upstream.state.resolved.notify_waiters();
         }
-        Ok(Err(error)) => (error.to_string(), None),
-        Err(panic) => {
-            let (revision, location) = (config.revision.to_string(), panic.location().to_owned());
-            panic.label("revision", &revision).report(Operation::Install);
-            (format!("compiling revision {revision} has panicked at {location}"), Some(location))
+    }
+
+    /// Installs a config. If that fails or panics, the previous Plan stays in use.
+    fn install(&self, config: &Config) {
+        let old = self.plan.load_full();
+        let (error, panic_location) = match panics::catch(|| old.install(config)) {
+            Ok(Ok(new)) => {
+                let revision = new.revision();
+                self.plan.store(Arc::new(new));
+                self.failed_revision.set(0);
+                self.publish.send_replace(Installed::new(revision));
+                return;
+            }
+            Ok(Err(error)) => (error.to_string(), None),
+            Err(panic) => {
+                let (revision, location) = (config.revision.to_string(), panic.location().to_owned());
+                panic.label("revision", &revision).report(Operation::Install);
+                (format!("compiling revision {revision} has panicked at {location}"), Some(location))
+            }
+        };
+        self.failures.inc();
+        self.failed_revision.set(config.revision.0);
+        tracing::error!(revision = %config.revision, %error, "can't install a config; the previous one stays in use");
+        self.publish.send_replace(Installed { revision: old.revision(), error: Some(error), panic_location });
+        // Callers who have lost their access must be refused nevertheless.
+        if let Ok(Ok(new)) = panics::catch(|| old.install(&old.config().with_callers_of(config))) {
+            self.plan.store(Arc::new(new));
         }
-    };
-    failures.total.inc();
-    failures.revision.set(config.revision.0);
-    tracing::error!(revision = %config.revision, %error, "can't install a config; the previous one stays in use");
-    publish.send_replace(Installed { revision: old.revision(), error: Some(error), panic_location });
-    // Callers who have lost their access must be refused nevertheless.
-    if let Ok(Ok(new)) = panics::catch(|| old.install(&old.config().with_callers_of(config))) {
-        plan.store(Arc::new(new));
     }
 }

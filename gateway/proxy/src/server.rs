@@ -39,9 +39,9 @@ const STOP_WAIT: Duration = Duration::from_secs(2);
 /// The workers' threads.
 #[derive(Debug)]
 pub(crate) struct Server {
-    address: SocketAddr,
-    address_tls: Option<SocketAddr>,
-    addresses_tcp: Vec<(Name, SocketAddr)>,
+    pub(crate) address: SocketAddr,
+    pub(crate) address_tls: Option<SocketAddr>,
+    pub(crate) addresses_tcp: Vec<(Name, SocketAddr)>,
     threads: Vec<JoinHandle<()>>,
     /// The budgets for request bodies and for response bodies.
     pub(crate) memories: [Arc<Memory>; 2],
@@ -62,13 +62,9 @@ impl Server {
         others: Arc<Metrics>,
     ) -> Result<Self, Error> {
         let (address, plain) = bind_listeners(settings.listen, counts.len())?;
-        let (address_tls, tls) = match settings.listen_tls {
-            Some(address) => {
-                bind_listeners(address, counts.len()).map(|(address, tls)| (Some(address), tls))?
-            }
-            None => (None, Vec::new()),
-        };
-        let mut tls = tls.into_iter();
+        let tls = settings.listen_tls.map(|address| bind_listeners(address, counts.len()));
+        let (address_tls, tls) = tls.transpose()?.unzip();
+        let mut tls = tls.into_iter().flatten();
         let listeners = plain.into_iter().map(|plain| Listeners { plain, tls: tls.next(), tcp: Vec::new() });
         let mut listeners: Vec<_> = listeners.collect();
         let mut addresses_tcp = Vec::with_capacity(settings.listen_tcp.len());
@@ -116,18 +112,6 @@ impl Server {
             threads.push(thread.map_err(Error::Worker)?);
         }
         Ok(Self { address, address_tls, addresses_tcp, threads, memories, taps, log_file, phase, ended })
-    }
-
-    pub(crate) fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    pub(crate) fn address_tls(&self) -> Option<SocketAddr> {
-        self.address_tls
-    }
-
-    pub(crate) fn addresses_tcp(&self) -> &[(Name, SocketAddr)] {
-        &self.addresses_tcp
     }
 
     /// Announces to clients that their connections will close soon. Requests are served as before.
