@@ -221,19 +221,16 @@ async fn divert(
     aws_lc_rs::rand::fill(&mut secret).map_err(failed)?;
     let secret = format!("{:032x}", u128::from_be_bytes(secret));
     let relay = is_relayed.then(|| start_relay(relay_config(config, &spec, &secret)?)).transpose()?;
-    let writing: Vec<String> = spec
-        .compose
-        .iter()
-        .flat_map(|compose| &compose.steps)
-        // `safe: true` does not count, because a document can claim it for any request.
-        .filter(|(_, step)| !step.is_safe() || !matches!(step.method.as_str(), "GET" | "HEAD"))
-        .map(|(name, _)| name.clone())
-        .collect();
+    // `safe: true` does not count, because a document can claim it for any request.
+    let writes = |name: &str| {
+        let step = entry.spec.compose.as_ref()?.steps.get(name)?;
+        Some(!step.is_safe() || !matches!(step.method.as_str(), "GET" | "HEAD"))
+    };
     for (step, upstream) in spec.calls_mut() {
         let response = request.responses.get(step);
         let real = config.upstreams.get(upstream).and_then(|entry| entry.spec.targets.first());
         let recorder = Recorder {
-            writes: (!step.is_empty()).then(|| writing.iter().any(|writing| writing == step)),
+            writes: writes(step),
             host: real.and_then(|target| HeaderValue::from_str(&target.address).ok()),
             step: step.to_owned(),
             upstream: upstream.clone(),

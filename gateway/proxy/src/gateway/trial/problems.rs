@@ -23,7 +23,7 @@ pub(super) struct Problems(Arc<Mutex<Vec<String>>>);
 impl Problems {
     /// Returns the log for the workers of a trial.
     pub(super) fn log(&self) -> Dispatch {
-        Dispatch::new(Collector(self.clone()))
+        Dispatch::new(self.clone())
     }
 
     pub(super) fn take(&self) -> Vec<String> {
@@ -31,9 +31,7 @@ impl Problems {
     }
 }
 
-struct Collector(Problems);
-
-impl Subscriber for Collector {
+impl Subscriber for Problems {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() == Level::DEBUG && metadata.target() == DIAGNOSTIC
     }
@@ -45,7 +43,7 @@ impl Subscriber for Collector {
     fn event(&self, event: &Event<'_>) {
         let mut text = Text::default();
         event.record(&mut text);
-        let mut problems = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if problems.len() < PROBLEMS_MAX {
             problems.push(text.finish());
         }
