@@ -66,38 +66,35 @@ impl Ending {
         stream: Option<OpenStream>,
     ) -> Self {
         connection.begin_exchange();
+        Self::new(services, connection, stream, true)
+    }
+
+    /// Begins an exchange of the gateway itself, because of a request on this connection.
+    pub(super) fn without_client(services: &Rc<Services>, connection: &Rc<Connection>) -> Box<Self> {
+        Box::new(Self::new(services.clone(), connection.clone(), None, false))
+    }
+
+    #[inline]
+    fn new(
+        services: Rc<Services>,
+        connection: Rc<Connection>,
+        stream: Option<OpenStream>,
+        has_client: bool,
+    ) -> Self {
         Self {
             services,
             connection,
             stream,
             status: StatusCode::REQUEST_TIMEOUT,
-            reason: Some(Reason::ClientGone),
+            reason: has_client.then_some(Reason::ClientGone),
             record: ExchangeRecord::default(),
             labels: Labels::default(),
             upload: None,
             guards: Vec::new(),
             bytes_out: 0,
             began: timer::refresh(),
-            has_client: true,
+            has_client,
         }
-    }
-
-    /// Begins an exchange of the gateway itself, because of a request on this connection.
-    pub(super) fn without_client(services: &Rc<Services>, connection: &Rc<Connection>) -> Box<Self> {
-        Box::new(Self {
-            services: services.clone(),
-            connection: connection.clone(),
-            stream: None,
-            status: StatusCode::REQUEST_TIMEOUT,
-            reason: None,
-            record: ExchangeRecord::default(),
-            labels: Labels::default(),
-            upload: None,
-            guards: Vec::new(),
-            bytes_out: 0,
-            began: timer::refresh(),
-            has_client: false,
-        })
     }
 
     /// Reports a panic that has ended the request with this id before its response began. Returns the
