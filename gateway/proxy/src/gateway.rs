@@ -194,7 +194,7 @@ impl Gateway {
         view::targets_health(self.plan.load().endpoints(), upstream)
     }
 
-    /// Tells clients that the node will stop soon, so that they open connections to other nodes:
+    /// Notifies clients that the node will stop soon, so that they open connections to other nodes:
     /// responses say `Connection: close`, and HTTP/2 connections get a GOAWAY. Requests are served as
     /// before.
     pub fn announce_end(&self) {

@@ -51,7 +51,7 @@ pub struct Settings {
     pub rate_limits: Arc<RateLimits>,
     /// How health checks are shared with other nodes. By default they are not shared.
     pub checks: Arc<Checks>,
-    /// The folder in which the gateway stores keys of identity providers, and the spools of
+    /// The directory in which the gateway stores keys of identity providers, and the spools of
     /// sinks. `None`: it stores nothing.
     pub data: Option<PathBuf>,
     /// Gets a record of each request, with its route, consumer and targets. Each worker sends a batch at

@@ -7,7 +7,7 @@
 //!             its policies      for each     of the route
 //! ```
 //!
-//! The recorders write down what the route sends. They answer themselves, or pass the request on to
+//! The recorders record what the route sends. They answer themselves, or pass the request on to
 //! a second gateway that has the real upstreams.
 
 mod message;
@@ -40,7 +40,7 @@ use crate::{plan::Plan, settings::Settings};
 
 /// The time limit for a trial.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// The header that tells the relay gateway for which upstream a request is.
+/// The header that selects the upstream in the relay gateway.
 const RELAY_HEADER: HeaderName = HeaderName::from_static("x-phalanx-trial");
 
 /// Why a trial could not run.

@@ -1,4 +1,4 @@
-//! What the owner of a gateway can do with its taps, sinks and access log.
+//! The taps, sinks and access log of a gateway.
 
 use gateway_core::{
     message::error::Error,
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::Gateway;
 
 impl Gateway {
-    /// Begins the tap with this id, or keeps it alive. A tap ends 10 seconds after the last call of this
+    /// Begins the tap with this id, or keeps it alive. A tap expires 10 seconds after the last call of this
     /// function or of [`read_tap`](Self::read_tap).
     ///
     /// # Errors
@@ -58,7 +58,7 @@ impl Gateway {
         self.server.taps.close(id);
     }
 
-    /// Returns how well each sink takes the data of this gateway.
+    /// Returns the state of each sink.
     pub fn sinks(&self) -> Vec<SinkState> {
         self.plan.load().sinks.all.iter().map(|sink| sink.queue.state(&sink.name)).collect()
     }

@@ -165,8 +165,8 @@ impl ExaminedMatch<'_> {
             let shape: Option<Shape> = one.route.matches[one.index].path.shape();
             (host, shape.is_none(), shape)
         };
-        let place = rank(self).cmp(&rank(other));
-        place.then_with(|| router::precedence((self.route, self.index), (other.route, other.index)))
+        let by_rank = rank(self).cmp(&rank(other));
+        by_rank.then_with(|| router::precedence((self.route, self.index), (other.route, other.index)))
     }
 
     fn into_candidate(self, role: Role) -> Candidate {

@@ -28,7 +28,7 @@ impl PathText {
         spec: &PathRewrite,
         is_raw: bool,
         scope: &Scope,
-        place: &str,
+        location: &str,
         violations: &mut Violations,
     ) -> Option<Self> {
         let PathRewrite::Full(text) = spec else { return None };
@@ -37,7 +37,7 @@ impl PathText {
         }
         let (path, query) = template::split_query(text);
         let mut compile = |text| {
-            let problems = |problems: Vec<_>| violations.add_problems(&format!("{place}.full"), &problems);
+            let problems = |problems: Vec<_>| violations.add_problems(&format!("{location}.full"), &problems);
             Template::compile(text, scope).map_err(problems).ok()
         };
         let (path, query) = (compile(path), query.map(&mut compile));
@@ -149,7 +149,7 @@ mod tests {
         ] {
             assert_eq!(render(pattern, text, path).as_deref(), Some(new), "{text}");
         }
-        // A part of a segment could be a dot segment at another place.
+        // A part of a segment could be a dot segment at another position.
         assert_eq!(render(r#"{"regex":"/pub(.*)"}"#, "/x/{request.params['1']}", "/pub../admin"), None);
         assert_eq!(render(users, "/{request.params.other}", "/users/a/b"), None);
     }

@@ -115,9 +115,9 @@ impl CompiledRoute {
         let mut violations = Violations::default();
         let mut matches = SmallVec::<[CompiledMatch; 1]>::with_capacity(spec.matches.len().max(1));
         for (index, one) in spec.matches_or_any().enumerate() {
-            let place = format!("{path}.match[{index}]");
+            let location = format!("{path}.match[{index}]");
             let (scheme, is_raw) = (spec.scheme(one), spec.raw_path);
-            matches.extend(CompiledMatch::compile(one, scheme, is_raw, &place, &mut violations));
+            matches.extend(CompiledMatch::compile(one, scheme, is_raw, &location, &mut violations));
         }
         if matches.len() > usize::from(u16::MAX) {
             violations.add(format!("{path}.match"), "has more than 65,535".to_owned());
@@ -217,7 +217,7 @@ impl CompiledRoute {
     }
 
     /// Returns a number that changes when the config changes what targets get or what clients get. It is 0
-    /// if the route has no policy `cache`.
+    /// if the route has no policy of the stage [`Stage::Cache`].
     pub(crate) fn version(&self) -> u64 {
         self.rare.as_ref().map_or(0, |rare| rare.version)
     }
@@ -361,9 +361,9 @@ impl Action {
                 let mut headers = HeaderMap::new();
                 // `model` refuses more.
                 for (name, value) in respond.headers.iter().take(header_map::CONFIGURED_MAX) {
-                    let place = format!("{path}.respond.headers.{name}");
+                    let location = format!("{path}.respond.headers.{name}");
                     headers.extend(
-                        changes::header(name, value, place, violations)
+                        changes::header(name, value, location, violations)
                             .map(|(name, value)| (Some(name), value)),
                     );
                 }

@@ -178,17 +178,17 @@ impl Router {
     fn suffixes<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
         let any = self.wildcards_in_all > 0;
         let dots = if any { host.bytes().filter(|byte| *byte == b'.').count() } else { 0 };
-        let places = host.bytes().enumerate().filter(|(place, byte)| *byte == b'.' && *place > 0);
-        // A dot at the beginning of the host is not in `places`.
+        let positions = host.bytes().enumerate().filter(|(position, byte)| *byte == b'.' && *position > 0);
+        // A dot at the beginning of the host is not in `positions`.
         let skipped = usize::from(host.starts_with('.'));
-        places
+        positions
             .take(if any { usize::MAX } else { 0 })
             .enumerate()
             .filter(move |(index, _)| {
                 let labels = dots.saturating_sub(index + skipped);
                 self.wildcards.get(labels).is_some_and(|count| *count > 0)
             })
-            .map(|(_, (place, _))| &host[place..])
+            .map(|(_, (position, _))| &host[position..])
     }
 
     fn host(&self, key: &str) -> Option<&Host> {
@@ -228,18 +228,18 @@ impl Router {
                 hash_piece(&mut hash, segments.first(SEGMENTS_MAX - usize::from(inverse))?);
             }
             Shape::Template(code) => {
-                let mut place = 0;
+                let mut position = 0;
                 for kind in Shape::kinds(code) {
-                    let segment = segments.get(place)?;
+                    let segment = segments.get(position)?;
                     match kind {
                         1 => hash_piece(&mut hash, segment),
                         2 if segment.is_empty() => return None,
                         2 => {}
                         _ => return Some(hash.finish()),
                     }
-                    place += 1;
+                    position += 1;
                 }
-                if segments.get(place).is_some() {
+                if segments.get(position).is_some() {
                     return None;
                 }
             }
@@ -385,9 +385,9 @@ impl<'a> Segments<'a> {
     fn new(path: &'a str) -> Self {
         let mut this = Self { path, ends: [0; SEGMENTS_MAX + 1], count: 0 };
         let slashes =
-            path.bytes().enumerate().skip(1).filter(|(_, byte)| *byte == b'/').map(|(place, _)| place);
-        for (end, place) in this.ends.iter_mut().zip(slashes.chain([path.len()])) {
-            *end = u32::try_from(place).unwrap_or(u32::MAX);
+            path.bytes().enumerate().skip(1).filter(|(_, byte)| *byte == b'/').map(|(position, _)| position);
+        for (end, position) in this.ends.iter_mut().zip(slashes.chain([path.len()])) {
+            *end = u32::try_from(position).unwrap_or(u32::MAX);
             this.count += 1;
         }
         this
@@ -403,9 +403,9 @@ impl<'a> Segments<'a> {
     }
 
     /// Returns the segment at this index without its slash.
-    fn get(&self, place: usize) -> Option<&'a str> {
-        let end = *self.ends[..self.count].get(place)?;
-        let start = if place == 0 { 0 } else { self.ends[place - 1] };
+    fn get(&self, position: usize) -> Option<&'a str> {
+        let end = *self.ends[..self.count].get(position)?;
+        let start = if position == 0 { 0 } else { self.ends[position - 1] };
         self.path.get(start as usize + 1..end as usize)
     }
 }

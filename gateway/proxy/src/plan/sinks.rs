@@ -34,7 +34,7 @@ const CREDENTIALS: [&str; 4] = ["authorization", "proxy-authorization", "cookie"
 /// these limits, a line fits into a syslog message.
 const LOGGED_HEADERS_MAX: usize = 16;
 const LOGGED_NAME_BYTES_MAX: usize = 64;
-/// The smallest buffer and spool, and the largest buffer.
+/// The minimum size of a buffer or spool, and the maximum size of a buffer.
 const SIZE_MIN: u64 = 1 << 20;
 const BUFFER_BYTES_MAX: u64 = 4 << 30;
 /// The maximum number of bytes in flight to a sink.
@@ -106,29 +106,29 @@ fn compile(
     old: Option<&CompiledSink>,
     violations: &mut Violations,
 ) -> Option<CompiledSink> {
-    let place = format!("sinks.{name}");
+    let path = format!("sinks.{name}");
     let before = violations.len();
-    check_fields(spec, &place, violations);
+    check_fields(spec, &path, violations);
     let traces = spec.traces.as_ref().and_then(|traces| {
         if !(0.0..=100.0).contains(&traces.percent) {
-            violations.add(format!("{place}.traces.percent"), "must be from 0 to 100".to_owned());
+            violations.add(format!("{path}.traces.percent"), "must be from 0 to 100".to_owned());
         }
         let always =
-            Condition::compile(&traces.always, policy_fields, &format!("{place}.traces.always"), violations)?;
+            Condition::compile(&traces.always, policy_fields, &format!("{path}.traces.always"), violations)?;
         Some(TraceRule { percent: traces.percent, always })
     });
     let logs = spec
         .logs
         .as_ref()
-        .map(|logs| compile_lines(logs, policy_fields, &format!("{place}.logs"), violations));
-    let headers = compile_headers(spec, config, &place, violations);
+        .map(|logs| compile_lines(logs, policy_fields, &format!("{path}.logs"), violations));
+    let headers = compile_headers(spec, config, &path, violations);
     let uri = |end: &str| {
         let path = format!("{}{end}", spec.path.trim_end_matches('/'));
         path.starts_with('/').then(|| path.parse::<PathAndQuery>().ok()).flatten().map(Uri::from)
     };
     let Some((traces_uri, logs_uri)) = uri("/v1/traces").zip(uri("/v1/logs")) else {
         violations
-            .add(format!("{place}.path"), "must be a path that begins with a slash, as /otlp".to_owned());
+            .add(format!("{path}.path"), "must be a path that begins with a slash, as /otlp".to_owned());
         return None;
     };
     let buffer_bytes = usize::try_from(spec.buffer).unwrap_or(usize::MAX);
@@ -151,9 +151,9 @@ fn compile(
 }
 
 /// Checks the sizes, and that the fields fit to the type.
-fn check_fields(spec: &Sink, place: &str, violations: &mut Violations) {
+fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
     if spec.traces.is_none() && spec.logs.is_none() && !spec.audit {
-        violations.add(place.to_owned(), "needs traces, logs or audit".to_owned());
+        violations.add(path.to_owned(), "needs traces, logs or audit".to_owned());
     }
     let is_syslog = spec.kind == SinkType::Syslog;
     let only_otlp = "only sinks of the type otlp have it";
@@ -165,7 +165,7 @@ fn check_fields(spec: &Sink, place: &str, violations: &mut Violations) {
         ("spool", (1..SIZE_MIN).contains(&spec.spool), "must be at least 1MiB"),
     ] {
         if is_wrong {
-            violations.add(format!("{place}.{field}"), message.to_owned());
+            violations.add(format!("{path}.{field}"), message.to_owned());
         }
     }
 }
@@ -173,13 +173,13 @@ fn check_fields(spec: &Sink, place: &str, violations: &mut Violations) {
 fn compile_lines(
     spec: &SinkLogs,
     policy_fields: &[LogField],
-    place: &str,
+    path: &str,
     violations: &mut Violations,
 ) -> LineRule {
     let when = spec
         .when
         .as_ref()
-        .and_then(|when| Condition::compile(when, policy_fields, &format!("{place}.when"), violations));
+        .and_then(|when| Condition::compile(when, policy_fields, &format!("{path}.when"), violations));
     let (mut fields, mut omitted) = (Fields::ALL, Vec::new());
     let added = || policy_fields.iter().map(|field| field.name());
     for (at, name) in spec.omit.iter().enumerate() {
@@ -190,15 +190,15 @@ fn compile_lines(
         } else {
             let known: Vec<&str> = Field::ALL.iter().map(|field| field.name()).chain(added()).collect();
             let message = format!("a log line has no field {name:?}. Its fields are {}", known.join(", "));
-            violations.add(format!("{place}.omit[{at}]"), message);
+            violations.add(format!("{path}.omit[{at}]"), message);
         }
     }
     if spec.headers.len() > LOGGED_HEADERS_MAX {
-        violations.add(format!("{place}.headers"), format!("may have at most {LOGGED_HEADERS_MAX} names"));
+        violations.add(format!("{path}.headers"), format!("may have at most {LOGGED_HEADERS_MAX} names"));
     }
     let mut headers = Vec::new();
     for (at, name) in spec.headers.iter().enumerate() {
-        let mut refuse = |message: String| violations.add(format!("{place}.headers[{at}]"), message);
+        let mut refuse = |message: String| violations.add(format!("{path}.headers[{at}]"), message);
         match HeaderName::try_from(name.as_str()).ok().filter(|_| name.len() <= LOGGED_NAME_BYTES_MAX) {
             Some(name) if CREDENTIALS.contains(&name.as_str()) => {
                 refuse(format!(
@@ -215,8 +215,8 @@ fn compile_lines(
 }
 
 /// Returns the headers for requests to the sink.
-fn compile_headers(spec: &Sink, config: &Config, place: &str, violations: &mut Violations) -> HeaderMap {
-    header_map::check_count(spec.headers.len(), sink::HEADERS_MAX, &format!("{place}.headers"), violations);
+fn compile_headers(spec: &Sink, config: &Config, path: &str, violations: &mut Violations) -> HeaderMap {
+    header_map::check_count(spec.headers.len(), sink::HEADERS_MAX, &format!("{path}.headers"), violations);
     let mut headers = HeaderMap::new();
     for (name, value) in spec.headers.iter().take(sink::HEADERS_MAX) {
         let text = match value {
@@ -234,10 +234,10 @@ fn compile_headers(spec: &Sink, config: &Config, place: &str, violations: &mut V
                 value.set_sensitive(true);
                 headers.insert(name, value);
             }
-            (None, _) => violations.add(format!("{place}.headers.{name}"), "can't be set".to_owned()),
+            (None, _) => violations.add(format!("{path}.headers.{name}"), "can't be set".to_owned()),
             (_, Err(_)) => {
                 violations.add(
-                    format!("{place}.headers.{name}"),
+                    format!("{path}.headers.{name}"),
                     "has a character that no header may have".to_owned(),
                 );
             }
@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_mistake_is_reported_at_its_place() {
+    fn every_violation_is_reported_with_its_path() {
         let logs = json!({"omit": ["client", "ip"], "headers": ["user-agent", "Cookie", "a b"]});
         let spec = json!({"type": "syslog", "upstream": "u", "logs": logs, "buffer": "4KiB", "spool": 1});
         let (spec, mut violations) = (serde_json::from_value(spec).unwrap(), Violations::default());
@@ -261,8 +261,8 @@ mod tests {
             compile(&Name::new("s").unwrap(), &spec, &Config::default(), &[], None, &mut violations)
                 .is_none()
         );
-        let places: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
+        let paths: Vec<String> = violations.into_vec().into_iter().map(|violation| violation.path).collect();
         let expected = ["buffer", "spool", "logs.omit[1]", "logs.headers[1]", "logs.headers[2]"];
-        assert_eq!(places, expected.map(|place| format!("sinks.s.{place}")));
+        assert_eq!(paths, expected.map(|path| format!("sinks.s.{path}")));
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct Ending {
     pub(crate) labels: Labels,
     /// How much of the request's body has arrived.
     pub(crate) upload: Option<Rc<Progress>>,
-    /// Places among limited requests, which the exchange holds until it ends.
+    /// Permits of concurrency limits, which the exchange holds until it ends.
     pub(crate) guards: Vec<Box<dyn Guard>>,
     /// How many bytes of the body the client was sent.
     bytes_out: u64,

@@ -100,7 +100,7 @@ pub(crate) struct Tunnel {
     target: WithFirstBytes,
     /// The permit, if the upstream limits its connections.
     permit: Option<Rc<ConnectionPermit>>,
-    /// Places among limited requests, which the tunnel holds until it ends.
+    /// Permits of concurrency limits, which the tunnel holds until it ends.
     guards: Vec<Box<dyn Guard>>,
     lease: Lease,
     /// Ends the tunnel when the caller loses the access.

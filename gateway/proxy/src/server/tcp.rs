@@ -185,8 +185,8 @@ async fn forward(mut session: TcpSession, client: TcpStream, route: Arc<Compiled
     connection.watch.become_tunnel();
     session.set_route(&route);
     let max = route.spec.connections_max;
-    let place = if max == 0 { None } else { ConnectionSlot::acquire(&route.state, max) };
-    if max > 0 && place.is_none() {
+    let slot = if max == 0 { None } else { ConnectionSlot::acquire(&route.state, max) };
+    if max > 0 && slot.is_none() {
         session.end = End::Limited;
         return;
     }
@@ -210,7 +210,7 @@ async fn forward(mut session: TcpSession, client: TcpStream, route: Arc<Compiled
         }
     };
     let stream::TargetStream { stream: target, proxy_header: mut first, load, permit } = target_stream;
-    let _in_use = (place, load, permit);
+    let _in_use = (slot, load, permit);
     let count = read.len();
     first.extend_from_slice(&read);
     drop(read);

@@ -43,7 +43,7 @@ const TICKS_PER_SWEEP: u32 = 10;
 /// with which the benchmarks were made.
 const EVENT_INTERVAL: u32 = 61;
 /// The backoff after a connection could not be accepted, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// State that all workers share.
 #[derive(Debug, Clone)]
@@ -141,7 +141,7 @@ impl Worker {
         }
         let number = self.accepted.get();
         self.accepted.set(number + 1);
-        let guard = ConnectionGuard { worker: self.clone(), number, place: None };
+        let guard = ConnectionGuard { worker: self.clone(), number, slot: None };
         self.services.metrics.connections.add(1);
         timer::refresh();
         match self.services.settings.options.proxy_protocol.filter(|_| self.trusts(peer.ip())) {
@@ -193,12 +193,12 @@ impl Worker {
     ) {
         let trusted = self.trusts(peer.ip());
         if let Some(addresses) = self.shared.addresses.as_ref().filter(|_| !trusted) {
-            let Some(place) = addresses.acquire(peer.ip()) else {
+            let Some(slot) = addresses.acquire(peer.ip()) else {
                 self.services.metrics.connections_refused.add(1);
                 self.services.metrics.count_limit(Limit::ConnectionsByAddress);
                 return;
             };
-            guard.place = Some(place);
+            guard.slot = Some(slot);
         }
         let rate_min = self.services.settings.limits.client_rate_min;
         let secure = matches!(listener.kind, ListenerKind::Tls);
@@ -289,7 +289,7 @@ impl Worker {
                 Err(error) => {
                     self.services.client.free_descriptor();
                     tracing::warn!(%error, "can't accept connections; trying again");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -305,7 +305,7 @@ impl Worker {
         }
     }
 
-    /// Tells the clients of all connections that the node will stop soon.
+    /// Notifies the clients of all connections that the node will stop soon.
     async fn announce_end(&self, mut phase: watch::Receiver<Phase>) {
         if phase.wait_for(|phase| *phase != Phase::Serve).await.is_ok() {
             self.connections.borrow().values().for_each(|connection| connection.end_soon());
@@ -344,7 +344,7 @@ struct ConnectionGuard {
     worker: Rc<Worker>,
     number: u64,
     /// Counts it for the client's address, if that is limited.
-    place: Option<ConnectionSlot>,
+    slot: Option<ConnectionSlot>,
 }
 
 impl Drop for ConnectionGuard {

@@ -1,4 +1,4 @@
-//! The messages of a trial: sends them, and writes them down.
+//! The messages of a trial: sends them, and records them.
 
 use std::{io, net::SocketAddr};
 
@@ -60,14 +60,14 @@ pub(super) async fn collect(body: Incoming) -> io::Result<Collected<Bytes>> {
     read.map_err(error)
 }
 
-/// Reads a response and writes it down.
+/// Reads a response and records it.
 pub(super) async fn record_response(response: Response<Incoming>) -> io::Result<TrialMessage> {
     let (head, body) = response.into_parts();
     let body = read(body).await?;
     Ok(TrialMessage { status: Some(head.status.as_u16()), ..record(&head.headers, &body) })
 }
 
-/// Writes down a message. Credentials are hidden.
+/// Records a message. Credentials are hidden.
 pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
     let shown = |(name, value): (&HeaderName, &HeaderValue)| {
         let value = match credential::is_credential(name.as_str()) {

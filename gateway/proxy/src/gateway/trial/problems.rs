@@ -63,14 +63,14 @@ impl Subscriber for Problems {
 #[derive(Default)]
 struct Text {
     message: String,
-    place: String,
+    location: String,
     reason: String,
 }
 
 impl Text {
     fn finish(self) -> String {
-        let place = if self.place.is_empty() { String::new() } else { format!(" ({})", self.place) };
-        format!("{}{place}: {}", self.message, self.reason)
+        let location = if self.location.is_empty() { String::new() } else { format!(" ({})", self.location) };
+        format!("{}{location}: {}", self.message, self.reason)
     }
 }
 
@@ -84,7 +84,7 @@ impl Visit for Text {
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
             "failure" | "error" | "reason" => write!(self.reason, "{value:?}"),
-            name => write!(self.place, "{name} {value:?}"),
+            name => write!(self.location, "{name} {value:?}"),
         };
     }
 }

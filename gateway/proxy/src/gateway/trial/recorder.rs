@@ -1,4 +1,4 @@
-//! Stands between a route and an upstream, and writes down what passes.
+//! Stands between a route and an upstream, and records what passes.
 
 use std::{
     convert::Infallible,
@@ -31,16 +31,16 @@ impl Log {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Adds a request, and returns its place.
+    /// Adds a request, and returns its index.
     fn begin(&self, call: TrialCall) -> usize {
         let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         calls.push(call);
         calls.len() - 1
     }
 
-    fn end(&self, place: usize, change: impl FnOnce(&mut TrialCall)) {
+    fn end(&self, index: usize, change: impl FnOnce(&mut TrialCall)) {
         let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        calls.get_mut(place).map(change);
+        calls.get_mut(index).map(change);
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) struct Recorder {
     /// The step of a composition, or an empty text.
     pub(super) step: String,
     pub(super) upstream: Name,
-    /// The response, if the upstream is not asked.
+    /// The response, if no request is sent to the upstream.
     pub(super) response: Option<TrialResponse>,
     /// Shows the relay gateway that a request comes from this trial.
     pub(super) secret: String,
@@ -105,7 +105,7 @@ impl Recorder {
             None => TrialSource::Target,
         };
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
-        let place = self.log.begin(TrialCall {
+        let index = self.log.begin(TrialCall {
             step: self.step.clone(),
             upstream: self.upstream.clone(),
             target: format!("{} {target}", head.method),
@@ -119,7 +119,7 @@ impl Recorder {
             (None, TrialSource::NotSent) => None,
             (None, _) => Some(self.pass_on(head, body).await),
         };
-        self.log.end(place, |call| {
+        self.log.end(index, |call| {
             call.duration_ms = began.elapsed().as_micros() as f64 / 1e3;
             call.received = response.as_ref().map(|response| TrialMessage {
                 status: Some(response.status().as_u16()),

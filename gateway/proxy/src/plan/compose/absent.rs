@@ -16,7 +16,7 @@ pub(super) struct Absences<'c> {
     sources: &'c [Source],
     /// The step with the expressions. `None` for the response.
     reader: Option<&'c Step>,
-    /// The steps for which the condition of this step has asked.
+    /// The steps whose presence the condition of this step has checked.
     known: StepSet,
 }
 

@@ -145,8 +145,8 @@ fn version(name: &str, spec: &Step) -> u64 {
 }
 
 fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Option<Target> {
-    let place = format!("{path}.path");
-    let template = reader.template_not_null(&place, &spec.path);
+    let location = format!("{path}.path");
+    let template = reader.template_not_null(&location, &spec.path);
     let mut query = Vec::with_capacity(spec.query.len());
     for (name, text) in &spec.query {
         let value = reader.template(&format!("{path}.query.{name}"), text)?;
@@ -154,7 +154,7 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
     }
     let template = template?;
     if let Some(message) = wrong_literal(&spec.path) {
-        reader.add(place, message);
+        reader.add(location, message);
         return None;
     }
     let literals = query.iter().map(|(name, value): &(Box<str>, Template)| Some((name, value.as_literal()?)));
@@ -169,7 +169,7 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
     match Uri::try_from(target) {
         Ok(uri) => Some(Target::Fixed(uri)),
         Err(_) => {
-            reader.add(place, format!("{:?} is not a valid path", spec.path));
+            reader.add(location, format!("{:?} is not a valid path", spec.path));
             None
         }
     }
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mistakes_in_literal_parts_of_a_path_are_found() {
+    fn errors_in_literal_parts_of_a_path_are_found() {
         for good in ["/", "/a/{id}", "/a/{x ? '/a?}' : \"{\"}.json", "/a/{m['b']}-{c}"] {
             assert_eq!(wrong_literal(good), None, "{good}");
         }

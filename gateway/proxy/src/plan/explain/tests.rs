@@ -17,7 +17,7 @@ fn plan(routes: &[(&str, &str)]) -> Plan {
     Plan::empty().install(&config).unwrap()
 }
 
-fn ask(plan: &Plan, url: &str) -> Explanation {
+fn explain_url(plan: &Plan, url: &str) -> Explanation {
     plan.explain(&ExplainRequest { method: "GET".into(), url: url.into(), ..ExplainRequest::default() })
 }
 
@@ -32,7 +32,7 @@ fn candidates_are_ordered_and_explained() {
         ("wild", r#"{"hosts":["*.example"],"respond":{"status":200}}"#),
         ("other", r#"{"hosts":["b.example"],"respond":{"status":200}}"#),
     ]);
-    let explanation = ask(&plan, "http://A.example:80//o/%31?x=1");
+    let explanation = explain_url(&plan, "http://A.example:80//o/%31?x=1");
     assert_eq!(
         (&*explanation.host, &*explanation.path, explanation.revision),
         ("a.example", "/o/1", Revision(9))
@@ -52,7 +52,7 @@ fn candidates_are_ordered_and_explained() {
     for (url, reason) in
         [("http://a.example/%2f", "invalid"), ("/x", "invalid"), ("http://c.test/", "no_route")]
     {
-        let explanation = ask(&plan, url);
+        let explanation = explain_url(&plan, url);
         assert_eq!((explanation.reason.as_deref(), explanation.route), (Some(reason), None), "{url}");
     }
 }
@@ -110,7 +110,7 @@ fn a_path_that_matches_another_route_without_parameters_is_rejected() {
         ("rest", r#"{"respond":{"status":200}}"#),
     ]);
     let routed = |url: &str| {
-        let explanation = ask(&plan, &format!("http://{url}"));
+        let explanation = explain_url(&plan, &format!("http://{url}"));
         assert_eq!(explanation.route.is_none(), explanation.refused.is_some(), "{url}");
         explanation.route.map(|name| name.to_string())
     };
@@ -139,7 +139,7 @@ fn only_the_closest_candidates_are_returned() {
         })
         .collect();
     let routes: Vec<(&str, &str)> = docs.iter().map(|(name, doc)| (&**name, &**doc)).collect();
-    let explanation = ask(&plan(&routes), "http://h/p250/x");
+    let explanation = explain_url(&plan(&routes), "http://h/p250/x");
     assert_eq!((explanation.candidates.len(), explanation.candidates_left_out), (100, 200));
     assert!(
         explanation
@@ -151,6 +151,6 @@ fn only_the_closest_candidates_are_returned() {
 
 #[test]
 fn a_target_has_the_same_limit_as_on_the_proxy() {
-    let explanation = ask(&plan(&[]), &format!("http://a{}", "/a".repeat(10_000)));
+    let explanation = explain_url(&plan(&[]), &format!("http://a{}", "/a".repeat(10_000)));
     assert_eq!(explanation.reason, reason(Reason::TargetTooLong));
 }

@@ -95,8 +95,8 @@ impl RareParts {
         }
         let target = NewTarget::compile(&spec.request, spec.raw_path, &format!("{path}.request"), violations);
         let redirect_path = redirected.and_then(|to| {
-            let place = format!("{path}.redirect.path");
-            PathText::compile(to, spec.raw_path, facts::head_scope(), &place, violations)
+            let location = format!("{path}.redirect.path");
+            PathText::compile(to, spec.raw_path, facts::head_scope(), &location, violations)
         });
         let has_splits = spec.upstreams.iter().any(SplitChanges::are_in);
         let splits = spec.upstreams.iter().enumerate().filter(|_| has_splits).map(|(at, split)| {
@@ -137,20 +137,20 @@ impl RareParts {
 }
 
 impl NewTarget {
-    fn compile(spec: &RequestChanges, is_raw: bool, place: &str, violations: &mut Violations) -> Self {
+    fn compile(spec: &RequestChanges, is_raw: bool, location: &str, violations: &mut Violations) -> Self {
         let path = spec.path.as_ref().and_then(|to| {
-            let place = format!("{place}.path");
+            let location = format!("{location}.path");
             if CompiledRedirect::is_fixed(to) {
-                CompiledRewrite::compile(to, is_raw, &place, violations).map(NewPath::Rewrite)
+                CompiledRewrite::compile(to, is_raw, &location, violations).map(NewPath::Rewrite)
             } else {
-                PathText::compile(to, is_raw, facts::head_scope(), &place, violations).map(NewPath::Text)
+                PathText::compile(to, is_raw, facts::head_scope(), &location, violations).map(NewPath::Text)
             }
         });
         let host = spec.host.as_deref().and_then(|host| {
             let value =
                 HeaderValue::from_str(host).ok().filter(|_| host.parse::<http::uri::Authority>().is_ok());
             if value.is_none() {
-                violations.add(format!("{place}.host"), format!("{host:?} is not a valid host"));
+                violations.add(format!("{location}.host"), format!("{host:?} is not a valid host"));
             }
             value
         });
@@ -168,12 +168,12 @@ impl SplitChanges {
         *spec.request != RequestChanges::default() || *spec.response != Default::default()
     }
 
-    fn compile(spec: &SplitUpstream, is_raw: bool, place: &str, violations: &mut Violations) -> Self {
+    fn compile(spec: &SplitUpstream, is_raw: bool, location: &str, violations: &mut Violations) -> Self {
         let headers = |changes, scope, part: &str, violations: &mut Violations| {
-            CompiledHeaders::compile(changes, scope, &format!("{place}.{part}.headers"), violations)
+            CompiledHeaders::compile(changes, scope, &format!("{location}.{part}.headers"), violations)
         };
         Self {
-            target: NewTarget::compile(&spec.request, is_raw, &format!("{place}.request"), violations),
+            target: NewTarget::compile(&spec.request, is_raw, &format!("{location}.request"), violations),
             request: headers(&spec.request.headers, facts::head_scope(), "request", violations),
             response: headers(&spec.response.headers, facts::response_head_scope(), "response", violations),
             public_urls: spec.response.public_urls,

@@ -77,7 +77,7 @@ impl Weighted {
             return Some(name);
         }
         let total = u64::from(self.choices.last()?.1);
-        let place = ((turn.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) * total) >> 32;
-        self.choices.iter().find(|(_, sum)| place < u64::from(*sum)).map(|(name, _)| name)
+        let point = ((turn.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) * total) >> 32;
+        self.choices.iter().find(|(_, sum)| point < u64::from(*sum)).map(|(name, _)| name)
     }
 }

@@ -157,11 +157,11 @@ fn naive_path(spec: Option<&PathMatch>, path: &str) -> Option<[i64; 6]> {
             let (want, have): (Vec<&str>, Vec<&str>) =
                 (template.split('/').collect(), path.split('/').collect());
             let mut order = [1, 0, 0, 0, 0, 0];
-            for (place, want) in want.iter().enumerate() {
-                let have = have.get(place)?;
-                order[place + 1] = if want.ends_with("...}") {
+            for (position, want) in want.iter().enumerate() {
+                let have = have.get(position)?;
+                order[position + 1] = if want.ends_with("...}") {
                     return Some({
-                        order[place + 1] = 3;
+                        order[position + 1] = 3;
                         order
                     });
                 } else if want.starts_with('{') {
@@ -187,11 +187,11 @@ fn path_match() -> impl Strategy<Value = Option<PathMatch>> {
         "(/[ab]){1,3}/?".prop_map(|text| Some(PathMatch::Prefix(text))),
         (prop::collection::vec(0..4u8, 1..4), any::<bool>()).prop_map(|(kinds, rest)| {
             let mut text = String::new();
-            for (place, kind) in kinds.iter().enumerate() {
+            for (position, kind) in kinds.iter().enumerate() {
                 text.push_str(&match kind {
                     0 => "/a".to_owned(),
                     1 => "/b".to_owned(),
-                    _ => format!("/{{x{place}}}"),
+                    _ => format!("/{{x{position}}}"),
                 });
             }
             if rest {
@@ -243,7 +243,7 @@ proptest! {
     #[test]
     fn the_router_agrees_with_the_simple_implementation(
         changes in prop::collection::vec((0..8u8, 1..4u64, prop::option::weighted(0.8, route())), 1..20),
-        asked in prop::collection::vec(
+        requests in prop::collection::vec(
             (
                 any::<bool>(),
                 prop::sample::select(vec!["h", "x.h", "y.h", "z.x.h", "k"]),
@@ -270,7 +270,7 @@ proptest! {
         let complete = Plan::empty().install(&config).unwrap();
         prop_assert_eq!(incremental.router.buckets.len(), complete.router.buckets.len());
         prop_assert_eq!(incremental.router.hosts.len(), complete.router.hosts.len());
-        for (get, host, path, headers, listener) in asked {
+        for (get, host, path, headers, listener) in requests {
             let mut map = HeaderMap::new();
             for name in ["x", "y"].into_iter().take(headers.into()) {
                 map.insert(name, HeaderValue::from_static("1"));

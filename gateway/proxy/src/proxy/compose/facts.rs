@@ -1,4 +1,4 @@
-//! The values that expressions of a composition ask for.
+//! The values that expressions of a composition read.
 
 use std::{cell::OnceCell, sync::Arc};
 
@@ -22,7 +22,7 @@ pub(crate) struct ClientRequest<'r> {
     pub(crate) body: Option<Value>,
 }
 
-/// The values that the expressions of one step can ask for.
+/// The values that the expressions of one step can read.
 pub(super) struct StepFacts<'r> {
     pub(super) composition: &'r Composition,
     pub(super) request: &'r ClientRequest<'r>,

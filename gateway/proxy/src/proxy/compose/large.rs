@@ -30,9 +30,9 @@ use crate::plan::compose::names::{Source, source};
 
 /// A worker thread copies at most this many bytes itself.
 const COPIED_BYTES_MAX: usize = 1 << 20;
-/// The most memory of an expression, for each byte of `max`. The values that it reads need up to 5 more.
+/// The maximum memory of an expression, for each byte of `max`. The values that it reads need up to 5 more.
 const MEMORY_PER_BYTE: usize = 10;
-/// The most memory for the index of a document, for each byte of `max`. It is enough for `[0,0,…]`.
+/// The maximum memory for the index of a document, for each byte of `max`. It is enough for `[0,0,…]`.
 const INDEX_PER_BYTE: usize = 4;
 /// A smaller `max` has the same budget as this one.
 const MAX_MIN: usize = 1 << 20;
@@ -195,7 +195,7 @@ struct Snapshot {
     values: Vec<(usize, Option<Value>)>,
     /// The headers of steps, by the index of the name.
     headers: Vec<(usize, HeaderMap)>,
-    /// For names that are asked for one entry at a time.
+    /// For names that are looked up one entry at a time.
     request: RequestCopy,
 }
 

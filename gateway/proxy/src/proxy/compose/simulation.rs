@@ -101,7 +101,7 @@ fn answer(steps: &[RandomStep], target: &str) -> (u16, Value) {
     (steps[at].status(), sum.into())
 }
 
-/// Answers requests after a random delay, and notes them.
+/// Answers requests after a random delay, and records them.
 struct Simulated<'s> {
     steps: &'s [RandomStep],
     requests: RefCell<BTreeSet<String>>,

@@ -35,7 +35,7 @@ const BATCH_BYTES: usize = 512 << 10;
 const PARALLEL_MAX: usize = 4;
 /// The backoff after a failure.
 const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
-/// The longest pause that a receiver can ask for.
+/// The maximum backoff that a receiver can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// How many of the newest records of the audit log a new leader sends. The previous one may not have.
 const AUDIT_RESENT: u64 = 100;
@@ -46,7 +46,7 @@ const AUDIT_BYTES: usize = 1 << 20;
 pub(super) struct Sender {
     services: Rc<Services>,
     sink: RefCell<Arc<CompiledSink>>,
-    /// `None` if the gateway has no folder.
+    /// `None` if the gateway has no data directory.
     disk: Option<Disk>,
     /// The chunks to send from memory, the oldest first.
     waiting: RefCell<VecDeque<Chunk>>,
@@ -84,7 +84,7 @@ impl Sender {
         }
     }
 
-    /// Uses this version of the sink, also for the data that waits. A change ends a pause, because it may
+    /// Uses this version of the sink, also for the data that waits. A change ends a backoff, because it may
     /// have repaired the sink.
     pub(super) fn follow(&self, sink: &Arc<CompiledSink>) {
         if !Arc::ptr_eq(&self.sink(), sink) {
@@ -214,7 +214,7 @@ impl Sender {
         true
     }
 
-    /// Pauses after a failure, at least as long as the receiver has asked for.
+    /// Backs off after a failure, at least as long as the receiver has requested.
     async fn wait(&self, retry_after: Duration) {
         let delay = BACKOFF.delay(self.failures.replace(self.failures.get().saturating_add(1)));
         // Otherwise all nodes would retry at the same moment.
@@ -247,7 +247,7 @@ fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
 }
 
 /// Counts and logs what the receiver has done with a batch. If the batch must be sent again, returns the
-/// pause that the receiver has asked for.
+/// backoff that the receiver has requested.
 fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Option<Duration> {
     let (queue, name) = (&sink.queue, &sink.name);
     let count: u64 = batch.iter().map(|chunk| chunk.count).sum();

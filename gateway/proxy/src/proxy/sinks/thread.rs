@@ -33,7 +33,7 @@ pub(crate) fn run(
     let _log = shared.settings.log.as_ref().map(tracing::dispatcher::set_default);
     runtime.block_on(async move {
         timer::refresh();
-        // A trial has the folder of the real gateway, but none of its sinks.
+        // A trial has the data directory of the real gateway, but none of its sinks.
         let data = shared.settings.data.as_ref().filter(|_| !shared.settings.is_trial);
         let spools = data.map(|data| data.join("spools"));
         let services = Services::new(number, shared, counts);

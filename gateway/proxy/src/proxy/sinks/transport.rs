@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_receiver_can_ask_for_a_pause_in_seconds_or_by_a_date() {
+    fn a_receiver_can_request_a_backoff_in_seconds_or_by_a_date() {
         for (text, seconds) in [("7", Some(7)), ("Thu, 01 Jan 1970 00:02:00 GMT", Some(120)), ("soon", None)]
         {
             let headers: HeaderMap =

@@ -231,7 +231,7 @@ impl Relay {
             .map(|direction| (direction.bytes, direction.written_total, direction.is_closed))
     }
 
-    /// Returns when the idle timeout ends, or `None` if there is none.
+    /// Returns when the idle timeout expires, or `None` if there is none.
     fn idle_until_ms(&self) -> Option<u64> {
         let is_half = self.up.is_closed || self.down.is_closed;
         let of_all = Some(self.idle_ms).filter(|idle_ms| *idle_ms > 0);
