@@ -216,6 +216,5 @@ async fn forward(mut session: TcpSession, client: TcpStream, route: Arc<Compiled
     drop(read);
     let mut relay = Relay::new(client, target, (first, count), route.spec.idle_timeout);
     drop(route);
-    let ended = relay.run(&services, |relay| session.record_bytes(relay.bytes())).await;
-    session.end = ended.into();
+    session.end = relay.run(&services, |relay| session.record_bytes(relay.bytes())).await;
 }

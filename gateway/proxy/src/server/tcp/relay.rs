@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use gateway_core::support::timer;
+use gateway_core::{observe::metrics::End, support::timer};
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -29,19 +29,6 @@ const HALF_CLOSED_MS: u64 = 300_000;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-}
-
-/// How a relay ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RelayEnd {
-    /// Both sides closed their direction.
-    Closed,
-    /// The client reset the connection.
-    ClientReset,
-    /// The target reset the connection.
-    TargetReset,
-    /// No data was transferred for too long.
-    Idle,
 }
 
 /// A direction of the connection.
@@ -170,7 +157,7 @@ impl Relay {
     }
 
     /// Copies data until both directions are closed. Calls `moved` after each step.
-    pub(crate) async fn run(&mut self, services: &Services, mut moved: impl FnMut(&Self)) -> RelayEnd {
+    pub(crate) async fn run(&mut self, services: &Services, mut moved: impl FnMut(&Self)) -> End {
         let mut idle_timer = IdleTimer { services, slot: None, at_ms: 0 };
         std::future::poll_fn(move |cx| {
             let polled = BUFFER.with_borrow_mut(|buffer| {
@@ -179,9 +166,7 @@ impl Relay {
             });
             moved(self);
             let polled = match polled {
-                Poll::Pending if idle_timer.is_closed(self.idle_until_ms(), cx) => {
-                    Poll::Ready(RelayEnd::Idle)
-                }
+                Poll::Pending if idle_timer.is_closed(self.idle_until_ms(), cx) => Poll::Ready(End::Idle),
                 polled => polled,
             };
             self.is_finished = polled.is_ready();
@@ -190,7 +175,7 @@ impl Relay {
         .await
     }
 
-    fn poll(&mut self, buffer: &mut [u8], cx: &mut Context<'_>) -> Poll<RelayEnd> {
+    fn poll(&mut self, buffer: &mut [u8], cx: &mut Context<'_>) -> Poll<End> {
         let before = self.progress();
         let polled = self.poll_directions(buffer, cx);
         if self.progress() != before {
@@ -199,11 +184,11 @@ impl Relay {
         polled
     }
 
-    fn poll_directions(&mut self, buffer: &mut [u8], cx: &mut Context<'_>) -> Poll<RelayEnd> {
+    fn poll_directions(&mut self, buffer: &mut [u8], cx: &mut Context<'_>) -> Poll<End> {
         let Self { client, target, up, down, .. } = self;
         match up.poll(client, target, buffer, cx) {
             Poll::Ready(Err(FailedSide::Sender)) => {
-                return Poll::Ready(end_after_failure(RelayEnd::ClientReset, up, target));
+                return Poll::Ready(end_after_failure(End::ClientReset, up, target));
             }
             // The target may have sent data before it closed the connection.
             Poll::Ready(Err(FailedSide::Receiver)) => {
@@ -214,13 +199,13 @@ impl Relay {
         }
         match down.poll(target, client, buffer, cx) {
             Poll::Ready(Err(FailedSide::Sender)) => {
-                Poll::Ready(end_after_failure(RelayEnd::TargetReset, down, client))
+                Poll::Ready(end_after_failure(End::TargetReset, down, client))
             }
             Poll::Ready(Err(FailedSide::Receiver)) => {
-                Poll::Ready(end_after_failure(RelayEnd::ClientReset, up, target))
+                Poll::Ready(end_after_failure(End::ClientReset, up, target))
             }
-            Poll::Ready(Ok(())) if self.has_target_closed => Poll::Ready(RelayEnd::TargetReset),
-            Poll::Ready(Ok(())) if up.is_closed => Poll::Ready(RelayEnd::Closed),
+            Poll::Ready(Ok(())) if self.has_target_closed => Poll::Ready(End::TargetReset),
+            Poll::Ready(Ok(())) if up.is_closed => Poll::Ready(End::Closed),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
     }
@@ -242,7 +227,7 @@ impl Relay {
 
 /// Ends the relay because the sender of `direction` has failed. Resets the other connection too,
 /// unless the sender had finished, so that incomplete data is not taken for complete.
-fn end_after_failure(ended: RelayEnd, direction: &Direction, other: &TcpStream) -> RelayEnd {
+fn end_after_failure(ended: End, direction: &Direction, other: &TcpStream) -> End {
     if !direction.sender_closed {
         reset_on_close(other);
     }

@@ -6,22 +6,10 @@ use gateway_core::{client::connection::Connection, observe::metrics::End};
 use model::Name;
 use upstream::forward::stream::ConnectionRecord;
 
-use super::relay::RelayEnd;
 use crate::{
     plan::tcp::{CompiledTcpRoute, TcpRouteCounts},
     proxy::services::Services,
 };
-
-impl From<RelayEnd> for End {
-    fn from(ended: RelayEnd) -> Self {
-        match ended {
-            RelayEnd::Closed => Self::Closed,
-            RelayEnd::ClientReset => Self::ClientReset,
-            RelayEnd::TargetReset => Self::TargetReset,
-            RelayEnd::Idle => Self::Idle,
-        }
-    }
-}
 
 /// A TCP connection that is being forwarded. Dropping it records the end of the connection.
 pub(crate) struct TcpSession {
