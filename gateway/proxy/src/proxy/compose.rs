@@ -53,7 +53,7 @@ use self::{
     facts::ClientRequest,
     large::{Document, Unreadable},
     respond::INCOMPLETE_PARTS,
-    run::{Composed, FailedStep, Outcome, StepReport, end_ms, run},
+    run::{Composed, FailedStep, StepReport, end_ms, run},
     send::Upstreams,
 };
 use super::{Flow, Rejection, Target, authorize::unreadable, client_address};
@@ -170,7 +170,7 @@ impl Flow<'_> {
     /// Counts the request and its steps.
     fn count(&self, composition: &Composition, reports: &[StepReport], has_response: bool) {
         let client = &self.services.client;
-        let is_incomplete = reports.iter().any(|report| report.outcome == Outcome::Failed);
+        let is_incomplete = reports.iter().any(|report| report.outcome == Some(StepOutcome::Failed));
         let outcome = match (has_response, is_incomplete) {
             (true, false) => RequestOutcome::Complete,
             (true, true) => RequestOutcome::Incomplete,
@@ -178,7 +178,7 @@ impl Flow<'_> {
         };
         composition.counts.requests.worker(client.number, || client.worker_count).add(outcome);
         for (counts, report) in composition.counts.steps.iter().zip(reports) {
-            if let Some(outcome) = report.outcome.counted() {
+            if let Some(outcome) = report.outcome {
                 counts.worker(client.number, || client.worker_count).add(outcome, report.duration);
             }
         }
@@ -298,7 +298,7 @@ fn log_line(step: &crate::plan::compose::PlannedStep, report: &StepReport) -> St
     StepLine {
         step: step.name.clone(),
         upstream: step.upstream.clone(),
-        outcome: report.outcome.counted().map_or("unfinished", StepOutcome::as_str),
+        outcome: report.outcome.map_or("unfinished", StepOutcome::as_str),
         reason: report.failure.as_ref().map(failure::StepFailure::logged_reason),
         status: report.status.map(|status| status.as_u16()),
         ms: report.duration.as_micros() as f64 / 1e3,
@@ -307,7 +307,7 @@ fn log_line(step: &crate::plan::compose::PlannedStep, report: &StepReport) -> St
         retries: report.retries,
         trace: report.began.map(|began| StepTrace {
             began,
-            ended: (report.outcome != Outcome::Unfinished).then(|| began + report.duration),
+            ended: report.outcome.map(|_| began + report.duration),
             failure: report.failure.as_ref().map(failure::StepFailure::describe),
         }),
     }

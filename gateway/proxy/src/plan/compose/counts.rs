@@ -38,7 +38,9 @@ pub(crate) enum StepOutcome {
     Ok,
     /// The target of an optional step responded with 404 or 410.
     Absent,
+    /// The condition of the step was false.
     Skipped,
+    /// The step has failed, at least for one element.
     Failed,
 }
 

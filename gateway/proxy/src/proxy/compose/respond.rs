@@ -12,7 +12,7 @@ use super::{
     effort::Effort,
     failure::StepFailure,
     large,
-    run::{Outcome, Run, Targets},
+    run::{Run, Targets},
 };
 use crate::plan::compose::RespondStatus;
 
@@ -89,9 +89,7 @@ impl<T: Targets> Run<'_, T> {
     fn missing_parts(&self) -> Option<HeaderValue> {
         let mut list = String::new();
         for (step, report) in self.composition.steps.iter().zip(self.reports().iter()) {
-            let Some(failure) = report.failure.as_ref().filter(|_| report.outcome == Outcome::Failed) else {
-                continue;
-            };
+            let Some(failure) = &report.failure else { continue };
             let comma = if list.is_empty() { "" } else { ", " };
             // Writing to a String never fails.
             let _ = write!(list, "{comma}{};reason={}", step.name, failure.public_reason());

@@ -56,39 +56,12 @@ pub(crate) struct Received {
     pub(crate) retries: u32,
 }
 
-/// How a step ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Outcome {
-    /// The step has not finished, because a required step has failed.
-    #[default]
-    Unfinished,
-    Complete,
-    /// The target of an optional step responded with 404 or 410.
-    Absent,
-    /// The condition of the step was false.
-    Skipped,
-    /// The step has failed, at least for one element.
-    Failed,
-}
-
-impl Outcome {
-    /// The outcome in the metrics, which do not contain unfinished steps.
-    pub(super) fn counted(self) -> Option<StepOutcome> {
-        match self {
-            Self::Unfinished => None,
-            Self::Complete => Some(StepOutcome::Ok),
-            Self::Absent => Some(StepOutcome::Absent),
-            Self::Skipped => Some(StepOutcome::Skipped),
-            Self::Failed => Some(StepOutcome::Failed),
-        }
-    }
-}
-
 /// What a step did.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StepReport {
-    pub(crate) outcome: Outcome,
-    /// Why the step has failed.
+    /// `None` if the step has not finished, because a required step has failed.
+    pub(crate) outcome: Option<StepOutcome>,
+    /// Why the step has failed. It is set exactly if the outcome is `Failed`.
     pub(crate) failure: Option<StepFailure>,
     /// The status of the last response.
     pub(crate) status: Option<StatusCode>,
@@ -217,20 +190,20 @@ impl<'r, T: Targets> Run<'r, T> {
         let default = || StepValue::from(step.default.clone());
         let ended = match ended {
             Ok(None) => {
-                report.outcome = Outcome::Skipped;
+                report.outcome = Some(StepOutcome::Skipped);
                 Ok(default())
             }
             Ok(Some(Finished { value, failure })) => {
-                report.outcome = if failure.is_none() { Outcome::Complete } else { Outcome::Failed };
+                report.outcome = Some(if failure.is_none() { StepOutcome::Ok } else { StepOutcome::Failed });
                 report.failure = failure;
                 Ok(value)
             }
             Err(failure) if step.optional && failure.is_absence() => {
-                report.outcome = Outcome::Absent;
+                report.outcome = Some(StepOutcome::Absent);
                 Ok(default())
             }
             Err(failure) => {
-                (report.outcome, report.failure) = (Outcome::Failed, Some(failure.clone()));
+                (report.outcome, report.failure) = (Some(StepOutcome::Failed), Some(failure.clone()));
                 if step.optional {
                     Ok(default())
                 } else {
