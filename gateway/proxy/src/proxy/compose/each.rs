@@ -17,8 +17,7 @@ use crate::plan::compose::Each;
 
 /// The requests of a step. Equal ones are sent once.
 struct Calls {
-    /// `None` once a request was sent.
-    unique: Vec<Option<Call>>,
+    unique: Vec<Call>,
     /// For each element, the index in `unique`, or why its expressions have failed.
     of_elements: Vec<Result<usize, StepFailure>>,
 }
@@ -43,16 +42,15 @@ pub(super) async fn run<T: Targets>(
     })?;
     // All requests are built before the first is sent: nothing is sent if a required value is
     // missing.
-    let mut calls = build(run, at, each, &elements).await?;
+    let calls = build(run, at, each, &elements).await?;
     let mut responses: Vec<Option<Result<Value, StepFailure>>> = vec![None; calls.unique.len()];
     let mut sizes = vec![0; calls.unique.len()];
     let mut running = FuturesUnordered::new();
-    let mut waiting = calls.unique.iter_mut().enumerate();
+    let mut waiting = calls.unique.into_iter().enumerate();
     loop {
         while running.len() < each.parallel
             && let Some((index, call)) = waiting.next()
         {
-            let Some(call) = call.take() else { continue };
             running.push(async move { (index, run.send(at, call, end_ms).await) });
         }
         let Some((index, response)) = running.next().await else { break };
@@ -133,7 +131,7 @@ async fn build<T: Targets>(
         let index =
             if call.is_shareable(&step.method) { *known.entry(call.clone()).or_insert(next) } else { next };
         if index == next {
-            calls.unique.push(Some(call));
+            calls.unique.push(call);
         }
         calls.of_elements.push(Ok(index));
     }

@@ -88,7 +88,7 @@ impl<T: Targets> Run<'_, T> {
     /// Returns the header that names the optional steps that have failed.
     fn missing_parts(&self) -> Option<HeaderValue> {
         let mut list = String::new();
-        for (step, report) in self.composition.steps.iter().zip(self.reports().iter()) {
+        for (step, report) in self.composition.steps.iter().zip(self.reports.borrow().iter()) {
             let Some(failure) = &report.failure else { continue };
             let comma = if list.is_empty() { "" } else { ", " };
             // Writing to a String never fails.

@@ -101,7 +101,17 @@ pub(crate) async fn run<T: Targets>(
     targets: &T,
     end_ms: Option<u64>,
 ) -> Composed {
-    let run = Run::new(composition, request, targets, end_ms);
+    let steps = composition.steps.len();
+    let run = Run {
+        composition,
+        request,
+        targets,
+        end_ms,
+        values: (0..steps).map(|_| OnceCell::new()).collect(),
+        reports: RefCell::new(vec![StepReport::default(); steps]),
+        // Every target learns who the caller is.
+        cache_control: Cell::new(Strictest::new(composition.is_private || request.view.caller.is_some())),
+    };
     let response = match run.steps().await {
         Ok(()) => run.respond().await.map_err(|failure| FailedStep { step: None, failure, response: None }),
         Err(failed) => Err(failed),
@@ -118,7 +128,8 @@ pub(super) struct Run<'r, T> {
     end_ms: Option<u64>,
     /// The value of each finished step.
     pub(super) values: Vec<OnceCell<StepValue>>,
-    reports: RefCell<Vec<StepReport>>,
+    /// What each step did.
+    pub(super) reports: RefCell<Vec<StepReport>>,
     pub(super) cache_control: Cell<Strictest>,
 }
 
@@ -128,26 +139,7 @@ pub(super) struct Finished {
     pub(super) failure: Option<StepFailure>,
 }
 
-impl<'r, T: Targets> Run<'r, T> {
-    fn new(
-        composition: &'r Composition,
-        request: &'r ClientRequest<'r>,
-        targets: &'r T,
-        end_ms: Option<u64>,
-    ) -> Self {
-        let steps = composition.steps.len();
-        Self {
-            composition,
-            request,
-            targets,
-            end_ms,
-            values: (0..steps).map(|_| OnceCell::new()).collect(),
-            reports: RefCell::new(vec![StepReport::default(); steps]),
-            // Every target learns who the caller is.
-            cache_control: Cell::new(Strictest::new(composition.is_private || request.view.caller.is_some())),
-        }
-    }
-
+impl<T: Targets> Run<'_, T> {
     /// Runs all steps, until they have finished or a required one has failed. The other requests are
     /// then dropped.
     async fn steps(&self) -> Result<(), FailedStep> {
@@ -162,11 +154,6 @@ impl<'r, T: Targets> Run<'r, T> {
             let _ = self.values[step].set(ended?);
             schedule.finish(step);
         }
-    }
-
-    /// What each step did.
-    pub(super) fn reports(&self) -> std::cell::Ref<'_, [StepReport]> {
-        std::cell::Ref::map(self.reports.borrow(), Vec::as_slice)
     }
 
     pub(super) fn facts<'f>(&'f self, item: Option<Item<'f>>) -> StepFacts<'f> {
