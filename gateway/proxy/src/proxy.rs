@@ -415,9 +415,9 @@ impl<'a> Flow<'a> {
         let split = route.split_changes(name);
         if upstream.is_resolving {
             let resolved = Box::pin(self.services.resolved(upstream.clone())).await;
-            return Ok((UpstreamRef::Resolved(resolved), split));
+            return Ok((UpstreamRef::Owned(resolved), split));
         }
-        Ok((UpstreamRef::Planned(upstream), split))
+        Ok((UpstreamRef::Borrowed(upstream), split))
     }
 
     /// Returns the response of a route with the changes that its config makes.
@@ -559,22 +559,8 @@ impl<'a> Flow<'a> {
     }
 }
 
-/// An upstream of the current Plan, or of a later one.
-enum UpstreamRef<'p> {
-    Planned(&'p Arc<CompiledUpstream>),
-    Resolved(Arc<CompiledUpstream>),
-}
-
-impl std::ops::Deref for UpstreamRef<'_> {
-    type Target = Arc<CompiledUpstream>;
-
-    fn deref(&self) -> &Arc<CompiledUpstream> {
-        match self {
-            Self::Planned(upstream) => upstream,
-            Self::Resolved(upstream) => upstream,
-        }
-    }
-}
+/// An upstream that is borrowed from the current Plan, or one of a later Plan.
+type UpstreamRef<'p> = Cow<'p, Arc<CompiledUpstream>>;
 
 /// Counts down how often an OPTIONS or TRACE request may be forwarded (RFC 9110, section 7.6.2).
 /// Returns `false` if the gateway must answer it.

@@ -124,9 +124,9 @@ impl Upstreams<'_> {
         let planned = self.plan.upstream(&self.composition.steps[step].upstream);
         let planned = planned.ok_or(Cause::Gateway(Reason::Internal))?;
         if planned.is_resolving {
-            return Ok(UpstreamRef::Resolved(Box::pin(self.services.resolved(planned.clone())).await));
+            return Ok(UpstreamRef::Owned(Box::pin(self.services.resolved(planned.clone())).await));
         }
-        Ok(UpstreamRef::Planned(planned))
+        Ok(UpstreamRef::Borrowed(planned))
     }
 
     /// Sends a request to a target, and returns as soon as the head of its response has arrived.
