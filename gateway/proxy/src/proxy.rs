@@ -426,14 +426,19 @@ impl<'a> Flow<'a> {
         route: &CompiledRoute,
         mut response: Response<ResponseBody>,
     ) -> Response<ResponseBody> {
-        let status = response.status();
-        route
-            .response
-            .apply(response.headers_mut(), |changes, headers| self.render(changes, Some((status, headers))));
-        if route.response.is_personal() {
-            changed_body::make_personal(&mut response);
-        }
+        self.change_response(&route.response, &mut response);
         response
+    }
+
+    /// Applies changes of the route to the headers of a response.
+    #[inline]
+    fn change_response(&self, changes: &CompiledHeaders, response: &mut Response<ResponseBody>) {
+        let status = response.status();
+        changes
+            .apply(response.headers_mut(), |changes, headers| self.render(changes, Some((status, headers))));
+        if changes.is_personal() {
+            changed_body::make_personal(response);
+        }
     }
 
     /// Returns the new path and query of a request, from a text with expressions.

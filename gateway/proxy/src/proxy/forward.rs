@@ -11,7 +11,6 @@ use gateway_core::{
     },
     message::{
         body::ResponseBody,
-        changed_body,
         changes::CompiledHeaders,
         error::{ErrorResponse, X_REQUEST_ID},
         forwarded, grpc, headers,
@@ -225,7 +224,7 @@ impl Flow<'_> {
         }
         let mut response = Response::from_parts(head, body);
         if let Some(split) = split {
-            self.finish_split(split, &mut response);
+            self.change_response(&split.response, &mut response);
         }
         Ok(self.finished(route, response))
     }
@@ -252,16 +251,6 @@ impl Flow<'_> {
         let (response, tunnel) = opened.ok_or(ErrorResponse::from_target(Reason::InvalidResponse))?;
         self.tunnel = tunnel;
         Ok(response)
-    }
-
-    /// Makes the changes to a response that the route has only for its upstream.
-    fn finish_split(&self, split: &SplitChanges, response: &mut Response<ResponseBody>) {
-        let status = response.status();
-        let render = |changes: &_, headers: &_| self.render(changes, Some((status, headers)));
-        split.response.apply(response.headers_mut(), render);
-        if split.response.is_personal() {
-            changed_body::make_personal(response);
-        }
     }
 
     /// Ends a long response when its caller loses the access.
