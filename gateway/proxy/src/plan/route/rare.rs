@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use expression::Name;
 use gateway_core::{
     message::{
         changes::{self, CompiledHeaders},
@@ -102,37 +101,34 @@ impl RareParts {
         let splits = spec.upstreams.iter().enumerate().filter(|_| has_splits).map(|(at, split)| {
             SplitChanges::compile(split, spec.raw_path, &format!("{path}.upstreams[{at}]"), violations)
         });
-        let splits: Box<[SplitChanges]> = splits.collect();
-        let headers = || {
-            let of_splits = splits.iter().flat_map(|split| [&split.request, &split.response]);
-            headers.into_iter().chain(of_splits)
-        };
-        let texts = || {
-            let targets = splits.iter().map(|split| &split.target).chain([&target]);
-            targets.filter_map(NewTarget::text).chain(&redirect_path)
-        };
-        let has_expressions = texts().next().is_some() || headers().any(|headers| headers.has_expressions());
-        let names = || -> Vec<&Name> {
-            texts().flat_map(PathText::names).chain(headers().flat_map(CompiledHeaders::names)).collect()
-        };
-        let facts = has_expressions.then(|| FactSet::of(names()));
-        let public_urls = spec.response.public_urls;
-        let has_parts = target.path.is_some()
-            || target.host.is_some()
-            || log_condition.is_some()
-            || facts.is_some()
+        let (splits, public_urls) = (splits.collect(), spec.response.public_urls);
+        let mut parts = Self { target, redirect_path, log_condition, public_urls, splits, ..Self::default() };
+        let of_splits = parts.splits.iter().flat_map(|split| [&split.request, &split.response]);
+        let headers: Vec<&CompiledHeaders> = headers.into_iter().chain(of_splits).collect();
+        if parts.texts().next().is_some() || headers.iter().any(|changes| changes.has_expressions()) {
+            let of_headers = headers.iter().flat_map(|changes| changes.names());
+            let facts = FactSet::of(parts.texts().flat_map(PathText::names).chain(of_headers));
+            parts.facts = Some(facts);
+        }
+        let has_parts = parts.target.path.is_some()
+            || parts.target.host.is_some()
+            || parts.log_condition.is_some()
+            || parts.facts.is_some()
             || public_urls.is_some()
             || has_splits;
-        let parts = || Self { target, redirect_path, log_condition, facts, public_urls, splits, version: 0 };
-        has_parts.then(|| Box::new(parts()))
+        has_parts.then(|| Box::new(parts))
+    }
+
+    /// Returns all new paths that have expressions or a query.
+    fn texts(&self) -> impl Iterator<Item = &PathText> {
+        let targets = self.splits.iter().map(|split| &split.target).chain([&self.target]);
+        targets.filter_map(NewTarget::text).chain(&self.redirect_path)
     }
 
     /// True if these parts put something about the caller into requests for the target, or into redirects.
     pub(super) fn has_personal_requests(&self) -> bool {
-        let targets = self.splits.iter().map(|split| &split.target).chain([&self.target]);
-        let texts = targets.filter_map(NewTarget::text).chain(&self.redirect_path);
-        let mut names = texts.flat_map(PathText::names);
-        names.any(changes::is_personal) || self.splits.iter().any(|split| split.request.is_personal())
+        self.texts().flat_map(PathText::names).any(changes::is_personal)
+            || self.splits.iter().any(|split| split.request.is_personal())
     }
 }
 
