@@ -426,13 +426,13 @@ impl<'a> Flow<'a> {
         route: &CompiledRoute,
         mut response: Response<ResponseBody>,
     ) -> Response<ResponseBody> {
-        self.change_response(&route.response, &mut response);
+        self.change_response_headers(&route.response, &mut response);
         response
     }
 
     /// Applies changes of the route to the headers of a response.
     #[inline]
-    fn change_response(&self, changes: &CompiledHeaders, response: &mut Response<ResponseBody>) {
+    fn change_response_headers(&self, changes: &CompiledHeaders, response: &mut Response<ResponseBody>) {
         let status = response.status();
         changes
             .apply(response.headers_mut(), |changes, headers| self.render(changes, Some((status, headers))));

@@ -224,7 +224,7 @@ impl Flow<'_> {
         }
         let mut response = Response::from_parts(head, body);
         if let Some(split) = split {
-            self.change_response(&split.response, &mut response);
+            self.change_response_headers(&split.response, &mut response);
         }
         Ok(self.finished(route, response))
     }
