@@ -31,7 +31,7 @@ impl PolicyType for Waf {
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
         let exceptions = spec.check(&path, &mut violations);
-        if violations.len() > 0 {
+        if !violations.is_empty() {
             return Err(violations.into_vec());
         }
         let engine = match &spec.rules {

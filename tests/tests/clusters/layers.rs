@@ -46,10 +46,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ),
     ("testkit", &["base", "gateway", "gateway-core", "model", "policy"]),
     ("policies-auth", &["base", "expression", "gateway-core", "model", "panics", "policy", "upstream"]),
-    (
-        "policies-cache",
-        &["base", "expression", "gateway-core", "model", "panics", "policy", "cache", "limits"],
-    ),
+    ("policies-cache", &["base", "expression", "gateway-core", "model", "panics", "policy", "cache"]),
     ("policies-http", &["base", "expression", "gateway-core", "model", "panics", "policy"]),
     ("policies-limits", &["base", "expression", "gateway-core", "model", "panics", "policy", "limits"]),
     (

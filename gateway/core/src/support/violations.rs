@@ -34,6 +34,11 @@ impl Violations {
         self.count
     }
 
+    /// True if there are no violations.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     /// Parses the texts of the list at `path`. Adds a violation for each text that `parse` rejects.
     pub fn parse_each<T, E: ToString>(
         &mut self,

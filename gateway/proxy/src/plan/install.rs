@@ -101,7 +101,7 @@ impl Plan {
         }
         next.install_tcp_routes(config, has_removed_upstream, &mut violations);
         next.keys.update(&self.config.keys, &config.keys);
-        if violations.len() > 0 {
+        if !violations.is_empty() {
             return Err(CompileError { revision: config.revision, violations: violations.into_vec() });
         }
         if has_new_secrets {

@@ -156,7 +156,7 @@ impl CompiledRoute {
         let policies = policies(&spec.policies, &format!("{path}.policies"), kinds, &mut violations);
         let action = Action::compile(spec, &path, kinds, &mut violations);
         match action {
-            Some(action) if violations.len() == 0 => Ok(Self {
+            Some(action) if violations.is_empty() => Ok(Self {
                 name: name.clone(),
                 action,
                 request,

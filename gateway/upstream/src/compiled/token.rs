@@ -38,7 +38,7 @@ pub(crate) fn compile(
     let Some(token) = &spec.token else { return Ok(None) };
     let mut violations = Violations::default();
     let form = check(name, token, &mut violations);
-    if violations.len() > 0 {
+    if !violations.is_empty() {
         return Err(violations.into_vec());
     }
     // Checks of a config have no secrets. References to missing ones are reported elsewhere.

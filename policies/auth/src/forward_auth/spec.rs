@@ -155,6 +155,6 @@ impl CacheSpec {
                 }
             }
         }
-        (violations.len() == 0).then(|| Decisions::new(by, self.ttl))
+        violations.is_empty().then(|| Decisions::new(by, self.ttl))
     }
 }

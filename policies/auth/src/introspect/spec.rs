@@ -101,7 +101,7 @@ impl Spec {
         }
         let ca = self.tls.compile(&path, violations);
         let credentials = self.client.credentials(&path, context.config, violations)?;
-        if violations.len() > 0 {
+        if !violations.is_empty() {
             return None;
         }
         let providers = Providers::from_context(context);

@@ -172,7 +172,7 @@ impl Spec {
                 (issuer, keys(self.keys, source, config, (path, violations))?)
             }
         };
-        if violations.len() > 0 {
+        if !violations.is_empty() {
             return None;
         }
         let audience = self.audience.into_iter().map(Box::from).collect();
