@@ -824,3 +824,7 @@ export type WriteResult = {
   steps?: Array<ObjectChange>;
   warnings?: Array<string>;
 };
+
+export type stringList = {
+  items: Array<string>;
+};
