@@ -26,8 +26,10 @@ const COLUMNS: usize = 100;
 /// Precedes the lines below the row of a request.
 const INDENT: &str = "  ";
 /// The fields below the row of a request that has failed or is shown with its content.
-const DETAILS: [&str; 9] =
-    ["reason", "policy", "waf", "host", "client", "target", "retries", "request_id", "trace_id"];
+const DETAILS: &str = "reason policy host client target retries request_id trace_id";
+/// The other fields that the proxy writes. Any further field comes from a policy, and follows the details.
+const OTHER_FIELDS: &str = "timestamp method path status code bytes_in bytes_out duration_ms route consumer \
+                            auth upstream target_ms hedges hedge_won steps revision headers";
 
 /// The options of the command.
 #[derive(Debug, Args)]
@@ -165,7 +167,11 @@ fn describe(request: &TappedRequest, zone: TimeZone) -> String {
     let mut text = row([&time, &node, &cell("status"), &took, &cell("route"), &caller, &asked]);
     let has_failed = request.line.contains_key("reason") || cell("status").starts_with('5');
     if has_failed || request.request.is_some() {
-        let details = DETAILS.iter().filter_map(|name| Some(sanitize(&format!("{name}={}", field(name)?))));
+        let is_known =
+            |name: &str| DETAILS.split(' ').chain(OTHER_FIELDS.split(' ')).any(|known| known == name);
+        let names =
+            DETAILS.split(' ').chain(request.line.keys().map(String::as_str).filter(|name| !is_known(name)));
+        let details = names.filter_map(|name| Some(sanitize(&format!("{name}={}", field(name)?))));
         text.push_str(&wrap(details));
     }
     if let Some(message) = &request.request {
@@ -255,13 +261,13 @@ mod tests {
     #[test]
     fn failures_and_content_are_below_the_row() {
         let more = json!({
-            "status": 502, "reason": "target_closed",
+            "status": 502, "reason": "target_closed", "bytes_in": 3, "signature": "valid",
             "request": {"headers": {"cookie": ["<hidden>"]}, "body": "a\nb", "body_cut": true},
             "response": {"body_binary": true},
         });
         let expected = "\
 14:03:07  2     502      4.2 ms  orders        10.0.0.9         GET /orders/17
-  reason=target_closed client=10.0.0.9 request_id=7f3a
+  reason=target_closed client=10.0.0.9 request_id=7f3a signature=valid
   > GET /orders/17
   > cookie: <hidden>
   >
