@@ -115,6 +115,10 @@ impl Policy for WebhookSignature {
         let Some(signature) = exchange.headers.get(&self.header) else {
             return Err(self.refuse(exchange, "missing"));
         };
+        if let Some(body) = &*exchange.body {
+            // Refuses a large `Content-Length` before the client sends the body.
+            body.limit(self.bytes_max as u64).map_err(Refusal::body_too_large)?;
+        }
         let body = match exchange.body_content(self.bytes_max) {
             Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
             Content::TooLarge(bytes_max) => return Err(Refusal::body_too_large(bytes_max as u64)),
