@@ -27,6 +27,7 @@ use self::{
 };
 pub(crate) use self::{
     api::{
+        check_operations,
         metrics::{computed_metrics, register_build_info},
         openapi_document,
     },

@@ -40,7 +40,7 @@ pub trait AdminCaller: Send + Sync {
     /// Appends to the purge log in the caller's name, and waits as the parameter `wait` says.
     ///
     /// # Errors
-    /// Fails without a quorum, or if the caller's token is no longer valid.
+    /// Fails without a quorum, for a viewer, or if the caller's token is no longer valid.
     async fn purge(&self, purges: Vec<Purge>) -> Result<PurgeResult, Failure>;
 }
 

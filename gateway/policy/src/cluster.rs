@@ -36,7 +36,8 @@ pub trait Cluster: Send + Sync {
     /// Sends an encoded question to a member, which may be this node. Use `ask` or `ask_all` instead.
     async fn send(&self, node: NodeId, question: Vec<u8>, timeout: Duration) -> Result<Vec<u8>, BoxError>;
 
-    /// Proposes a change of the config. `author` is its name in the audit log.
+    /// Proposes a change of the config for a task. `author` is its name in the audit log. This
+    /// checks no role and no token, so the handler of an admin operation must not call it.
     ///
     /// # Errors
     /// After [`Code::Unavailable`], [`Code::Timeout`] and [`Code::Conflict`], a retry can succeed.

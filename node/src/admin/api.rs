@@ -87,6 +87,11 @@ pub(super) fn all_endpoints(catalog: &Catalog) -> &'static [Endpoint] {
     ALL.get_or_init(|| own.chain(catalog.endpoints().map(policy_types::adapt)).collect())
 }
 
+/// Fails if two operations of this build have the same method and path.
+pub(crate) fn check_operations(catalog: &Catalog) -> anyhow::Result<()> {
+    policy_types::check_unique(all_endpoints(catalog))
+}
+
 /// Returns the OpenAPI document of this build.
 pub(crate) fn openapi_document(catalog: &Catalog) -> Value {
     model::api::openapi(all_endpoints(catalog).iter().map(|endpoint| &endpoint.signature), &catalog.schemas())

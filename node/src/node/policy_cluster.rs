@@ -54,7 +54,7 @@ impl Cluster for Node {
             return Ok(peer_service::send(&consensus, &identity, node, question, timeout).await?);
         }
         let answer = self.member.read().await.as_ref().ok_or(NO_CLUSTER)?.responders.respond(&question)?;
-        Ok(answer.await?)
+        Ok(tokio::time::timeout(timeout, answer).await??)
     }
 
     async fn change(&self, author: &str, ops: Vec<Op>, timeout: Duration) -> Result<Outcome, (Code, String)> {

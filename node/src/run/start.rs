@@ -80,6 +80,7 @@ pub(super) async fn start(
     storage: Storage,
     identity: Option<NodeIdentity>,
 ) -> anyhow::Result<(Arc<Runner>, JoinHandle<()>)> {
+    admin::check_operations(&catalog)?;
     admin::register_build_info(&registry).context("metrics of the build")?;
     let auth_failures = Arc::new(AuthFailures::new(&registry).context("metrics of logins")?);
     let refusals = Refusals::new(&registry).context("metrics of the admin API")?;

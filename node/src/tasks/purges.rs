@@ -35,7 +35,12 @@ pub(crate) async fn follow(
         let known = purges.borrow_and_update().clone();
         if known.newest() != *applied.borrow() {
             let new = known.after(*applied.borrow());
-            listeners.iter().for_each(|listener| listener(new.as_deref()));
+            for listener in &listeners {
+                // All nodes get the same entry, so a panic here would abort all of them.
+                if let Err(panic) = panics::catch(|| listener(new.as_deref())) {
+                    panic.report(panics::Operation::Background);
+                }
+            }
             applied.send_replace(known.newest());
         }
         if purges.changed().await.is_err() {

@@ -87,8 +87,8 @@ impl Responders {
     /// Fails if this node does not know the query, for example because its version is older.
     pub fn respond(&self, encoded: &[u8]) -> Result<PendingAnswer, BoxError> {
         let mut named: BTreeMap<String, &RawValue> = serde_json::from_slice(encoded)?;
-        let (name, question) = named.pop_first().ok_or("it has no name")?;
-        let responder = self.0.get(name.as_str()).ok_or_else(|| format!("its name is {name}"))?;
+        let (name, question) = named.pop_first().ok_or("the query has no name")?;
+        let responder = self.0.get(name.as_str()).ok_or_else(|| format!("unknown query {name}"))?;
         Ok(responder(question)?)
     }
 

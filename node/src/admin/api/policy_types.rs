@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use model::{
     Code, Purge,
-    api::PurgeResult,
+    api::{Declaration, PurgeResult},
     cluster::{ClusterChange, ClusterOutcome, Role},
 };
 use policy::admin::{self, AdminCaller, Failure};
@@ -14,6 +14,20 @@ use crate::{
     admin::server::{Context, Endpoint, Refusal, Reply, reply},
     node::Node,
 };
+
+/// Fails if a policy type declares an operation that another one already handles.
+pub(super) fn check_unique(endpoints: &[Endpoint]) -> anyhow::Result<()> {
+    let declarations = endpoints.iter().map(|endpoint| &endpoint.signature.declaration);
+    for (index, Declaration { method, path, .. }) in declarations.clone().enumerate() {
+        let mut earlier = declarations.clone().take(index);
+        let is_taken = earlier.any(|one| one.method == method && one.match_path(path).is_some());
+        anyhow::ensure!(
+            !is_taken,
+            "the admin API has {method} {path} twice; give the operation of the policy type another path"
+        );
+    }
+    Ok(())
+}
 
 /// Returns the endpoint that runs the handler of a policy type.
 pub(super) fn adapt(admin::Endpoint { signature, start }: admin::Endpoint) -> Endpoint {
@@ -47,6 +61,9 @@ impl AdminCaller for Caller {
 }
 
 async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeResult, Refusal> {
+    if call.caller.role < Role::Operator {
+        return Err(Refusal::denied("purging needs the role operator; nothing was purged"));
+    }
     let options = WriteOptions::read(call)?;
     let member = &*node.member().await?;
     write::check_still_allowed(member, call)?;
@@ -54,7 +71,7 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
     let (author, count) = (&call.caller.label, purges.len());
     let change = ClusterChange::Purge { purges };
     let purged = member.consensus.act(change, author, options.action(), None, options.timeout()).await;
-    tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, outcome = ?purged, "purged cached responses");
+    tracing::info!(target: "audit", author, token_id = call.caller.token_id, count, outcome = ?purged, "purged");
     let number = match purged? {
         ClusterOutcome::Purged(number) => number,
         ClusterOutcome::Refused { code, reason } => return Err(Refusal::of_code(code, reason)),
@@ -64,4 +81,17 @@ async fn purge(node: &Node, call: &Context, purges: Vec<Purge>) -> Result<PurgeR
     };
     let lagging = write::wait_for(node, member, &options, Goal::Purged(number)).await;
     Ok(PurgeResult { number, lagging })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_types_may_not_declare_the_same_operation() {
+        let catalog = policies::standard();
+        let twice: Vec<_> = catalog.endpoints().chain(catalog.endpoints()).map(adapt).collect();
+        assert!(check_unique(&twice[..twice.len() / 2]).is_ok());
+        assert!(check_unique(&twice).unwrap_err().to_string().contains("GET /v1/cache twice"));
+    }
 }

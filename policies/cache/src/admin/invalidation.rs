@@ -73,12 +73,12 @@ async fn announce(cluster: Arc<dyn Cluster>, mut changed: mpsc::Receiver<Mark>) 
 /// Asks another member to apply purges, and does not wait for its answer.
 fn notify(cluster: Arc<dyn Cluster>, node: NodeId, question: DropPages, permits: Arc<Semaphore>) {
     let Ok(permit) = permits.try_acquire_owned() else {
-        tracing::debug!(%node, "a member does not hear which pages were changed: too many answers are missing");
+        tracing::debug!(%node, "dropped an invalidation for a member: too many are unanswered");
         return;
     };
     tokio::spawn(panics::contain(panics::Operation::Background, async move {
         if let Err(error) = cluster.ask(node, &question, ANSWER_TIMEOUT).await {
-            tracing::debug!(%node, %error, "a member may not have heard which pages were changed");
+            tracing::debug!(%node, %error, "a member may have missed an invalidation");
         }
         drop(permit);
     }));
