@@ -40,6 +40,8 @@ enum Step {
     Move(u64, PeerNode),
     /// Give a learner a vote.
     Promote(u64),
+    /// Leave a joint configuration, after the second half of a change has failed.
+    LeaveJoint,
     /// Make another node the leader, because the leader itself was removed from the list of nodes.
     TransferLeadership,
     /// Remove a member.
@@ -130,7 +132,7 @@ fn decide(
         Some(id) if *id == me && voters.len() > 1 => Some(Step::TransferLeadership),
         Some(id) if *id == me => None,
         Some(id) => has_quorum_without(*id).then_some(Step::Remove(*id)),
-        None => None,
+        None => (membership.get_joint_config().len() > 1).then_some(Step::LeaveJoint),
     }
 }
 
@@ -170,6 +172,7 @@ async fn run_step(consensus: &Consensus, step: Step) -> Result<(), String> {
         Step::Promote(id) => {
             raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true).await
         }
+        Step::LeaveJoint => raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await,
         Step::Remove(id) => {
             let metrics = raft.metrics().borrow_watched().clone();
             let ids = BTreeSet::from([id]);
@@ -276,6 +279,12 @@ mod tests {
         assert_eq!(step(&[5], &[1, 5], &[], true), Some(Step::TransferLeadership));
         assert_eq!(step(&[5], &[1, 5, 6], &[], true), Some(Step::Remove(6)));
         assert_eq!(step(&[], &[1], &[], true), None);
+    }
+
+    #[test]
+    fn an_interrupted_promotion_is_finished() {
+        let joint = Membership::new(vec![[1, 5].into(), [1, 5, 9].into()], wanted(&[1, 5, 9])).unwrap();
+        assert_eq!(decide(1, &wanted(&[1, 5, 9]), &[], &joint, |_| false, |_| true), Some(Step::LeaveJoint));
     }
 
     #[test]

@@ -148,7 +148,8 @@ impl<G: Group> JoinService<G> {
         checked.map_err(|reason| status(Code::Conflict, reason))?;
         let authority = identity::authority(&cluster).map_err(refusal)?;
         dial_back(&request.advertise, &public_key).await.map_err(|reason| {
-            let (address, advice) = (&request.advertise, "check --advertise, and the network between the nodes");
+            let (address, advice) =
+                (&request.advertise, "check --advertise, and the network between the nodes");
             status(Code::Invalid, format!("address {address} can't be dialled back: {reason}; {advice}"))
         })?;
         if let Some(node_id) = replaced {
