@@ -2,7 +2,10 @@
 
 use http::Method;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{
+    Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 use serde_json::Value;
 
 use crate::{Violation, cluster::Role, document};
@@ -157,7 +160,7 @@ impl Signature {
     }
 }
 
-/// The body of a request. Each type that serde can read is a JSON body.
+/// The body of a request. Each type that serde can read is a JSON body, and unknown fields are errors.
 pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
     /// Parses a body, or returns the error message for the client.
     fn read(body: &[u8]) -> Result<Self, String>;
@@ -171,15 +174,12 @@ pub trait RequestBody: Serialize + JsonSchema + Sized + Send + Sync + 'static {
 impl<T: Serialize + DeserializeOwned + JsonSchema + Send + Sync + 'static> RequestBody for T {
     fn read(body: &[u8]) -> Result<Self, String> {
         let body = if body.is_empty() { &b"{}"[..] } else { body };
-        serde_json::from_slice(body).map_err(|error| {
-            // Parses the body a second time, for a better error message.
-            let text = std::str::from_utf8(body).unwrap_or_default();
-            let read = document::parse(text).map_err(|violation| vec![violation]);
-            match read.and_then(|value| document::read_as::<T>("", &value)) {
-                Ok(_) => format!("the body can't be read: {error}"),
-                Err(violations) => format!("the body can't be read: {}", join(&violations)),
-            }
-        })
+        let unreadable = |reason: &dyn std::fmt::Display| format!("the body can't be read: {reason}");
+        // The parser of documents would also accept YAML.
+        serde_json::from_slice::<IgnoredAny>(body).map_err(|error| unreadable(&error))?;
+        let text = std::str::from_utf8(body).map_err(|error| unreadable(&error))?;
+        let value = document::parse(text).map_err(|violation| unreadable(&violation))?;
+        document::read_as("", &value).map_err(|violations| unreadable(&join(&violations)))
     }
 }
 

@@ -111,6 +111,10 @@ async fn a_node_is_formed_and_configured_over_its_socket() {
         let body = json!({"document": document.to_string(), "prune": prune, "dry_run": false});
         ask(&data, Method::POST, "/v1/apply", &[], body)
     };
+    let typo = json!({"document": "{version: 1, consumers: {a: {}}}", "dryrun": true});
+    let (status, _, problem) = ask(&data, Method::POST, "/v1/apply", &[], typo).await.unwrap();
+    assert_eq!(status, StatusCode::BAD_REQUEST);
+    assert!(problem["detail"].as_str().unwrap().contains("did you mean dry_run?"), "{problem}");
     let dangling =
         json!({"version": 1, "routes": {"r": {"match": [{"path": {"prefix": "/"}}], "upstream": "none"}}});
     assert_eq!(apply(dangling, false).await.unwrap().0, StatusCode::UNPROCESSABLE_ENTITY);
