@@ -220,6 +220,7 @@ impl Node {
             ca: member.map(|member| identity::ca_fingerprint(&member.identity.ca_pem())).unwrap_or_default(),
             advertise: self.advertised(),
             admin: self.settings.admin_advertise.clone(),
+            policy_types: self.catalog.iter().map(|kind| kind.name).collect::<Vec<_>>().join(" "),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Runs `gwnode-webhooks` as a cluster with one node.
 
-use phalanx_tests::{Cluster, http, until};
+use phalanx_tests::{Cluster, gwnode, http, until};
 use serde_json::{Value, json};
 
 // The example in GitHub's "Validating webhook deliveries".
@@ -57,4 +57,18 @@ fn a_node_checks_counts_and_logs_webhooks_and_keeps_their_secret() {
     for object in ["routes/hooks", "policies/signed", "secrets/github"] {
         admin.must("DELETE", &format!("/v1/{object}"), &Value::Null);
     }
+}
+
+#[test]
+fn a_policy_is_refused_while_a_member_lacks_its_type() {
+    let mut cluster = Cluster::form_of(env!("CARGO_BIN_EXE_gwnode-webhooks").into(), Default::default(), 2);
+    cluster.admin(0).must("PUT", "/v1/secrets/github", &json!({"value": SECRET}));
+    cluster.nodes[1].stop();
+    cluster.nodes[1].program = gwnode();
+    cluster.nodes[1].start();
+    let policy = json!({"type": "webhook-signature", "secret": "github"});
+    until("gossip has brought the types of the standard build", || {
+        let response = cluster.admin(0).ask("PUT", "/v1/policies/signed?timeout=1s", &policy).ok()?;
+        String::from_utf8_lossy(&response.body).contains("has no policy type webhook-signature").then_some(())
+    });
 }

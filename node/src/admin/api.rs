@@ -105,7 +105,7 @@ async fn openapi(node: Arc<Node>, _: Call<GetOpenApi>) -> Answer<Value> {
 }
 
 async fn policy_types(node: Arc<Node>, _: Call<ListPolicyTypes>) -> Answer<Items<String>> {
-    reply::json(&Items { items: node.catalog.schemas().iter().map(|one| one.name.to_owned()).collect() })
+    reply::json(&Items { items: node.catalog.iter().map(|one| one.name.to_owned()).collect() })
 }
 
 async fn liveness(_: Arc<Node>, _: Call<CheckLiveness>) -> Answer<ProbeResult> {

@@ -48,7 +48,7 @@ use tokio::{
 
 use self::{
     address::virtual_address,
-    content::{FACTS, FORGET_AFTER},
+    content::{FACT_BYTES_MAX, FACTS, FORGET_AFTER},
     directory::Directory,
     reader::Reader,
     transport::{Members, Metrics, Port, Sealed},
@@ -91,6 +91,8 @@ pub(crate) struct Facts {
     pub(crate) advertise: String,
     /// `host:port` of the node's admin API.
     pub(crate) admin: String,
+    /// The policy types of the node's build, separated by spaces. Empty if they are unknown.
+    pub(crate) policy_types: String,
 }
 
 /// The health of a member, as this node sees it.
@@ -349,6 +351,7 @@ fn write(facts: &Facts) -> Vec<(String, String)> {
         facts.ca.clone(),
         facts.advertise.clone(),
         facts.admin.clone(),
+        if facts.policy_types.len() <= FACT_BYTES_MAX { facts.policy_types.clone() } else { String::new() },
     ];
     FACTS.iter().map(ToString::to_string).zip(values).collect()
 }
@@ -367,6 +370,7 @@ fn read(state: &NodeState) -> Option<Facts> {
         ca: text("ca"),
         advertise: text("advertise"),
         admin: text("admin"),
+        policy_types: text("policy_types"),
     })
 }
 

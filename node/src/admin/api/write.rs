@@ -9,7 +9,7 @@ use std::{
 use futures::{StreamExt, stream::FuturesUnordered};
 use http::{HeaderMap, StatusCode, header};
 use model::{
-    Consumer, Kind, Name, NodeId, Op, Outcome, Revision,
+    Consumer, Kind, Name, NodeId, Op, Outcome, Policy, Revision, Violation,
     api::{CommonParameters, Counts, WaitFor, WriteResult},
     event::{self, Action},
 };
@@ -161,6 +161,7 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     let member = &*node.member().await?;
     check_still_allowed(member, call)?;
     options.check(member)?;
+    check_policy_types(node, member, &edit.ops)?;
     if options.confirm_within.is_some() {
         history::check_reversible(&edit.ops)?;
     }
@@ -218,6 +219,31 @@ pub(crate) async fn make(node: &Arc<Node>, call: &Context, edit: Edit) -> Result
     warnings.extend(warnings::bypasses(node, &config, routing_ops));
     let (counts, steps, reroutes) = (Counts::default(), Vec::new(), Vec::new());
     Ok(WriteResult { revision, changed, counts, steps, lagging, warnings, reroutes })
+}
+
+/// Fails if a reachable member lacks the type of a policy. That member could not install the config,
+/// and would serve routes without the policy.
+fn check_policy_types(node: &Node, member: &Member, ops: &[Op]) -> Result<(), Refusal> {
+    let peers = member.gossip.peers();
+    let reachable = peers.iter().filter(|peer| peer.health.is_reachable());
+    let builds: Vec<_> =
+        reachable.filter_map(|peer| Some((peer.node_id, &peer.facts.as_ref()?.policy_types))).collect();
+    for op in ops {
+        let Op::Put { kind: Kind::Policy, name, doc } = op else { continue };
+        let Ok(Policy { kind, .. }) = serde_json::from_slice(doc) else { continue };
+        let lacks_type = |types: &str| !types.is_empty() && !types.split(' ').any(|known| known == kind);
+        if let Some((id, _)) = builds.iter().find(|(_, types)| lacks_type(types))
+            && node.catalog.get(&kind).is_some()
+        {
+            let message =
+                format!("node {id} has no policy type {kind}; first install the same binary on all nodes");
+            return Err(Refusal::violations(vec![Violation {
+                path: format!("policies.{name}.type"),
+                message,
+            }]));
+        }
+    }
+    Ok(())
 }
 
 /// True if an operation revokes a credential, or disables a consumer.

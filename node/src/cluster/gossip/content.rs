@@ -23,7 +23,7 @@ use model::NodeId;
 use super::{address::virtual_address, seal::Drop};
 
 /// The names of the facts that chitchat stores of a member.
-pub const FACTS: [&str; 9] = [
+pub const FACTS: [&str; 10] = [
     "phase",
     "version",
     "applied",
@@ -33,9 +33,10 @@ pub const FACTS: [&str; 9] = [
     "ca",
     "advertise",
     "admin",
+    "policy_types",
 ];
 /// The longest value of a fact, in bytes.
-const FACT_BYTES_MAX: usize = 1024;
+pub(crate) const FACT_BYTES_MAX: usize = 1024;
 /// The maximum size of the facts in a message, once unpacked. The facts of 64 members take a
 /// quarter of it.
 const UNPACKED_BYTES_MAX: usize = 256 << 10;
