@@ -87,10 +87,12 @@ pub mod sentence;
 mod state;
 pub mod stats;
 
+pub use base::budget::Permit;
 pub use gateway_core::{
     client::upload::{Content, Upload},
     message::{
         body::ResponseBody,
+        buffered::Missing,
         error::{Error, ErrorResponse},
         reason::{AddedReason, Reason},
         refusal::{Form, Refusal},
@@ -99,7 +101,7 @@ pub use gateway_core::{
         access::{LogField, PolicyFields},
         metrics::Registry,
     },
-    support::{DIAGNOSTIC, guard::Guard, violations::Violations},
+    support::{DIAGNOSTIC, guard::Guard, memory::Memory, violations::Violations},
 };
 
 pub use self::{

@@ -222,8 +222,54 @@ pub(crate) type Wait = Pin<Box<dyn Future<Output = Resume>>>;
 pub(crate) type Resume = Box<dyn FnOnce(&mut Exchange<'_>) -> Result<Verdict, Refusal>>;
 
 impl Verdict {
-    /// Waits for a future, whose output then decides about the request. The future can't borrow the
-    /// exchange, so it owns its input. The gateway limits how long it may take.
+    /// Waits for a future that yields a closure. The closure gets the exchange, and decides about
+    /// the request. The future can't borrow the exchange, so it owns its input.
+    ///
+    /// A wait may take 60 seconds. After that, the client gets 504.
+    ///
+    /// # Example
+    ///
+    /// This function asks an upstream for the consumer's plan, and forwards the plan in a header:
+    ///
+    /// ```
+    /// use bytes::Bytes;
+    /// use http::{HeaderName, HeaderValue, Request};
+    /// use model::{Code, Name};
+    /// use policy::{
+    ///     Permit, Reason, Refusal,
+    ///     exchange::{Exchange, Verdict},
+    ///     outbound::Outcome,
+    /// };
+    ///
+    /// const PLAN: HeaderName = HeaderName::from_static("x-plan");
+    /// const PLAN_BYTES_MAX: usize = 256;
+    ///
+    /// fn request(upstream: &Name, exchange: &mut Exchange<'_>) -> Result<Verdict, Refusal> {
+    ///     exchange.remove_headers(&[PLAN]);
+    ///     let consumer = exchange.caller.as_ref().and_then(|caller| caller.consumer.as_ref());
+    ///     let Some(consumer) = consumer else { return Ok(Verdict::Pass) };
+    ///     let query = Request::get(format!("/plans/{consumer}")).body(Bytes::new());
+    ///     let sent = exchange.outbound.send(upstream, query.map_err(|_| unavailable())?);
+    ///     let memory = exchange.memory.reserve(exchange.client.single());
+    ///     Ok(Verdict::wait(async move {
+    ///         let plan = read_plan(sent.await, memory).await;
+    ///         move |exchange: &mut Exchange<'_>| {
+    ///             exchange.headers.insert(PLAN, plan.ok_or_else(unavailable)?);
+    ///             Ok(Verdict::Pass)
+    ///         }
+    ///     }))
+    /// }
+    ///
+    /// async fn read_plan(outcome: Outcome, memory: Permit) -> Option<HeaderValue> {
+    ///     let response = outcome.ok().filter(|response| response.status().is_success())?;
+    ///     let body = response.into_body().read(PLAN_BYTES_MAX, memory).await;
+    ///     HeaderValue::from_bytes(body.content().ok()?.trim_ascii()).ok()
+    /// }
+    ///
+    /// fn unavailable() -> Refusal {
+    ///     Refusal::new(Code::Unavailable, Reason::AuthUnavailable, "The plan can't be checked now.")
+    /// }
+    /// ```
     pub fn wait<F, R>(future: F) -> Self
     where
         F: Future<Output = R> + 'static,

@@ -14,5 +14,12 @@ pub type Outcome = Result<Response<ResponseBody>, Reason>;
 pub trait Outbound {
     /// Sends a request to an upstream of the config, with the timeouts, retries and TLS settings of
     /// that upstream.
+    ///
+    /// The URI is a path with an optional query, such as `/plans?id=7`. Without a `Host` header,
+    /// the target's address is sent as the host. [`Verdict::wait`](crate::exchange::Verdict::wait)
+    /// has an example.
+    ///
+    /// In `route explain`, nothing is sent, and the outcome is [`Reason::NoTarget`]. So a type that
+    /// sends requests should declare [`Explain::Unable`](crate::Explain::Unable).
     fn send(&self, upstream: &Name, request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>>;
 }
