@@ -53,7 +53,7 @@ use crate::{client, failure::Failure, global::Global, output, text::join};
 /// Options of all commands that change the config.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Wait {
-    /// Reason for the change, which `gwctl history` shows.
+    /// Reason for the change, which is kept in the audit log.
     #[arg(short, long, value_name = "TEXT")]
     pub(crate) message: Option<String>,
     /// Wait until all nodes, a majority of them or one node (by its id) use the change.
