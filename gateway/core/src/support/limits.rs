@@ -63,7 +63,7 @@ model::declare_settings! {
         /// together. `0` stores none
         pub cache_memory: usize = setting(Memory, size(), "256MiB"),
         /// How long a request waits for the same request of another client to fill the
-        /// [`cache`](policies.md#cache), like `proxy_cache_lock_timeout` of nginx
+        /// [`cache`](policies.md#cache), like `proxy_cache_lock_timeout` of nginx, 1s to 1h
         pub cache_wait: Duration = setting(CLIENTS, timeout(), "5s").named("cache_lock_timeout"),
         /// The maximum number of idle connections to one target in the pool of a worker.
         pub upstream_idle_max: usize = fixed(1_024),
