@@ -24,7 +24,7 @@ use crate::{
     table::{BUCKET_SLOTS, bucket_starts},
 };
 
-/// The maximum number of attempts at a lookup while another thread claims or frees the slot.
+/// The maximum number of lookup attempts while another thread claims or frees the slot.
 const TRIES_MAX: usize = 64;
 
 /// A limit on the number of concurrent requests, and which nodes share it.
@@ -67,7 +67,7 @@ impl ConcurrencyLimit {
 #[derive(Debug)]
 pub struct Gauges {
     keys: usize,
-    /// Allocated for the first request that is counted.
+    /// Allocated lazily, on the first counted request.
     table: OnceLock<GaugeTable>,
 }
 
@@ -83,15 +83,14 @@ pub(crate) struct GaugeTable {
 #[repr(align(64))]
 pub(crate) struct Slot {
     key: AtomicU64,
-    /// A part of the key in the upper half, the number of requests in flight in the lower half. A
-    /// thread cannot count in a slot that another key has taken, because the upper half has
-    /// changed.
+    /// The upper half is the key's tag, the lower half the number of requests in flight. The tag
+    /// stops a thread from counting in a slot that another key has since claimed.
     state: AtomicU64,
     /// The packed [`ConcurrencyLimit`].
     limit: AtomicU32,
     /// How many requests this node may have in flight.
     pub(crate) allowed: AtomicU32,
-    /// The count at which the other nodes must be informed.
+    /// The count that triggers a push to the other nodes.
     pub(crate) push_threshold: AtomicU32,
     /// The number of refused requests. Wraps around.
     pub(crate) refused: AtomicU32,
@@ -316,7 +315,7 @@ fn count(state: u64) -> u32 {
     state as u32
 }
 
-/// Returns a part of the key that is never 0.
+/// Returns a non-zero tag derived from the key.
 fn tag(key: u64) -> u64 {
     key >> 32 | 1
 }

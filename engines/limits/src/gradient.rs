@@ -1,4 +1,4 @@
-//! Finds out how many concurrent requests a target can handle, from the response times.
+//! An adaptive concurrency limit for a target, derived from its response times.
 //!
 //! This is the gradient algorithm of Netflix' concurrency-limits (`Gradient2Limit`). While requests
 //! take no longer than their long-term average, the limit rises. If they take longer, they are

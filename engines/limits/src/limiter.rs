@@ -65,8 +65,7 @@ pub enum Decision {
 #[derive(Debug)]
 pub struct Limiter {
     settings: Settings,
-    /// Allocated for the first request that is counted, so that nodes without limits need no
-    /// memory.
+    /// Allocated lazily, on the first counted request, so nodes without limits use no memory.
     counters: OnceLock<Counters>,
     /// The number of nodes that share the limits, including this node.
     nodes: AtomicU32,
@@ -82,7 +81,7 @@ pub(crate) struct Counters {
     sketch: Sketch,
     /// Indexes of the slots that must be pushed to the peers.
     pub(crate) push_queue: ArrayQueue<u32>,
-    /// The number of slots that count for a calendar period. They are kept until the period ends.
+    /// The number of slots used for calendar periods. They stay allocated until the period ends.
     period_slots: AtomicU32,
 }
 
@@ -243,7 +242,7 @@ impl Limiter {
         }
     }
 
-    /// Frees the slots of calendar periods for which `is_over` returns true.
+    /// Frees the calendar-period slots for which `is_over` returns true.
     pub fn end_periods(&self, is_over: impl Fn(NonZeroU64, u32) -> bool) {
         let Some(counters) = self.counters_if_any() else { return };
         let mut left = 0;
@@ -401,8 +400,8 @@ fn is_epoch_over(slot: &Slot, rule: Rule, now: Tick, now_us: u64) -> bool {
     is_old || ahead > 1 && rule.period().is_none()
 }
 
-/// Returns when a refused request can pass if no other request comes first, in microseconds.
-/// `missing` is by how much the request exceeds the ceiling.
+/// Returns the time until a refused request could pass if no other request comes first, in
+/// microseconds. `missing` is the amount by which the request exceeds the ceiling.
 fn retry_after_us(slot: &Slot, rule: Rule, cost: u32, missing: f64, now_us: u64) -> u64 {
     let window_us = rule.window_us();
     let remaining_us = window_us - now_us % window_us;

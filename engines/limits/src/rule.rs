@@ -13,8 +13,8 @@ pub enum Scope {
     Node,
 }
 
-/// A limit for each time window (windows are aligned to the Unix epoch) or for one calendar period.
-/// Of a calendar period, this crate knows only the number.
+/// A limit per time window (aligned to the Unix epoch) or for one calendar period. This crate
+/// identifies a calendar period only by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Rule {
     limit: u32,
@@ -30,8 +30,7 @@ enum Span {
     Period(u32),
 }
 
-/// The two bits of a packed rule that store the scope. They lie above the limit and above the
-/// window.
+/// The two scope bits of a packed rule: one above the limit, one above the window length.
 const SCOPE_BIT_OF_LIMIT: u32 = 1 << 31;
 const SCOPE_BIT_OF_WINDOW: u32 = 1 << 27;
 /// The assumed length of a calendar period: a hundred years, which never ends in practice.

@@ -3,8 +3,7 @@
 
 use crate::PUSH_INTERVAL_US;
 
-/// A node pushes its counter when it has admitted its equal part of the remainder, divided by this
-/// number.
+/// A node pushes once it has admitted `1 / PUSH_DIVISOR` of its equal share of the remainder.
 pub(crate) const PUSH_DIVISOR: f64 = 8.0;
 /// The share of a node without traffic, as a fraction of the average admission rate of its peers.
 /// It lets the node admit the first requests when traffic starts.
@@ -44,8 +43,8 @@ impl PeerReport {
         Self { admitted_rate: self.admitted_rate.min(rate), ..self }
     }
 
-    /// Returns how many requests the peer may have admitted that are not yet reported because the
-    /// push takes time.
+    /// Returns an upper bound on the peer's admitted requests that are unreported due to push
+    /// latency.
     fn unreported_max(&self) -> f64 {
         self.request_rate * (PUSH_TRANSIT_US + self.push_delay_us())
     }
@@ -79,7 +78,7 @@ pub(crate) struct KeyState {
 /// The number of requests that this node may admit until the next computation.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Share {
-    /// The number of requests that it may admit at once.
+    /// The number of requests that this node may admit immediately.
     pub(crate) budget: f64,
     /// Additional requests per microsecond, as the previous window loses weight.
     pub(crate) slope: f64,

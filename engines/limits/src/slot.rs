@@ -28,12 +28,12 @@ const FLAGS: u32 = UNSHARED | PUSH_PENDING | EPOCH_STALE | TRACKED;
 
 const _: () = assert!(size_of::<Slot>() == 64 && Rule::FREE_BITS == FLAGS);
 
-/// A thread can be this far behind the others if it was suspended after it read the clock. A larger
+/// The maximum clock lag of a thread that was suspended after reading the clock. A larger
 /// difference means that the clock was set back.
 pub(crate) const CLOCK_LAG_US_MAX: u64 = 10_000_000;
 /// The key of a slot that is being reset for another key.
 pub(crate) const CLAIMED: u64 = u64::MAX;
-/// The time for which a new key cannot be evicted, even though it has no counts yet.
+/// The grace period in which a new key without counts cannot be evicted.
 const NEW_KEY_US: u64 = 1_000_000;
 
 /// The counters of one key.
@@ -46,7 +46,7 @@ pub(crate) struct Slot {
     state: AtomicU64,
     /// The count up to which requests are admitted in this epoch, as the bits of an `f64`.
     ceiling: AtomicU64,
-    /// By how much the ceiling rises per microsecond, as the bits of an `f32`.
+    /// The ceiling's increase per microsecond, as the bits of an `f32`.
     slope: AtomicU32,
     /// When the epoch started.
     pub(crate) epoch_start: AtomicU32,
@@ -59,7 +59,7 @@ pub(crate) struct Slot {
     pub(crate) pushed: AtomicU32,
     /// The count at which the next push is due.
     pub(crate) push_threshold: AtomicU32,
-    /// When the first request was admitted that is not yet pushed.
+    /// When the oldest unpushed request was admitted.
     pub(crate) first_unpushed_at: AtomicU32,
     /// The index of the sync block with the reports of the peers, or 0 if the key has none.
     pub(crate) block: AtomicU32,
@@ -160,12 +160,12 @@ impl Slot {
         f64::from_bits(self.ceiling.load(Relaxed)) + f64::from(slope) * elapsed_us as f64
     }
 
-    /// Returns by how much the ceiling rises per microsecond.
+    /// Returns the ceiling's increase per microsecond.
     pub(crate) fn slope(&self) -> f32 {
         f32::from_bits(self.slope.load(Relaxed))
     }
 
-    /// Sets the ceiling, and by how much it rises per microsecond.
+    /// Sets the ceiling and its increase per microsecond.
     pub(crate) fn set_ceiling(&self, ceiling: f64, slope: f64) {
         self.ceiling.store(ceiling.to_bits(), Relaxed);
         #[expect(clippy::cast_possible_truncation, reason = "seven digits are enough")]
@@ -184,8 +184,8 @@ impl Slot {
         let _ = self.window_and_flags.fetch_update(AcqRel, Relaxed, |word| Some(word & FLAGS | window));
     }
 
-    /// Returns how much of the key's limit is forgotten if the key is evicted, in percent. Returns
-    /// `None` if the key must stay: it has used half of its limit, is shared with peers, or is new.
+    /// Returns the percentage of the limit whose usage an eviction would lose, or `None` if the key
+    /// must not be evicted: it has used half of its limit, is shared with peers, or is new.
     pub(crate) fn eviction_cost(&self, now: Tick) -> Option<u64> {
         if self.has_flag(TRACKED | PUSH_PENDING) || self.block.load(Relaxed) != 0 {
             return None;

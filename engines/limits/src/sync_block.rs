@@ -128,7 +128,7 @@ impl SyncBlocks {
         if self.local(block).key.load(Relaxed) == key { block } else { 0 }
     }
 
-    /// Returns the reports about a key, by the numbers of the peers. Block 0 has none.
+    /// Returns the reports about a key, indexed by peer number. Block 0 has none.
     pub(crate) fn reports(&self, block: u32) -> &[StoredReport] {
         let first = block as usize * self.peers;
         if block == 0 { &[] } else { &self.reports[first..first + self.peers] }

@@ -16,7 +16,7 @@ use crate::{
 
 /// The number of slots in a bucket.
 pub(crate) const BUCKET_SLOTS: usize = 8;
-/// The maximum number of attempts at a lookup while other threads are claiming slots in the same
+/// The maximum number of lookup attempts while other threads are claiming slots in the same
 /// buckets. After `SPINS_MAX` attempts, the thread yields.
 const TRIES_MAX: usize = 300;
 const SPINS_MAX: usize = 100;
@@ -49,7 +49,6 @@ impl Table {
         &self.slots
     }
 
-    /// Returns the slot with this index.
     pub(crate) fn slot(&self, index: u32) -> &Slot {
         &self.slots[index as usize]
     }

@@ -1,4 +1,4 @@
-//! Timestamps of 32 bits, which keep the counters small.
+//! 32-bit timestamps, which keep the counters small.
 
 /// A timestamp with a resolution of 128 µs that wraps around after six days. Two ticks can be
 /// compared if they are at most three days apart, which is longer than two windows of the maximum

@@ -23,14 +23,13 @@ pub(crate) const SCAN_INTERVAL_US: u64 = 50_000;
 const RESEND_US: u64 = 500_000;
 /// The time after which the report of another node is ignored.
 const REPORT_TTL_US: u64 = 1_700_000;
-/// Before this node has heard from the others, it may use the remainder divided by this number.
+/// Until it has heard from its peers, a node may use `1 / FIRST_DIVISOR` of the remainder.
 pub(crate) const FIRST_DIVISOR: u32 = 2;
-/// A node informs the others when it has used its equal part of the remainder, divided by this
-/// number.
+/// A node pushes once it has used `1 / PUSH_DIVISOR` of its equal share of the remainder.
 const PUSH_DIVISOR: u32 = 8;
 /// The maximum burst of pushes for a key that was idle.
 const PUSH_BURST: u64 = 8;
-/// The time after a refused request for which a node reports that it needs more.
+/// How long a node reports that it needs a larger share after it has refused a request.
 const NEEDS_MORE_US: u64 = 150_000;
 /// The maximum number of keys that are stored for other nodes.
 const REPORTED_KEYS_MAX: usize = 65_536;
@@ -93,10 +92,10 @@ pub struct GaugePusher {
     reports: HashMap<u64, BTreeMap<u64, NodeReport>>,
     /// The number of keys that each node has reported.
     keys_by_node: HashMap<u64, usize>,
-    /// Keys that wait until the push rate allows the next push.
+    /// Keys whose push is delayed by the push rate limit.
     waiting: Vec<u64>,
-    /// Slots to free: two threads claimed a slot for the same key at the same time, and these are
-    /// the second ones.
+    /// Duplicate slots to free. They arise when two threads claim a slot for the same key
+    /// concurrently.
     duplicate_slots: Vec<u32>,
     next_scan_us: u64,
 }

@@ -33,7 +33,7 @@ const REPORT_DELAY_MAX_US: u64 = 100_000;
 const RATE_REQUESTS_MIN: u32 = 8;
 const RATE_TIME_MIN_US: u64 = 500;
 
-/// A slot that is shared with the other nodes, for as long as it belongs to this key.
+/// A slot that is shared with peers. The entry is valid while the slot belongs to this key.
 #[derive(Debug, Clone, Copy)]
 struct TrackedSlot {
     index: u32,
@@ -55,7 +55,7 @@ pub struct Pusher {
     next_measurement_us: u64,
     next_resend_us: u64,
     window_totals: WindowTotals,
-    /// Keys whose calendar periods need the replicated usage again.
+    /// Keys of calendar periods that must be seeded again with the replicated usage.
     keys_to_seed: Vec<NonZeroU64>,
 }
 
@@ -270,9 +270,9 @@ impl Pusher {
         self.counters().blocks.local(slot.block.load(Relaxed))
     }
 
-    /// Returns by how much the theoretical time of the next push lies in the future. The generic
-    /// cell rate algorithm (ITU-T I.371) limits the average push rate, but allows several pushes in
-    /// a row after an idle time: peers know least when a burst begins.
+    /// Returns how far the theoretical time of the next push lies in the future. The generic cell
+    /// rate algorithm (ITU-T I.371) limits the average push rate, but allows a burst after an idle
+    /// time, when the peers' information is most outdated.
     fn push_backlog_us(&self, slot: &Slot, now: Tick) -> u64 {
         let push_backlog_us = Tick(self.local(slot).theoretical_push_at.load(Relaxed)).since_us(now);
         // A larger value is impossible unless the clock was set back.
@@ -368,7 +368,7 @@ impl Pusher {
         (self.tracked, self.window_totals, self.keys_to_seed) = (tracked, window_totals, keys_to_seed);
     }
 
-    /// Returns the total of all completed windows of the keys that are shared with peers.
+    /// Returns the totals over all completed windows of the keys that are shared with peers.
     pub fn window_totals(&self) -> WindowTotals {
         self.window_totals
     }
