@@ -1,7 +1,7 @@
-//! Finds out which routes have become worse, since when, and after which revision of the config.
+//! Detects routes that have regressed, when the regression began, and after which config revision.
 //!
-//! The number of errors always varies a little, above all on routes with few requests. So a
-//! difference only counts if random variation hardly ever causes it: [`Part::deviations_above`].
+//! Error counts fluctuate, especially on routes with little traffic. So a difference counts only if
+//! it is statistically significant: see [`Part::deviations_above`].
 
 mod part;
 #[cfg(test)]
@@ -12,38 +12,38 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use self::part::Part;
 use crate::{Counts, RequestStats, Summary, histogram::BUCKETS_IN_DOUBLE};
 
-/// The smallest rise of the share of errors that counts.
+/// The minimum increase in the error rate that is reported: one percentage point.
 const POINT: f64 = 0.01;
-/// How many standard deviations a share must be above the earlier share. Random variation causes
-/// this once in millions of comparisons.
+/// The significance threshold, in standard deviations above the earlier rate. Random variation
+/// exceeds it once in millions of comparisons.
 const DEVIATIONS: f64 = 5.0;
-/// A revision that was installed this long before a change may be its cause, in seconds.
+/// The maximum time from a revision to a regression that is attributed to it, in seconds.
 const CAUSE_S: u64 = 120;
 
-/// How a route has become worse.
+/// How a route has regressed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Worse {
-    /// The share of errors has risen.
+    /// The error rate has risen.
     Errors {
-        /// The share before, from 0 to 1.
+        /// The earlier error rate, from 0 to 1.
         from: f64,
-        /// The share now.
+        /// The current error rate.
         to: f64,
     },
-    /// The duration that 99 % of the requests don't exceed has at least doubled.
+    /// The p99 latency has at least doubled.
     Slower {
-        /// The duration before, in microseconds.
+        /// The earlier p99 latency, in microseconds.
         from_us: f64,
-        /// The duration now.
+        /// The current p99 latency.
         to_us: f64,
     },
 }
 
-/// Which requests of a route are bad.
+/// The criterion by which a request counts as bad.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     Error,
-    /// Requests in this bucket of the histogram, or a longer one.
+    /// Requests in this histogram bucket or a slower one.
     SlowFrom(usize),
 }
 
@@ -58,7 +58,7 @@ impl Fault {
     }
 }
 
-/// A change for the worse, the requests that show it, and by how many standard deviations.
+/// A regression, the criterion for bad requests, and the z-score.
 type Finding = (Worse, Fault, f64);
 
 fn more_errors(before: &RequestStats, after: &RequestStats) -> Option<Finding> {
@@ -72,8 +72,7 @@ fn more_errors(before: &RequestStats, after: &RequestStats) -> Option<Finding> {
     ))
 }
 
-/// Compares the durations in several spans with the durations before. They must have doubled in
-/// each span.
+/// Compares the latency in several intervals with the baseline. It must have doubled in each.
 fn find_slowdown(before: &RequestStats, after: &[&RequestStats]) -> Option<Finding> {
     let usual = before.durations.percentile_bucket(99)?;
     let fault = Fault::SlowFrom(usual + BUCKETS_IN_DOUBLE);
@@ -91,16 +90,16 @@ fn find_slowdown(before: &RequestStats, after: &[&RequestStats]) -> Option<Findi
     (deviations >= DEVIATIONS).then_some((worse, fault, deviations))
 }
 
-/// Returns whether a route has become worse: see [`find_changes`].
+/// Returns the regression of a route, if any: see [`find_changes`].
 fn find_change(hour: &RequestStats, earlier: &RequestStats, last: &RequestStats) -> Option<Finding> {
     more_errors(hour, last).or_else(|| find_slowdown(hour, &[earlier, last]))
 }
 
-/// Returns the routes that have become worse, the clearest changes first.
+/// Returns the routes that have regressed, the most significant first.
 ///
-/// `last` is the traffic of the last 5 minutes, `earlier` of the 5 minutes before, and `hour` of the
-/// hour before these. A route is named if its share of errors in the last 5 minutes is one point and
-/// five standard deviations higher than in that hour, or if its 99th percentile has doubled for 10
+/// `last` is the traffic of the last 5 minutes, `earlier` of the 5 minutes before, and `hour` of
+/// the hour before these. A route is reported if its error rate in `last` is one percentage point
+/// and five standard deviations higher than in `hour`, or if its p99 latency has doubled for 10
 /// minutes.
 #[must_use]
 pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace> {
@@ -140,7 +139,7 @@ pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trac
     found.into_iter().map(|(_, trace)| trace).collect()
 }
 
-/// The time that best divides the requests of a route into a good and a bad part.
+/// The change point: the time that best splits a route's requests into a good and a bad period.
 struct Split {
     deviations: f64,
     /// The start and the end of the first bad step.
@@ -149,8 +148,8 @@ struct Split {
     after: Part,
 }
 
-/// A route that has become worse. To find out since when, [`Trace::add`] the summaries of the last
-/// 70 minutes.
+/// A route that has regressed. To find out when, [`Trace::add`] the summaries of the last 70
+/// minutes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Trace {
     /// The name of the route.
@@ -158,14 +157,14 @@ pub struct Trace {
     /// The change.
     pub worse: Worse,
     fault: Fault,
-    /// The end and the requests of each span, by its start.
+    /// The end time and request counts of each interval, keyed by start time.
     steps: BTreeMap<u64, (u64, Part)>,
 }
 
-/// When a route became worse.
+/// When a regression began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Start {
-    /// The time in seconds since 1970. It is as exact as the summaries.
+    /// The time in seconds since the Unix epoch, at the resolution of the summaries.
     pub at_s: u64,
     /// The revision of the config that was installed shortly before.
     pub cause: Option<Cause>,
@@ -181,8 +180,8 @@ pub struct Cause {
 }
 
 impl Trace {
-    /// Adds a summary with the part `routes`. Summaries of several nodes for the same time are added
-    /// up.
+    /// Adds a summary that includes the `routes` part. Summaries of several nodes for the same
+    /// interval are added up.
     pub fn add(&mut self, summary: &Summary) {
         let mut rows = summary.routes.iter().flat_map(|routes| routes.rows());
         if let Some((_, row)) = rows.find(|(name, _)| *name == self.route) {
@@ -210,7 +209,7 @@ impl Trace {
         best
     }
 
-    /// Returns a route of [`find_suspects`] if the added summaries show that its errors have risen.
+    /// Returns this suspect from [`find_suspects`] if the added summaries confirm a rise in errors.
     #[must_use]
     pub fn confirm(self) -> Option<Self> {
         let Worse::Errors { to: last, .. } = self.worse else { return None };
@@ -220,8 +219,8 @@ impl Trace {
         has_risen.then_some(Self { worse: Worse::Errors { from, to }, ..self })
     }
 
-    /// Returns when the route became worse: the time that best divides the requests into a good and
-    /// a bad part. `installs` are revisions and the times of their installation, as in
+    /// Returns when the regression began: the time that best splits the requests into a good and a
+    /// bad period. `installs` maps revisions to their install times, as in
     /// [`Totals::installs`](crate::Totals::installs).
     #[must_use]
     pub fn start(&self, installs: &BTreeMap<u64, u64>) -> Option<Start> {
@@ -245,7 +244,7 @@ pub struct Comparison {
     pub before: Side,
     /// Its traffic after the change.
     pub after: Side,
-    /// Set if random variation does not explain the difference.
+    /// Set if the difference is statistically significant.
     pub worse: Option<Worse>,
 }
 
@@ -254,9 +253,9 @@ pub struct Comparison {
 pub struct Side {
     /// The number of requests.
     pub requests: u64,
-    /// Errors of the server.
+    /// Server errors.
     pub errors: u64,
-    /// The duration that 99 % of the requests did not exceed, in microseconds.
+    /// The p99 latency, in microseconds.
     pub p99_us: Option<f64>,
 }
 
@@ -267,8 +266,8 @@ impl From<&RequestStats> for Side {
     }
 }
 
-/// Compares the traffic before and after a change of the config. Returns the routes that have become
-/// worse first, and then the busiest.
+/// Compares the traffic before and after a config change. Regressed routes come first, then the
+/// busiest.
 #[must_use]
 pub fn compare(before: &Counts, after: &Counts) -> Vec<Comparison> {
     let none = RequestStats::default();

@@ -10,25 +10,25 @@ use crate::{
     stats::{Caller, Sums, Target},
 };
 
-/// The traffic of some time, by route, consumer and target. The memory is limited by [`ROWS_MAX`].
+/// The traffic in an interval, by route, consumer and target. [`ROWS_MAX`] bounds its memory.
 #[derive(Debug, Clone, Default)]
 pub struct Counts {
     pub(crate) totals: Totals,
     pub(crate) routes: Table<RequestStats>,
     pub(crate) consumers: Names,
-    /// By the ids of the route and the consumer.
+    /// Keyed by route id and consumer id.
     pub(crate) callers: HashMap<(u32, u32), Caller>,
     pub(crate) targets: Table<Target>,
     pub(crate) codes: Names,
-    /// For the batches that were added.
+    /// The id translation tables for the epochs of the added batches.
     pub(crate) translations: HashMap<Epoch, ByKind<IdMap>>,
-    /// The busiest client addresses, and the paths that no route has taken.
+    /// The busiest client addresses, and the paths that matched no route.
     pub sampled: Sampled,
 }
 
 impl Counts {
-    /// Starts with nothing. `codes` are the reasons why the gateway itself fails a request, in the
-    /// order of [`Record::code`].
+    /// Creates empty counts. `codes` are the gateway's own error codes, in the order of
+    /// [`Record::code`].
     #[must_use]
     pub fn new(codes: &[&str]) -> Self {
         let mut counts = Self::default();
@@ -48,8 +48,8 @@ impl Counts {
         self.consumers.id(name)
     }
 
-    /// Counts a request that was sent to a target. `response_us` is the time until its response began,
-    /// in microseconds. A request of a client can cause several, because of retries.
+    /// Counts an attempt at a target. `response_us` is the time until the response began, in
+    /// microseconds. With retries, one client request causes several attempts.
     pub fn count_attempt(&mut self, target: &str, has_failed: bool, response_us: Option<u64>) {
         let id = self.targets.id(target);
         self.count_attempt_by_id(id, has_failed, response_us);

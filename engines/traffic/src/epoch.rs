@@ -1,4 +1,4 @@
-//! Translates a recorder's ids, which are valid for one epoch, to the ids of the sums.
+//! Translates a recorder's ids, which are valid for one epoch, to the ids in the aggregated counts.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -25,8 +25,8 @@ pub(crate) struct ByKind<T> {
     pub(crate) codes: T,
 }
 
-/// For each id of one epoch, the id of the same name in one [`Counts`](crate::Counts). It is filled as ids are used, since
-/// most names of an epoch may no longer get requests.
+/// Maps the ids of one epoch to the ids of the same names in one [`Counts`](crate::Counts). It is
+/// filled lazily, since most names of an epoch may no longer get requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct IdMap(Vec<u32>);
 

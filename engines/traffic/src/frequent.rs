@@ -7,17 +7,17 @@ use ahash::HashMap;
 
 /// The number of names that [`Frequent`] keeps after an eviction. It holds at most twice as many.
 const KEPT: usize = 1_000;
-/// The maximum number of segments of a path that [`path_shape`] keeps.
+/// The maximum number of path segments that [`path_shape`] keeps.
 const SEGMENTS_MAX: usize = 6;
-/// The maximum length of a segment of a path that is not taken for an id, in bytes.
+/// Path segments longer than this many bytes are treated as ids.
 const WORD_BYTES_MAX: usize = 24;
 
-/// The numbers that come from samples of the requests, and are therefore approximate.
+/// Approximate statistics from sampled requests.
 #[derive(Debug, Clone, Default)]
 pub struct Sampled {
-    /// Requests by the address of the client.
+    /// Requests by client address.
     pub addresses: Frequent,
-    /// Requests that no route has taken, by their [`path_shape`].
+    /// Requests that matched no route, by their [`path_shape`].
     pub paths: Frequent,
 }
 
@@ -29,11 +29,11 @@ impl Sampled {
     }
 }
 
-/// Requests by name, for the most frequent names (J. Misra and D. Gries, "Finding repeated
-/// elements", 1982).
+/// Request counts of the most frequent names (heavy hitters; J. Misra and D. Gries, "Finding
+/// repeated elements", 1982).
 ///
-/// The count of a name is never too high, and too low by at most 0.1 % of all requests. The
-/// difference counts as others, so the sum stays right.
+/// A count is never too high, and too low by at most 0.1 % of all requests. The difference is added
+/// to `others`, so the total stays exact.
 #[derive(Debug, Clone, Default)]
 pub struct Frequent {
     counts: HashMap<Box<str>, u64>,
@@ -62,7 +62,7 @@ impl Frequent {
         self.add_others(other.others);
     }
 
-    /// Takes the same number from all counts, so that at most [`KEPT`] stay above 0.
+    /// Subtracts the same amount from all counts, so that at most [`KEPT`] stay above 0.
     fn make_room(&mut self) {
         let mut counts: Vec<u64> = self.counts.values().copied().collect();
         let lowest = *counts.select_nth_unstable_by_key(KEPT, |count| Reverse(*count)).1;

@@ -3,7 +3,7 @@
 //! Bucket `n` ends at 2^(n/8) µs, so each bucket is 9 % wider than the one before. This is scale 3
 //! of OpenTelemetry's exponential histograms.
 
-/// How many buckets are between a duration and its double.
+/// The number of buckets per doubling of the duration.
 pub(crate) const BUCKETS_IN_DOUBLE: usize = 8;
 /// The number of buckets. The last one contains all durations above 12 days.
 pub(crate) const BUCKETS: usize = 40 * BUCKETS_IN_DOUBLE + 1;
@@ -33,7 +33,7 @@ pub(crate) fn bucket(us: u64) -> usize {
     (doublings as usize * BUCKETS_IN_DOUBLE + further).min(BUCKETS - 1)
 }
 
-/// Returns the geometric middle of a bucket, in microseconds. It differs from both bounds by 4.4 %.
+/// Returns the geometric mean of a bucket's bounds, in microseconds. It is 4.4 % from each bound.
 pub(crate) fn middle(bucket: usize) -> f64 {
     if bucket == 0 {
         return 1.0;
@@ -65,7 +65,7 @@ impl Histogram {
         self.merge_counts(other.first, &other.counts);
     }
 
-    /// Adds the counts of neighbouring buckets, the first of which is `first`.
+    /// Adds the counts of consecutive buckets, starting at bucket `first`.
     pub(crate) fn merge_counts(&mut self, first: usize, counts: &[u64]) {
         let is_used = |count: &u64| *count > 0;
         let (Some(skipped), Some(last)) = (counts.iter().position(is_used), counts.iter().rposition(is_used))
@@ -84,7 +84,8 @@ impl Histogram {
         if self.counts.len() < offset + counts.len() {
             self.counts.resize(offset + counts.len(), 0);
         }
-        // Real counts never reach the limit, and without a check, this loop is several times as fast.
+        // Real counts never overflow, and this loop is several times faster without an overflow
+        // check.
         for (sum, count) in self.counts[offset..].iter_mut().zip(counts) {
             *sum = sum.wrapping_add(*count);
         }
@@ -101,14 +102,14 @@ impl Histogram {
         self.count_from(0)
     }
 
-    /// The number of durations in this bucket and all longer ones.
+    /// The number of durations in this bucket and all higher ones.
     pub(crate) fn count_from(&self, bucket: usize) -> u64 {
         let skipped = bucket.saturating_sub(self.first);
         self.counts.iter().skip(skipped).fold(0, |sum, count| sum.saturating_add(*count))
     }
 
-    /// Returns the duration, in microseconds, that `percent` percent of the requests did not
-    /// exceed. It is at most 4.4 % off. `None` if there were no requests.
+    /// Returns the given percentile in microseconds, with an error of at most 4.4 %, or `None` if
+    /// there were no requests.
     #[must_use]
     pub fn percentile(&self, percent: u64) -> Option<f64> {
         self.percentile_bucket(percent).map(middle)

@@ -1,4 +1,4 @@
-//! Names with numbers, so that counters need no text.
+//! Interns names, so that counters are keyed by id instead of by string.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::ROWS_MAX;
 pub const NONE: &str = "(none)";
 /// The name of the row for everything beyond a limit. No object can have this name.
 pub const OTHERS: &str = "(others)";
-/// The code of errors that a target returned, and not the gateway itself.
+/// The code for errors that come from a target rather than from the gateway.
 pub const TARGET_ERROR: &str = "(target)";
 
 /// The id of [`NONE`].
@@ -38,7 +38,7 @@ impl NameList {
     }
 }
 
-/// Names, numbered in the order in which they were added.
+/// A string interner. Ids are assigned in insertion order.
 #[derive(Debug, Clone)]
 pub(crate) struct Names {
     ids: HashMap<Arc<str>, u32>,
@@ -95,7 +95,7 @@ impl Names {
     }
 }
 
-/// A row for each name. Rows at the end are missing if nothing was written to them.
+/// One row per name. Trailing rows are allocated on their first write.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Table<T> {
     pub(crate) names: Names,

@@ -14,16 +14,16 @@ pub type SpanId = [u8; 8];
 /// The role of a span in a trace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum SpanKind {
-    /// Work within the program.
+    /// An internal operation.
     #[default]
     Internal = 1,
-    /// A request that the program has received.
+    /// Handling of an incoming request.
     Server = 2,
-    /// A request that the program has sent.
+    /// An outgoing request.
     Client = 3,
 }
 
-/// A part of a trace.
+/// A span of a trace.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Span<'a> {
     /// The id of the trace.
@@ -32,34 +32,34 @@ pub struct Span<'a> {
     pub span_id: SpanId,
     /// `tracestate` of the caller.
     pub trace_state: &'a str,
-    /// The span that caused this one.
+    /// The parent span.
     pub parent: Option<SpanId>,
-    /// The words of its name.
+    /// The span name, as words that are joined with spaces.
     pub name: &'a [&'a str],
-    /// Its role in the trace.
+    /// The span kind.
     pub kind: SpanKind,
-    /// When it began, in nanoseconds since 1970.
+    /// The start time, in nanoseconds since the Unix epoch.
     pub start_ns: u64,
-    /// When it ended, in nanoseconds since 1970.
+    /// The end time, in nanoseconds since the Unix epoch.
     pub end_ns: u64,
-    /// A span of another trace that caused it.
+    /// A link to the span in another trace that caused this span.
     pub link: Option<(TraceId, SpanId)>,
-    /// True if the work has failed.
+    /// True if the operation failed.
     pub is_error: bool,
 }
 
 /// A log line.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LogRecord<'a> {
-    /// When it was written, in nanoseconds since 1970.
+    /// The timestamp, in nanoseconds since the Unix epoch.
     pub time_ns: u64,
-    /// True if it is about an error.
+    /// True if the record reports an error.
     pub is_error: bool,
-    /// The words of its text.
+    /// The message, as words that are joined with spaces.
     pub body: &'a [&'a str],
-    /// The span that it belongs to.
+    /// The span that the record belongs to.
     pub span: Option<(TraceId, SpanId)>,
-    /// The name of its kind of event, or an empty text.
+    /// The event name, or an empty string.
     pub event: &'a str,
 }
 
@@ -74,7 +74,7 @@ pub struct Attributes<'a> {
 const VARINT: u8 = 0;
 const FIXED64: u8 = 1;
 const DELIMITED: u8 = 2;
-/// The field of `ScopeSpans` and `ScopeLogs` with their spans or log records.
+/// The field number of the spans in `ScopeSpans`, and of the log records in `ScopeLogs`.
 const ITEM: u8 = 2;
 
 impl Span<'_> {
@@ -130,14 +130,14 @@ impl LogRecord<'_> {
 }
 
 impl Attributes<'_> {
-    /// Adds a text.
+    /// Adds a string attribute.
     #[inline]
     pub fn text(&mut self, key: &str, value: &str) {
         self.begin(key, delimited_size(value.len()));
         bytes(self.to, 1, value.as_bytes());
     }
 
-    /// Adds a text if there is one.
+    /// Adds a string attribute if `value` is `Some`.
     #[inline]
     pub fn optional(&mut self, key: &str, value: Option<&str>) {
         if let Some(value) = value {
@@ -145,13 +145,13 @@ impl Attributes<'_> {
         }
     }
 
-    /// Adds true or false.
+    /// Adds a boolean attribute.
     pub fn boolean(&mut self, key: &str, value: bool) {
         self.begin(key, 2);
         self.to.extend_from_slice(&[tag(2, VARINT), value.into()]);
     }
 
-    /// Adds an integer. Receivers read numbers from 2^63 on as negative.
+    /// Adds an integer attribute. Receivers read values of 2^63 and above as negative.
     #[inline]
     pub fn whole(&mut self, key: &str, value: u64) {
         self.begin(key, 1 + prost::encoding::encoded_len_varint(value));
@@ -159,7 +159,7 @@ impl Attributes<'_> {
         varint(self.to, value);
     }
 
-    /// Adds any other number.
+    /// Adds a floating-point attribute.
     pub fn double(&mut self, key: &str, value: f64) {
         self.begin(key, 9);
         write_fixed64(self.to, 4, value.to_bits());
@@ -174,8 +174,8 @@ impl Attributes<'_> {
     }
 }
 
-/// Returns the body of a request with the spans or the log records in these buffers. `service` has
-/// the attributes of the program, and `scope` the name and version of its part that has written them.
+/// Builds the body of an export request from buffers of spans or log records. `service` holds the
+/// resource attributes, and `scope` the name and version of the instrumentation scope.
 pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) -> Vec<u8> {
     let (mut resource, mut scope_bytes) = (Vec::new(), Vec::new());
     message(&mut resource, 1, |to| {
@@ -203,7 +203,7 @@ struct Exported {
     partial_success: Option<Rejected>,
 }
 
-/// The part of a successful request that the receiver has not accepted.
+/// The items that the receiver rejected in a partial success.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Rejected {
     /// The number of spans or log records.
@@ -215,7 +215,7 @@ pub struct Rejected {
 }
 
 impl Rejected {
-    /// Reads the body of a successful response. Returns `None` if it names no rejected data.
+    /// Parses the body of a successful response. Returns `None` if nothing was rejected.
     pub fn from_response(body: &[u8]) -> Option<Self> {
         Exported::decode(body).ok()?.partial_success.filter(|rejected| rejected.count > 0)
     }
@@ -234,13 +234,13 @@ fn varint(to: &mut Vec<u8>, number: u64) {
     }
 }
 
-/// Returns the size of a field whose content has this size.
+/// Returns the encoded size of a length-delimited field with `size` bytes of content.
 #[inline]
 fn delimited_size(size: usize) -> usize {
     1 + size + if size < 0x80 { 1 } else { prost::length_delimiter_len(size) }
 }
 
-/// Begins a field whose content has this size.
+/// Writes the tag and length of a length-delimited field.
 #[inline]
 fn head(to: &mut Vec<u8>, field: u8, size: usize) {
     to.push(tag(field, DELIMITED));
@@ -253,7 +253,7 @@ fn bytes(to: &mut Vec<u8>, field: u8, content: &[u8]) {
     to.extend_from_slice(content);
 }
 
-/// Writes a text that consists of these words, with spaces between them.
+/// Writes a string field that consists of `words` joined with spaces.
 fn write_words(to: &mut Vec<u8>, field: u8, words: &[&str]) {
     head(to, field, words.iter().map(|word| word.len() + 1).sum::<usize>().saturating_sub(1));
     for (at, word) in words.iter().enumerate() {
@@ -270,7 +270,8 @@ fn write_fixed64(to: &mut Vec<u8>, field: u8, number: u64) {
     to.extend_from_slice(&number.to_le_bytes());
 }
 
-/// Writes a field whose size is known only afterwards. For most spans, the size needs two bytes.
+/// Writes a nested message and fills in its length afterwards. For most spans, that takes two
+/// bytes.
 fn message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)) {
     to.extend_from_slice(&[tag(field, DELIMITED), 0, 0]);
     let start = to.len();

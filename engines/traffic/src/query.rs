@@ -11,7 +11,7 @@ use crate::{Counts, Parts, Summary, Totals, names::Table};
 
 pub use by::{By, QueryError};
 
-/// A query about the traffic of some time.
+/// A query about the traffic in a time range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
     /// How requests are grouped.
@@ -29,14 +29,14 @@ pub struct Query {
 pub struct Answer {
     /// The busiest rows, at most [`Query::top`].
     pub rows: Vec<Row>,
-    /// How many further rows there are.
+    /// The number of omitted rows.
     pub more: usize,
 }
 
-/// The statistics of requests with something in common.
+/// The statistics of one group of requests.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Row {
-    /// A value for each word in [`By`], such as the names of the route and the consumer.
+    /// One value per dimension of [`By`], such as the route name and the consumer name.
     pub keys: Vec<String>,
     /// The number of requests.
     pub requests: u64,
@@ -49,11 +49,11 @@ pub struct Row {
 pub enum Columns {
     /// For routes and labels.
     Route {
-        /// Responses with a status 4xx.
+        /// 4xx responses.
         client_errors: u64,
-        /// Errors of the server.
+        /// Server errors.
         errors: u64,
-        /// The size of the bodies of requests and responses.
+        /// The total size of request and response bodies.
         bytes: u64,
         /// From the request head to the end of the response.
         durations: Option<Quantiles>,
@@ -62,11 +62,11 @@ pub enum Columns {
     },
     /// For consumers.
     Consumer {
-        /// Responses with a status 4xx.
+        /// 4xx responses.
         client_errors: u64,
-        /// Errors of the server.
+        /// Server errors.
         errors: u64,
-        /// The size of the bodies of requests and responses.
+        /// The total size of request and response bodies.
         bytes: u64,
         /// The average time from the request head to the end of the response.
         average_us: u64,
@@ -75,7 +75,7 @@ pub enum Columns {
     },
     /// For targets and nodes.
     Target {
-        /// Errors of the server.
+        /// Server errors.
         errors: u64,
         /// The time until the target's response began. `None` if no target has responded.
         response_times: Option<Quantiles>,
@@ -84,14 +84,14 @@ pub enum Columns {
     Count,
 }
 
-/// Durations that 50, 95 and 99 % of the requests did not exceed, in microseconds.
+/// The p50, p95 and p99 latencies, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Quantiles {
-    /// 50 %.
+    /// The median.
     pub p50: f64,
-    /// 95 %.
+    /// The 95th percentile.
     pub p95: f64,
-    /// 99 %.
+    /// The 99th percentile.
     pub p99: f64,
 }
 
@@ -104,7 +104,7 @@ pub struct Busiest {
     pub requests: u64,
 }
 
-/// The traffic of several nodes over some time.
+/// The aggregated traffic of several nodes in a time range.
 #[derive(Debug, Clone, Default)]
 pub struct Sum {
     pub(crate) counts: Counts,
@@ -112,7 +112,7 @@ pub struct Sum {
 }
 
 impl Sum {
-    /// Adds a summary of this node.
+    /// Adds a summary from the node named `node`.
     pub fn add(&mut self, node: &str, summary: &Summary) {
         self.counts.add(summary);
         let codes = summary.totals.stats.code_ids(&mut self.counts.codes);

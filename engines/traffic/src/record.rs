@@ -2,8 +2,8 @@
 
 use crate::names::{NONE_ID, OTHERS_ID};
 
-/// The facts about a finished request that are counted. Routes and consumers are ids of one
-/// [`Recorder`](crate::Recorder) or [`Counts`](crate::Counts); 0 stands for none.
+/// The counted properties of a finished request. Routes and consumers are ids from one
+/// [`Recorder`](crate::Recorder) or [`Counts`](crate::Counts); 0 means none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Record {
     /// When the request ended, in milliseconds since 1970.
@@ -14,34 +14,34 @@ pub struct Record {
     pub bytes_in: u64,
     /// The size of the response body.
     pub bytes_out: u64,
-    /// The route that took the request.
+    /// The matched route.
     pub route: u32,
     /// The consumer that sent the request.
     pub consumer: u32,
     /// The status of the response.
     pub status: u16,
-    /// The reason if the gateway itself rejected the request or failed to serve it: the position in
-    /// the list for [`Counts::new`](crate::Counts::new), from 1 on. 0 stands for none.
+    /// The error code if the gateway itself rejected or failed the request: a 1-based index into
+    /// the list passed to [`Counts::new`](crate::Counts::new). 0 means none.
     pub code: u8,
     /// The gRPC status. 0 stands for success, or a request without gRPC.
     pub grpc_status: u8,
 }
 
 impl Record {
-    /// True for responses with a status 5xx, and for the gRPC statuses that count as errors of the
-    /// server: unknown, deadline exceeded, unimplemented, internal, unavailable and data loss
-    /// (OpenTelemetry, semantic conventions for gRPC).
+    /// True for 5xx responses, and for the gRPC statuses that count as server errors: unknown,
+    /// deadline exceeded, unimplemented, internal, unavailable and data loss (OpenTelemetry,
+    /// semantic conventions for gRPC).
     #[must_use]
     pub fn is_error(&self) -> bool {
         self.status >= 500 || matches!(self.grpc_status, 2 | 4 | 12..=15)
     }
 
-    /// Returns the id of the code among names that begin with "none" and "others".
+    /// Returns the code's id in a name table whose first entries are "none" and "others".
     pub(crate) fn code_id(&self) -> u32 {
         if self.code == 0 { NONE_ID } else { u32::from(self.code) + OTHERS_ID }
     }
 
-    /// True for responses with a status 4xx that are no errors of the server.
+    /// True for 4xx responses that are not server errors.
     pub(crate) fn is_client_error(&self) -> bool {
         (400..500).contains(&self.status) && !self.is_error()
     }

@@ -22,7 +22,7 @@ struct Attempt {
     has_failed: bool,
 }
 
-/// Requests that are not added up yet, with the names for their ids. See [`Counts::add_batch`].
+/// Requests that are not yet aggregated, with the names for their ids. See [`Counts::add_batch`].
 #[derive(Debug)]
 pub struct Batch {
     epoch: Epoch,
@@ -47,15 +47,15 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts an empty batch. `codes` are the reasons why the gateway itself fails a request, in the order
-    /// of [`Record::code`].
+    /// Creates a recorder with an empty batch. `codes` are the gateway's own error codes, in the
+    /// order of [`Record::code`].
     #[must_use]
     pub fn new(codes: &[&str]) -> Self {
         let names = ByKind { codes: Counts::new(codes).codes, ..ByKind::default() };
         Self { epoch: Epoch::next(), names, records: Records::default() }
     }
 
-    /// The epoch of the ids that are returned now.
+    /// Returns the current epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.epoch
@@ -128,8 +128,8 @@ impl Recorder {
         batch
     }
 
-    /// Puts back a batch that could not be delivered. It is added up here, so that its memory is limited,
-    /// and becomes part of the next batch.
+    /// Puts back a batch that could not be delivered. It is aggregated right away to bound its
+    /// memory, and becomes part of the next batch.
     pub fn put_back(&mut self, mut batch: Batch) {
         let mut earlier = batch.records.earlier.take().unwrap_or_default();
         earlier.add_batch(&batch);

@@ -1,30 +1,30 @@
-//! Sums over requests with something in common, such as their route.
+//! Aggregated statistics for a group of requests, such as those of one route.
 
 use std::collections::BTreeMap;
 
 use crate::{Histogram, Record, histogram, names::OTHERS_ID};
 
-/// The maximum number of statuses of one route that are counted on their own.
+/// The maximum number of distinct statuses that are counted per route.
 const KEYS_MAX: usize = 64;
-/// The maximum number of revisions that a summary names. They are the newest.
+/// The maximum number of revisions in a summary. Only the newest are kept.
 const INSTALLS_MAX: usize = 64;
 
-/// Something that can be added up.
+/// Statistics that can be merged.
 pub(crate) trait Sums: Clone + Default {
     fn requests(&self) -> u64;
     fn merge(&mut self, other: &Self);
 }
 
-/// Numbers of requests, bytes and time.
+/// Totals of requests, bytes and time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
     /// All requests.
     pub requests: u64,
-    /// Responses with a status 4xx.
+    /// 4xx responses.
     pub client_errors: u64,
-    /// Errors of the server: see [`Record::is_error`].
+    /// Server errors: see [`Record::is_error`].
     pub errors: u64,
-    /// The size of the bodies of requests and responses.
+    /// The total size of request and response bodies.
     pub bytes: u64,
     /// The sum of the durations, in microseconds.
     pub duration_us: u64,
@@ -78,12 +78,12 @@ impl Breakdown {
 /// The statistics of a route, or of all requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestStats {
-    /// Numbers of requests, bytes and time.
+    /// Totals of requests, bytes and time.
     pub tally: Tally,
     /// From the request head to the end of the response.
     pub durations: Histogram,
     pub(crate) statuses: Breakdown,
-    /// Failed requests by the id of the code in `Counts`. 0 stands for errors of targets.
+    /// Failed requests, keyed by the code's id in `Counts`. 0 stands for errors from targets.
     pub(crate) codes: Breakdown,
 }
 
@@ -98,7 +98,7 @@ impl RequestStats {
         }
     }
 
-    /// Adds statistics whose codes have other ids: `codes` has the id here for each id there.
+    /// Merges `other`. `codes` maps its code ids to the code ids of `self`.
     pub(crate) fn merge_with(&mut self, other: &Self, codes: &[u32]) {
         self.merge_counts(other, |code| codes.get(code as usize).copied().unwrap_or(OTHERS_ID));
     }
@@ -184,7 +184,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    /// Adds the totals of another thread. `codes` has the id here for each id of a code there.
+    /// Merges the totals of another thread. `codes` maps its code ids to the code ids of `self`.
     pub(crate) fn merge(&mut self, other: &Self, codes: &[u32]) {
         self.stats.merge_with(&other.stats, codes);
         self.response_times.merge(&other.response_times);

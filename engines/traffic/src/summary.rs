@@ -14,7 +14,7 @@ use self::{
     sampled::SampledPart,
 };
 
-/// The version of the format. It changes only if older versions would read wrong numbers.
+/// The format version. It changes only if older versions would misread the numbers.
 const FORMAT: u32 = 1;
 /// The maximum size of a part before compression, in bytes. 20,000 routes need about 6 MB.
 const PART_BYTES_MAX: usize = 16 << 20;
@@ -32,7 +32,7 @@ pub struct Parts {
     pub consumers: bool,
     /// The statistics of each target.
     pub targets: bool,
-    /// The busiest client addresses, and the paths that no route has taken.
+    /// The busiest client addresses, and the paths that matched no route.
     pub sampled: bool,
 }
 
@@ -130,7 +130,7 @@ impl Summary {
         self.totals.stats.tallies.row(0).requests
     }
 
-    /// The size of the parts without compression, in bytes. They need up to eight times as much memory.
+    /// The uncompressed size of the parts, in bytes. Decoded, they need up to eight times as much.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let parts = [
@@ -142,7 +142,7 @@ impl Summary {
         self.totals.encoded_len() + parts.into_iter().flatten().sum::<usize>()
     }
 
-    /// Returns the bytes for the disk and other nodes.
+    /// Encodes the summary for storage and for sending to other nodes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let envelope = Envelope {

@@ -1,8 +1,8 @@
-//! Compares shares of bad requests.
+//! Compares proportions of bad requests.
 
 use std::ops::{AddAssign, SubAssign};
 
-/// The bad requests among all requests of some time.
+/// The number of bad requests and of all requests in an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Part {
     pub(super) bad: u64,
@@ -29,17 +29,17 @@ fn g_test_term(seen: f64, expected: f64) -> f64 {
 }
 
 impl Part {
-    /// The share of bad requests. 0 if there were no requests.
+    /// Returns the fraction of bad requests, or 0 if there were no requests.
     pub(super) fn share(self) -> f64 {
         if self.all == 0 { 0.0 } else { self.bad as f64 / self.all as f64 }
     }
 
-    /// Returns by how many standard deviations the share of bad requests is above the share at
-    /// an `earlier` time. Returns 0 if it is not above.
+    /// Returns by how many standard deviations the fraction of bad requests exceeds that of
+    /// `earlier`, or 0 if it does not.
     ///
-    /// This is the root of the G statistic, with a continuity correction. For many errors, the
-    /// result is the usual number of standard deviations. Unlike that, it is also right for a
-    /// handful of errors, and if the earlier time had none.
+    /// This is the square root of the G statistic, with a continuity correction. For many errors,
+    /// it equals the usual z-score. Unlike the z-score, it is also accurate for a handful of
+    /// errors, and if `earlier` has none.
     pub(super) fn deviations_above(self, earlier: Self) -> f64 {
         if self.all == 0 || earlier.all == 0 {
             return 0.0;

@@ -21,19 +21,18 @@ pub enum By {
     Node,
     /// `status`
     Status,
-    /// `code`: by the reason why the gateway itself failed a request. Errors that targets returned
-    /// have one row.
+    /// `code`: by the gateway's own error code. All errors from targets share one row.
     Code,
     /// `address`: by the address of the client. The numbers are approximate.
     Address,
-    /// `path`: requests that no route has taken, by their path. The numbers are approximate.
+    /// `path`: requests that matched no route, by path. The counts are approximate.
     Path,
 }
 
 /// Why a query can't be answered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
-    /// The text for [`By`] is unknown.
+    /// The string is not a valid [`By`].
     #[error(
         "'{0}' is not possible: use route, consumer, target, node, status, code, address, path, label:NAME, 'route,consumer' or 'label:NAME,consumer'"
     )]
@@ -41,9 +40,9 @@ pub enum QueryError {
     /// Requests are not counted for this combination of rows and filters.
     #[error("requests by {by} are not counted for each {filter}: ask {instead}")]
     Filter {
-        /// The text for [`By`].
+        /// The [`By`] value, as a string.
         by: String,
-        /// The filter that is not possible.
+        /// The unsupported filter.
         filter: &'static str,
         /// The suggested alternative.
         instead: &'static str,

@@ -1,4 +1,4 @@
-//! Makes the rows of an answer.
+//! Builds the rows of an answer.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Makes a summary of counts.
+//! Builds a summary from counts.
 
 use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
@@ -13,8 +13,8 @@ use crate::{
     stats::Sums,
 };
 
-/// Returns the busiest rows, at most [`SUMMARY_ROWS_MAX`], in the order of their keys. Adds up the
-/// others: `others` returns the key under which a row is added.
+/// Returns the busiest rows, at most [`SUMMARY_ROWS_MAX`], sorted by key. Each remaining row is
+/// merged into the row whose key `others` returns.
 fn busiest<'a, K: Ord + Copy, T: Sums>(
     rows: impl Iterator<Item = (K, &'a T)>,
     others: impl Fn(K) -> K,
@@ -27,7 +27,7 @@ fn busiest<'a, K: Ord + Copy, T: Sums>(
             sums.entry(others(key)).or_default().merge(row);
         }
     }
-    // The counts may already have had rows for others.
+    // The counts may already contain "others" rows.
     rows.retain(|(key, row)| match sums.get_mut(key) {
         Some(sum) => {
             sum.merge(row);
@@ -58,7 +58,7 @@ impl<'a> StatsWriter<'a> {
         self.columns.tallies.push(&stats.tally);
         self.columns.durations.push(&stats.durations);
         self.columns.statuses.push(stats.statuses.iter().collect());
-        // In the order of their names, because ids differ between counts with the same numbers.
+        // Sort by name, because equal counts may have assigned different ids.
         let mut codes: Vec<(&str, u64)> =
             stats.codes.iter().map(|(code, count)| (self.names.name(code), count)).collect();
         codes.sort_unstable();

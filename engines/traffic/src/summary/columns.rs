@@ -1,6 +1,6 @@
-//! The messages in a summary. Each value has a column, which compresses better than rows.
+//! The protobuf messages of a summary. The layout is columnar, which compresses better than rows.
 //!
-//! A column of numbers is left out if all of them are 0. Versions can add columns, which older
+//! A numeric column is omitted if all its values are 0. Newer versions can add columns, which older
 //! versions ignore.
 
 use std::iter::repeat_n;
@@ -17,7 +17,7 @@ use crate::{
 /// The maximum length of a name in a summary, in bytes. Sums keep the names of many summaries.
 const TEXT_BYTES_MAX: u32 = 512;
 
-/// Splits a list with the values of all rows into a list for each row.
+/// Splits a flat list of values into one slice per row.
 fn split<'a, T>(lengths: &'a [u32], mut values: &'a [T]) -> impl Iterator<Item = &'a [T]> {
     lengths.iter().map(move |length| {
         let (row, rest) = values.split_at((*length as usize).min(values.len()));
@@ -38,7 +38,7 @@ fn value(column: &[u64], row: usize) -> u64 {
     column.get(row).copied().unwrap_or_default()
 }
 
-/// A list of texts.
+/// A column of strings.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Texts {
     #[prost(string, tag = "1")]
@@ -100,7 +100,7 @@ impl Tallies {
         self.durations_us.push(tally.duration_us);
     }
 
-    /// Leaves out columns without a value.
+    /// Drops the columns that contain only zeros.
     pub(super) fn finish(&mut self) {
         for column in [
             &mut self.requests,
@@ -218,7 +218,7 @@ pub(crate) struct StatsRow<'a> {
 }
 
 impl StatsRow<'_> {
-    /// Adds the row to these statistics. `codes` are the ids of the names of codes.
+    /// Adds the row to `stats`. `codes` maps positions in `code_names` to code ids.
     pub(crate) fn add_to(&self, stats: &mut RequestStats, codes: &[u32]) {
         stats.tally.merge(&self.tally);
         stats.durations.merge_counts(self.durations.0, self.durations.1);
@@ -272,7 +272,7 @@ pub(crate) struct TotalsPart {
 }
 
 impl TotalsPart {
-    /// Adds the part to these totals. `codes` are the ids of the names of codes.
+    /// Adds the part to `totals`. `codes` maps positions in `code_names` to code ids.
     pub(crate) fn add_to(&self, totals: &mut Totals, codes: &[u32]) {
         self.stats.rows().for_each(|row| row.add_to(&mut totals.stats, codes));
         self.response_times
