@@ -74,7 +74,7 @@ pub struct Gateway {
     plan: Arc<ArcSwap<Plan>>,
     installed: watch::Receiver<Installed>,
     started_s: u64,
-    /// Dropping it ends the threads that install configs and resolve names.
+    /// Dropping this sender stops the threads that install configs and resolve DNS names.
     _running: watch::Sender<()>,
 }
 
@@ -142,7 +142,7 @@ impl Gateway {
         self.installed.clone()
     }
 
-    /// Returns the state that the policy types have created at the start.
+    /// Returns the state that the policy types created at startup.
     pub fn policy_state(&self) -> Arc<StateMap> {
         self.plan.load().policy_state.clone()
     }
@@ -152,9 +152,9 @@ impl Gateway {
         self.plan.load_full()
     }
 
-    /// Explains which route takes a request, why the other routes do not, and what its policies decide.
-    /// With a config, the explanation is as if the gateway used that config. The explanation has only the
-    /// values that `role` may see. This takes a thread for up to two seconds.
+    /// Explains which route matches a request, why the other routes do not, and what its policies
+    /// decide. If a config is given, it is used instead of the installed one. Values that `role`
+    /// may not see are hidden. Blocks the thread for up to two seconds.
     pub fn explain(
         &self,
         request: ExplainRequest,
@@ -166,7 +166,7 @@ impl Gateway {
             if let Some(config) = config {
                 plan = Arc::new(plan.install(&config)?);
             }
-            // The requests of clients are counted, but not this one.
+            // Unlike client requests, an explained request must not be counted.
             let mut plan = Plan::clone(&plan);
             plan.is_trial = true;
             Ok(explain::explain(&plan, &settings, &request, role))
@@ -184,7 +184,7 @@ impl Gateway {
         self.started_s
     }
 
-    /// Explains which TCP route takes a connection, and why the other routes do not.
+    /// Explains which TCP route matches a connection, and why the other routes do not.
     pub fn explain_tcp(&self, request: &TcpExplainRequest) -> TcpExplanation {
         self.plan.load().explain_tcp(request)
     }
@@ -216,7 +216,7 @@ fn start_policy_types(
     shutdown: watch::Receiver<()>,
 ) -> Result<(), Error> {
     let (mut started, mut state) = (Plan::clone(&plan.load()), StateMap::default());
-    // The handle is weak, because the state in the Plan may keep it.
+    // A weak reference avoids a cycle, because the state in the Plan may store it.
     let current = Arc::downgrade(plan);
     let policies = InstalledPolicies::new(move |visit| {
         if let Some(plan) = current.upgrade() {
@@ -253,7 +253,7 @@ fn register_counts(
     registry.register(Box::new(Exported::new(client)?))
 }
 
-/// Exports the use of the budgets for request bodies and for response bodies.
+/// Exports the usage of the memory budgets for request and response bodies.
 fn register_body_memory(registry: &Registry, memories: [Arc<Memory>; 2]) -> Result<(), prometheus::Error> {
     const MEMORY: (&str, &str) = (
         "phalanx_body_memory_bytes",
@@ -266,7 +266,7 @@ fn register_body_memory(registry: &Registry, memories: [Arc<Memory>; 2]) -> Resu
     })
 }
 
-/// Installs new configs and changes of DNS names.
+/// Installs new configs and applies DNS changes.
 struct Installer {
     plan: Arc<ArcSwap<Plan>>,
     publish: watch::Sender<Installed>,
@@ -287,7 +287,7 @@ impl Installer {
         Ok(Self { plan, publish, failures, failed_revision })
     }
 
-    /// Continues on a separate thread, so that compiling a large config delays no request.
+    /// Runs the installer on its own thread, so that compiling a large config delays no request.
     fn spawn(
         self,
         mut config: watch::Receiver<Arc<Config>>,
@@ -298,7 +298,7 @@ impl Installer {
         let installing = async move {
             loop {
                 tokio::select! {
-                    // If the sender of configs is gone, the last config stays in use.
+                    // If the config channel is closed, the last config stays in use.
                     Ok(()) = config.changed() => {
                         let newest = config.borrow_and_update().clone();
                         self.install(&newest);
@@ -346,7 +346,7 @@ impl Installer {
         self.failed_revision.set(config.revision.0);
         tracing::error!(revision = %config.revision, %error, "can't install a config; the previous one stays in use");
         self.publish.send_replace(Installed { revision: old.revision(), error: Some(error), panic_location });
-        // Callers who have lost their access must be refused nevertheless.
+        // Even so, callers whose access was revoked must be refused.
         if let Ok(Ok(new)) = panics::catch(|| old.install(&old.config().with_callers_of(config))) {
             self.plan.store(Arc::new(new));
         }

@@ -59,7 +59,8 @@ pub struct Plan {
     // map, and each request needs at most one look-up in it.
     pub(crate) routes: OrdMap<Name, Arc<CompiledRoute>>,
     keys: KnownKeys,
-    /// The consumers of the config, whose ordered map needs a comparison of names on each level.
+    /// A hash map of the config's consumers. The config's ordered map would compare names at each
+    /// level.
     consumers: Map<Name, Arc<Consumer>>,
     pub(crate) upstreams: Map<Name, Arc<CompiledUpstream>>,
     /// The upstreams with active health checks.
@@ -68,15 +69,15 @@ pub struct Plan {
     pub policies: Map<Name, Arc<GroupedPolicy>>,
     /// The types that policies can have.
     pub(crate) catalog: Catalog,
-    /// The state that the policy types have created when the data plane started.
+    /// The state that the policy types created at startup.
     pub(crate) policy_state: Arc<StateMap>,
     /// The number of upstreams whose targets get a PROXY header with the client's address.
     pub(crate) proxy_protocol_upstreams: usize,
     /// The keys for hashing API keys, newest first. A stored hash may have been created with any of
     /// them.
     pub(crate) peppers: Vec<hmac::Key>,
-    /// The secret for hashing the keys of rate limits. It is derived from the pepper, so all nodes
-    /// have the same.
+    /// The secret for hashing rate limit keys. It is derived from the pepper, so it is the same on
+    /// all nodes.
     pub(crate) rate_secret: (u64, u64),
     pub(crate) router: Router,
     /// The number of routes with `raw_path`.
@@ -86,20 +87,20 @@ pub struct Plan {
     /// The prefixes of the private cookies of all policies.
     private_cookies: Vec<&'static str>,
     revocations: Revocations,
-    /// Changes whenever a caller can have lost the access.
+    /// Changes whenever a caller may have lost access.
     pub(crate) access_version: u64,
     pub(crate) certificates: Certificates,
     pub(crate) tcp: tcp::TcpRoutes,
     pub(crate) sinks: sinks::Sinks,
-    /// Everything apart from the config that upstreams depend on.
+    /// The context that upstreams are compiled in, apart from the config.
     pub(crate) around: CompileContext,
     /// The names of this node's listeners, or `None` if they are unknown.
     pub(crate) listeners: Option<Arc<BTreeSet<String>>>,
-    /// The limits for a request that is explained.
+    /// The limits that apply when a request is explained.
     pub(crate) limits: Arc<Limits>,
-    /// The responses of each route.
+    /// The response counters of each route.
     pub(crate) route_counts: Arc<RouteCounts>,
-    /// True if the Plan serves only one request of gwctl.
+    /// True if the Plan only serves a single trial request from gwctl.
     pub(crate) is_trial: bool,
 }
 
@@ -125,8 +126,7 @@ impl Plan {
         Self::new(policies::standard())
     }
 
-    /// Creates the Plan of an empty config with these session tickets and dependencies of
-    /// upstreams.
+    /// Creates the Plan of an empty config with these session tickets and this compile context.
     pub(crate) fn beginning(catalog: Catalog, tickets: Arc<Tickets>, around: CompileContext) -> Self {
         let hasher = RandomState::new();
         Self {
@@ -183,13 +183,13 @@ impl Plan {
         &self.config
     }
 
-    /// Finds the route of a request. The time does not depend on the number of routes. This does not
-    /// check whether targets can read the request in another way.
+    /// Finds the route of a request, in time independent of the number of routes. Does not check
+    /// whether targets could interpret the request differently.
     pub fn route(&self, head: &Head<'_>) -> Option<Matched<'_>> {
         self.route_in(head, &Reading::default())
     }
 
-    /// Finds the route of a request in one of its readings.
+    /// Finds the route for one interpretation of a request.
     fn route_in(&self, head: &Head<'_>, reading: &Reading) -> Option<Matched<'_>> {
         let own =
             if self.catalog.has_path(head.path) { self.own_routes.all.route(head, reading) } else { None };

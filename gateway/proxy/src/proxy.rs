@@ -126,7 +126,7 @@ pub(crate) async fn handle(
     flow.finish(response, &form)
 }
 
-/// Facts about the request that decide the form of the response.
+/// The request properties that determine the response format.
 struct ResponseForm {
     /// True for a WebSocket of an HTTP/2 client.
     is_websocket: bool,
@@ -144,23 +144,23 @@ struct Flow<'a> {
     upload: Option<Upload>,
     /// Set for a gRPC request.
     call: Option<Call>,
-    /// The client's address, from the policies on. `None` if it can stand for many clients.
+    /// The client's address, set once the policies run. `None` if many clients may share it.
     client: Option<IpAddr>,
     hooks: Hooks,
     /// True if a policy has answered the request.
     is_from_policy: bool,
-    /// Who sends the request, if a policy has found out.
+    /// The caller, if a policy has identified one.
     caller: Option<CallerId>,
-    /// The request as the policies have left it, if the route has expressions.
+    /// A copy of the request after the policies ran, if the route has expressions.
     request: Option<Box<RequestCopy>>,
     counted: CountedResponse<'a>,
     tunnel: Option<Box<Tunnel>>,
 }
 
-/// Where a request begins in its route, and its caller if a policy has found out.
+/// A request's starting point in its route's policy chain, and its caller if already identified.
 #[derive(Default)]
 struct Start {
-    /// The policy after which the request begins. `None`: it begins with the first policy.
+    /// The policy after which to resume, or `None` to start with the first policy.
     after: Option<Name>,
     caller: Option<Caller<'static>>,
     hop: headers::HopInfo,
@@ -171,7 +171,7 @@ struct Target<'h> {
     /// The `Host` header. An HTTP/1.0 request may have none.
     authority: Option<HeaderValue>,
     host: Rc<str>,
-    /// The path in its normal form, or as the client sent it if the route has `raw_path`.
+    /// The normalised path, or the raw path if the route has `raw_path`.
     path: Cow<'h, str>,
     query: Option<&'h str>,
 }
@@ -263,7 +263,8 @@ impl<'a> Flow<'a> {
                 let new = new.transpose()?;
                 let mut response = redirected(self.connection, matched, redirect, &head, target, new)?;
                 if query.as_deref() != target.query {
-                    // `Location` has the client's query, and the key of a cache may lack parts of it.
+                    // `Location` contains the client's query, parts of which may be missing from
+                    // the cache key.
                     response.extensions_mut().insert(NotShared);
                 }
                 return Ok(self.finished(route, response));
@@ -325,15 +326,16 @@ impl<'a> Flow<'a> {
             return Err(ErrorResponse::body_too_large(bytes_max).into());
         }
         if !self.connection.may_request(host, &self.plan.certificates) {
-            // The next connection begins with a handshake for the right host.
+            // Close the connection, so that the client reconnects with a handshake for the right
+            // host.
             self.connection.finish();
             return Err(ErrorResponse::MISDIRECTED.into());
         }
         Ok(())
     }
 
-    /// Finds the route that takes the request, and records it. `sent` is the path as the client has
-    /// sent it. Also returns the path for policies and the target.
+    /// Finds and records the matching route. `sent` is the raw path from the client. Also returns
+    /// the path for policies and the target.
     fn route<'h>(
         &mut self,
         head: &Parts,
@@ -375,7 +377,7 @@ impl<'a> Flow<'a> {
         Ok((matched, path))
     }
 
-    /// Returns the error for a request that no route takes.
+    /// Returns the error response for a request that could not be routed.
     fn unrouted(&self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
         if self.services.sampler.unrouted.is_due() {
             self.sample(head, None);
@@ -400,8 +402,8 @@ impl<'a> Flow<'a> {
         weighted: &'a Weighted,
     ) -> Result<(UpstreamRef<'a>, Option<&'a SplitChanges>), ErrorResponse> {
         let plan = self.plan;
-        // The reference count of an upstream is shared by all cores, so it's not increased: the
-        // Plan is pinned.
+        // Borrow from the pinned Plan instead of cloning: all cores contend on an upstream's
+        // reference count.
         let has_target = |name: &Name, target: u64| {
             plan.upstream(name).is_some_and(|upstream| upstream.endpoints.index_of_target(target).is_some())
         };
@@ -420,7 +422,7 @@ impl<'a> Flow<'a> {
         Ok((UpstreamRef::Borrowed(upstream), split))
     }
 
-    /// Returns the response of a route with the changes that its config makes.
+    /// Applies the route's configured changes to a response.
     fn finished(
         &self,
         route: &CompiledRoute,
@@ -430,7 +432,7 @@ impl<'a> Flow<'a> {
         response
     }
 
-    /// Applies changes of the route to the headers of a response.
+    /// Applies the route's changes to the response headers.
     #[inline]
     fn change_response_headers(&self, changes: &CompiledHeaders, response: &mut Response<ResponseBody>) {
         let status = response.status();
@@ -441,7 +443,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Returns the new path and query of a request, from a text with expressions.
+    /// Renders the new path and query of a request from a template.
     fn render_path(
         &self,
         text: &PathText,
@@ -459,7 +461,7 @@ impl<'a> Flow<'a> {
         })
     }
 
-    /// Returns the header changes for a message of the route, with the values of their expressions.
+    /// Evaluates the expressions in the route's header changes.
     fn render(
         &self,
         changes: &CompiledHeaders,
@@ -475,7 +477,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Returns the response for an outcome, after the hooks of policies have changed it.
+    /// Runs the policies' response hooks on an outcome, and returns the resulting response.
     async fn run_hooks(
         &mut self,
         outcome: Result<Response<ResponseBody>, Rejection>,
@@ -514,14 +516,14 @@ impl<'a> Flow<'a> {
             self.watch_access(response.body_mut());
         }
         if form.is_http2_head && !response.body().is_end_stream() {
-            // hyper would send the body, which clients take for an error of the protocol.
+            // hyper would send the body, which clients treat as a protocol error.
             let length = response.body().full_length().map(HeaderValue::from);
             response.headers_mut().extend(length.map(|length| (header::CONTENT_LENGTH, length)));
             *response.body_mut() = ResponseBody::empty();
         }
         let Self { mut ending, upload, mut counted, tunnel, call, .. } = self;
         if call.is_some() {
-            // A response without a message has its status in the headers.
+            // A trailers-only gRPC response has its status in the headers.
             ending.labels.read_grpc_status(response.headers());
         }
         match (upload, &ending.stream) {
@@ -535,15 +537,15 @@ impl<'a> Flow<'a> {
         response.map(|body| ClientBody::new(body, tunnel, ending))
     }
 
-    /// The response for an outcome. If the gateway itself refuses or fails the request, also the
-    /// reason, and the code of the problem document in the response.
+    /// Converts an outcome to a response. If the gateway itself refused or failed the request, also
+    /// returns the reason and the code of the problem document.
     fn response_of(
         &self,
         outcome: Result<Response<ResponseBody>, Rejection>,
         form: &ResponseForm,
     ) -> (Response<ResponseBody>, Option<Reason>, Option<&'static str>) {
         let (error, headers) = match outcome {
-            // The client would take a success for the tunnel that it has asked for.
+            // The client would mistake a 2xx response for an established tunnel.
             Ok(response) if form.is_websocket && websocket::is_success_without_tunnel(&response) => {
                 let error = ErrorResponse::from_target(Reason::InvalidResponse);
                 return (error.response(self.id), Some(error.reason), error.problem());
@@ -564,11 +566,11 @@ impl<'a> Flow<'a> {
     }
 }
 
-/// An upstream that is borrowed from the current Plan, or one of a later Plan.
+/// An upstream borrowed from the current Plan, or an owned one from a later Plan.
 type UpstreamRef<'p> = Cow<'p, Arc<CompiledUpstream>>;
 
-/// Counts down how often an OPTIONS or TRACE request may be forwarded (RFC 9110, section 7.6.2).
-/// Returns `false` if the gateway must answer it.
+/// Decrements `Max-Forwards` of an OPTIONS or TRACE request (RFC 9110, section 7.6.2). Returns
+/// `false` if the gateway must answer the request itself.
 fn may_go_further(method: &Method, headers: &mut HeaderMap) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;

@@ -31,7 +31,7 @@ use crate::{
     settings::Settings,
 };
 
-/// The length of the kernel's queue of connections that a worker has not accepted yet.
+/// The listen backlog of each worker's socket.
 const BACKLOG: i32 = 4096;
 /// How long a stopped worker may take to end.
 const STOP_WAIT: Duration = Duration::from_secs(2);
@@ -48,13 +48,14 @@ pub(crate) struct Server {
     pub(crate) taps: Arc<Taps>,
     pub(crate) log_file: Option<Arc<access::LogFile>>,
     phase: watch::Sender<Phase>,
-    /// Closed after all workers have ended, and the access log and the sinks have their last data.
+    /// Closed after all workers have exited and their last data has reached the access log and
+    /// sinks.
     ended: watch::Receiver<()>,
 }
 
 impl Server {
-    /// Binds all listeners, then starts the workers. Each worker has its own set of counts, and so
-    /// has the thread of the sinks. `others` are the counts of the remaining threads.
+    /// Binds all listeners, then starts the workers. Each worker and the sink thread has its own
+    /// counters. `others` are the counters of the remaining threads.
     pub(crate) fn start(
         settings: Arc<Settings>,
         plan: Arc<arc_swap::ArcSwap<crate::plan::Plan>>,
@@ -122,7 +123,7 @@ impl Server {
     /// Closes the listeners, waits up to `grace` for requests to finish, and ends the threads.
     pub(crate) async fn drain(mut self, grace: Duration) {
         self.phase.send_replace(Phase::Drain);
-        // `changed` fails when all senders are dropped, so when all workers have ended.
+        // `changed` fails once all senders are dropped, which means that all workers have exited.
         let ended = tokio::time::timeout(grace, async { while self.ended.changed().await.is_ok() {} });
         if ended.await.is_err() {
             self.phase.send_replace(Phase::Stop);
@@ -195,8 +196,8 @@ fn bind_listener(address: SocketAddr) -> std::io::Result<std::net::TcpListener> 
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(true)?;
     socket.set_nonblocking(true)?;
-    // Accepted connections inherit these options on Linux. Keepalive finds out if the client of a
-    // tunnel or of a slow response is gone.
+    // Accepted connections inherit these options on Linux. Keepalive detects dead clients during
+    // tunnels and slow responses.
     socket.set_tcp_keepalive(&KEEPALIVE)?;
     // Otherwise small responses would be delayed until the client has acknowledged earlier data.
     socket.set_tcp_nodelay(true)?;

@@ -43,7 +43,7 @@ pub struct Settings {
     pub access_log: Option<AccessLog>,
     /// The access log of routes that enable it while `access_log` is `None`.
     pub route_log: AccessLog,
-    /// The audit log for sinks. It must be empty unless this gateway is the one of its cluster that sends it.
+    /// The audit log for sinks. It must be empty on all nodes except the one that sends it.
     pub audit_log: watch::Receiver<AuditLog>,
     /// When the config was last confirmed to be the latest. Set by the owner of the gateway.
     pub lease: Arc<Lease>,
@@ -51,21 +51,21 @@ pub struct Settings {
     pub rate_limits: Arc<RateLimits>,
     /// How health checks are shared with other nodes. By default they are not shared.
     pub checks: Arc<Checks>,
-    /// The directory in which the gateway stores keys of identity providers, and the spools of
-    /// sinks. `None`: it stores nothing.
+    /// The data directory, for identity provider keys and sink spools. If `None`, nothing is
+    /// stored.
     pub data: Option<PathBuf>,
-    /// Gets a record of each request, with its route, consumer and targets. Each worker sends a batch at
-    /// least every second. `None`: nothing is counted.
+    /// Receives a record of each request, with its route, consumer and targets. Each worker sends a
+    /// batch at least every second. If `None`, nothing is counted.
     pub traffic: Option<SyncSender<traffic::Batch>>,
-    /// Gets samples of the requests.
+    /// Collects request samples.
     pub samples: Arc<Samples>,
-    /// The answers for authorities that check whether this gateway serves a host.
+    /// The responses to ACME challenges.
     pub challenges: Arc<Challenges>,
     /// The limits for clients and memory.
     pub limits: Limits,
-    /// Gets the log messages of the workers, in place of the log of the process.
+    /// Receives the workers' log messages instead of the process-wide log.
     pub log: Option<tracing::Dispatch>,
-    /// True if the gateway serves only one request of gwctl.
+    /// True if the gateway only serves a single trial request from gwctl.
     pub is_trial: bool,
 }
 

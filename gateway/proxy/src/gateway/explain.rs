@@ -1,5 +1,5 @@
-//! Runs the policies of a route on a request, and explains their decisions. This counts nothing, and
-//! sends nothing to targets.
+//! Dry-runs the policies of a route on a request, and explains their decisions. Nothing is counted
+//! or sent to targets.
 
 use std::{borrow::Cow, mem, pin::Pin, sync::Arc, time::Duration};
 
@@ -37,13 +37,13 @@ use crate::{
     settings::Settings,
 };
 
-/// How long the policies of a route may wait together.
+/// The total timeout for all policies of a route.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The address from which the request seems to come, without `X-Forwarded-For`.
+/// The simulated peer address. It is the client address unless `X-Forwarded-For` is set.
 const PEER: [u8; 4] = [127, 0, 0, 1];
 
-/// Explains which route takes a request, why the others do not, and what the policies of the route
-/// decide. It must run on a thread that may block.
+/// Explains which route matches a request, why the others do not, and what the route's policies
+/// decide. Must run on a thread that may block.
 pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest, role: Role) -> Explanation {
     let mut explanation = plan.explain_for(request, role);
     if let Ok(mut parsed) = ParsedRequest::read(request, &plan.limits)
@@ -72,12 +72,12 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
 struct Checks<'p> {
     plan: &'p Plan,
     settings: &'p Settings,
-    /// The config without shadow mode. With it, a policy refuses instead of only counting.
+    /// The config with shadow mode turned off, so that policies refuse instead of only counting.
     strict: Config,
     ends_at: Instant,
 }
 
-/// A decision, or `None` if it takes too long.
+/// A decision, or `None` on timeout.
 type Decision = Option<Result<Verdict, Refusal>>;
 
 /// The parts of a request that policies change.
@@ -103,7 +103,7 @@ impl<'a> Changeable<'a> {
     }
 }
 
-/// Sends nothing.
+/// An `Outbound` that never sends a request.
 struct Nowhere;
 
 impl Outbound for Nowhere {
@@ -194,7 +194,8 @@ impl<'p> Checks<'p> {
         let Some(policy) = self.compile(&explained.name, &self.strict) else { return };
         let mut other = Changeable::copy(exchange);
         let decision = self.decide(&*policy, exchange).await;
-        // From here, the exchange has the state from before the decision, and `other` the one after it.
+        // After the swap, `exchange` holds the state before the decision, and `other` the state
+        // after.
         other.swap(exchange);
         let refused = match &decision {
             None => {
@@ -239,7 +240,7 @@ impl<'p> Checks<'p> {
         }
     }
 
-    /// Runs a policy that has refused the request again, now with its shadow mode if it has one.
+    /// Reruns a policy that refused the request, this time with shadow mode as configured.
     async fn passes_in_shadow<'e>(&'e self, name: &Name, exchange: &mut Exchange<'e>) -> bool {
         if self.strict.policies.ptr_eq(&self.plan.config().policies) {
             return false;
@@ -248,7 +249,7 @@ impl<'p> Checks<'p> {
         matches!(self.decide(&*policy, exchange).await, Some(Ok(Verdict::Pass)))
     }
 
-    /// Compiles a policy once more, so that it has counts of its own.
+    /// Compiles a separate instance of a policy, so that the live counters are not affected.
     fn compile(&self, name: &Name, config: &Config) -> Option<Arc<dyn Policy>> {
         let context = BuildContext { purpose: Purpose::Explain, ..self.plan.build_context(config) };
         context.build(name, &config.policies.get(name)?.spec).ok()

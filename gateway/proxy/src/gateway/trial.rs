@@ -150,7 +150,7 @@ fn read(request: &TrialRequest, headers_max: usize) -> Result<(Request<Full<Byte
     Ok((message, is_tls))
 }
 
-/// Returns the config with this route as the only one.
+/// Returns a copy of the config that contains only this route.
 fn only(config: &Config, route: Option<&Name>) -> Config {
     let entry = route.and_then(|name| Some((name.clone(), config.routes.get(name)?.clone())));
     let mut config = config.clone();
@@ -161,15 +161,15 @@ fn only(config: &Config, route: Option<&Name>) -> Config {
     config
 }
 
-/// Starts a data plane with one worker on the loopback address. Only the relay gateway passes on
-/// headers about the identity of a client: they come from the first gateway.
+/// Starts a single-worker data plane on the loopback address. Only the relay gateway forwards
+/// client identity headers, because they come from the first gateway.
 fn start(
     settings: &Settings,
     catalog: &Catalog,
     mut config: Config,
     is_relay: bool,
 ) -> Result<Gateway, TrialError> {
-    // A trial is no traffic, so nobody else gets traces and log lines of it.
+    // A trial is not real traffic, so its traces and log records are not exported.
     config.sinks = Objects::default();
     let mut settings = settings.clone();
     let listen: SocketAddr = ([127, 0, 0, 1], 0).into();
@@ -191,8 +191,8 @@ fn start(
     error.map_or(Ok(gateway), |error| Err(TrialError::Config(error)))
 }
 
-/// Leads the requests of the route to recorders. Returns the gateway to which they pass requests on,
-/// if they do.
+/// Redirects the route's upstream requests to recorders. Returns the relay gateway if the recorders
+/// forward requests.
 async fn divert(
     start_relay: impl FnOnce(Config) -> Result<Gateway, TrialError>,
     config: &mut Config,
@@ -241,7 +241,7 @@ async fn divert(
             log: log.clone(),
         };
         let address = recorder.start(recorders).await.map_err(failed)?;
-        // The names of upstreams are their addresses, which no other upstream has.
+        // Each upstream is named after its port, which is unique.
         let name = Name::new(&format!("trial-{}", address.port())).map_err(failed)?;
         let recorded = json!({"targets": [{"address": address.to_string()}], "retry": {"attempts": 1}});
         config.upstreams.insert(name.clone(), new_entry(&recorded)?);
@@ -251,7 +251,7 @@ async fn divert(
     Ok(relay)
 }
 
-/// The value of [`RELAY_HEADER`] for an upstream. Other programs of this machine don't know the secret.
+/// The value of [`RELAY_HEADER`] for an upstream. The secret keeps other local processes out.
 fn relayed(secret: &str, upstream: &Name) -> String {
     format!("{secret} {upstream}")
 }

@@ -115,7 +115,7 @@ fn check_upstream(after: &Config, name: &Name, violations: &mut Violations) {
 fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut Violations) {
     let Some(entry) = after.policies.get(name) else { return };
     let context = BuildContext::check(catalog, after);
-    // While it exists, its overrides share its compiled files.
+    // Keep the base policy alive, so that its overrides share its compiled files.
     let _base = match context.build(name, &entry.spec) {
         Ok(base) => base,
         Err(more) => return violations.extend(more),
@@ -129,8 +129,8 @@ fn check_policy(catalog: &Catalog, after: &Config, name: &Name, violations: &mut
     }
 }
 
-/// Checks everything else that is compiled again when policies change: the routes that the gateway adds
-/// for them, and the routes and steps of policies with a new type.
+/// Checks everything else that is recompiled when policies change: the routes that the gateway adds
+/// for policies, and the routes and steps that use a policy whose type changed.
 fn check_routes_of_policies(
     catalog: &Catalog,
     before: &Config,

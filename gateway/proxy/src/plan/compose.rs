@@ -30,7 +30,7 @@ use self::{
 use crate::plan::route::PolicyKinds;
 pub(crate) use step::{Each, PlannedStep, RequestBody, Target};
 
-/// A compiled composition. A step is known by its index in the order of the names.
+/// A compiled composition. Steps are identified by their index when sorted by name.
 #[derive(Debug)]
 pub struct Composition {
     pub(crate) steps: Box<[PlannedStep]>,
@@ -43,11 +43,11 @@ pub struct Composition {
     pub(crate) client_body: ClientBodyUse,
     /// The names of the variables in path templates of the route.
     pub(crate) variables: Box<[Box<str>]>,
-    /// The source of each name in expressions.
+    /// The source of each variable in expressions.
     pub(crate) sources: Box<[Source]>,
     /// True if the response may depend on who sends the request.
     pub(crate) is_private: bool,
-    /// Headers of the client on which the response depends.
+    /// The request headers on which the response depends.
     pub(crate) vary: Box<[HeaderName]>,
     pub(crate) counts: Arc<Counts>,
 }
@@ -66,7 +66,7 @@ pub(crate) struct ClientBodyUse {
 pub(crate) struct Respond {
     pub(crate) status: RespondStatus,
     pub(crate) headers: Box<[(HeaderName, HeaderText)]>,
-    /// `None` means the values of all steps by name.
+    /// If `None`, the body is an object that maps step names to their values.
     pub(crate) body: Option<Program>,
 }
 
@@ -136,11 +136,11 @@ impl Composition {
             vary: vary.into(),
             counts,
         };
-        // A step without a violation here can have a violation that only the rules of `model` find.
+        // A step can also fail to compile because of a violation that only `model` reports.
         (violations.len() == before && compiled.steps.len() == spec.steps.len()).then_some(compiled)
     }
 
-    /// Continues the counts of an earlier version with the same steps.
+    /// Reuses the counters of an earlier version that has the same steps.
     pub(crate) fn keep_counts(&mut self, old: &Self) {
         if self.steps.iter().map(|step| &step.name).eq(old.steps.iter().map(|step| &step.name)) {
             self.counts = old.counts.clone();
@@ -172,7 +172,7 @@ impl Respond {
     }
 }
 
-/// Returns the order of the steps. Adds a violation if there is none.
+/// Returns the execution order of the steps. Adds a violation if no valid order exists.
 fn order(
     spec: &Compose,
     facts: &[StepFacts],

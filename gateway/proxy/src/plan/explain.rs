@@ -54,7 +54,7 @@ impl Plan {
         self.explain_for(request, Role::Operator)
     }
 
-    /// Like [`explain`](Self::explain), with only the values of the config that this role may see.
+    /// Like [`explain`](Self::explain), but hides config values that this role may not see.
     pub(crate) fn explain_for(&self, request: &ExplainRequest, role: Role) -> Explanation {
         let mut explanation = Explanation { revision: self.revision(), ..Explanation::default() };
         let parsed = match ParsedRequest::read(request, &self.limits) {
@@ -77,7 +77,7 @@ impl Plan {
         // The patterns of routes with `raw_path` are compared with an equivalent path.
         let is_raw = matched.is_some_and(|matched| matched.route.raw_path);
         let compared = RawPath::read(&path).ok().filter(|_| is_raw).map(|raw| raw.equivalent);
-        // HEAD can get the route for GET.
+        // A HEAD request can fall back to the route for GET.
         let get = Method::GET;
         let methods = matched.map(|matched| matched.route.matches[matched.index].methods());
         let is_get =

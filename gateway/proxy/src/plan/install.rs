@@ -304,8 +304,7 @@ impl Plan {
         }
     }
 
-    /// Updates changed TCP routes. If an upstream was deleted, also checks the upstreams of all
-    /// others.
+    /// Updates changed TCP routes. If an upstream was deleted, also checks the unchanged routes.
     fn install_tcp_routes(
         &mut self,
         config: &Config,

@@ -1,4 +1,4 @@
-//! New paths of requests and redirects, with expressions and a query.
+//! Path templates for rewrites and redirects, which may contain expressions and a query.
 
 use std::borrow::Cow;
 
@@ -13,7 +13,7 @@ use gateway_core::{
 };
 use model::{route::PathRewrite, template};
 
-/// A new path that depends on the request, or that has a query.
+/// A path template for a rewrite or redirect that has expressions or a query.
 #[derive(Debug)]
 pub(crate) struct PathText {
     path: Template,
@@ -44,7 +44,7 @@ impl PathText {
         Some(Self { path: path?, query: query.map_or(Some(None), |query| query.map(Some))?, is_raw })
     }
 
-    /// Returns what the expressions read.
+    /// Returns the variables that the expressions read.
     pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
         self.path.names().iter().chain(self.query.iter().flat_map(Template::names))
     }
@@ -57,7 +57,7 @@ impl PathText {
         pattern: &PathPattern,
         path: &str,
     ) -> Option<(String, Option<String>)> {
-        // A part of the matched path can have several segments.
+        // A captured path variable can span several segments.
         let part = |program: &Program| pattern.variable(variable(program.text())?, path).map(str::to_owned);
         let rendered = self.path.render_path_with(facts, COST_ON_WORKER, &part);
         let log = |failure| tracing::debug!(target: DIAGNOSTIC, %failure, "the path can't be built");
@@ -65,7 +65,7 @@ impl PathText {
         let new = if self.is_raw {
             RawPath::read(&new).ok().map(|_| new)?
         } else {
-            // An expression must not lead to another folder.
+            // An expression must not allow path traversal.
             let has_dots = new.split('/').any(|segment| matches!(segment, "." | ".."));
             path::normalise(&new).ok().filter(|_| !has_dots)?.into_owned()
         };
@@ -86,8 +86,8 @@ fn variable(expression: &str) -> Option<&str> {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_').then_some(name)
 }
 
-/// Joins the query of a new path with the client's query. The client's parameters are left out if the new
-/// query has the same names in any spelling, because many targets take the last value.
+/// Joins the rewritten query with the client's query. A client parameter is dropped if the
+/// rewritten query has the same name in any spelling, because many targets use the last value.
 pub(crate) fn join_queries(new: Option<String>, client: Option<&str>) -> Option<Cow<'_, str>> {
     let Some(mut joined) = new.filter(|new| !new.is_empty()) else { return client.map(Cow::Borrowed) };
     let names: Vec<Cow<'_, str>> = joined.split('&').map(query_edit::name).collect();

@@ -1,4 +1,4 @@
-//! The routes that policies add. They are found before the routes of the config.
+//! The routes that policies add. They take precedence over the routes in the config.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::plan::{CompiledRoute, Plan, route::PolicyKinds, router::Router};
 #[derive(Clone)]
 pub(super) struct OwnRoutes {
     pub(super) all: Router,
-    /// Those with [`PolicyRoute::is_limited`].
+    /// The routes with [`PolicyRoute::is_limited`].
     limited: Router,
 }
 
@@ -33,7 +33,7 @@ impl OwnRoutes {
                 let (created, changed) = (policy.created, policy.changed);
                 let entry = Entry { created, changed, doc: Arc::from([]), spec: Arc::new(route) };
                 let route = CompiledRoute::compile(name, &entry, &PolicyKinds { catalog, config });
-                // The paths of these violations are in a route that the user does not know.
+                // Report violations at the policy, because the user never sees the generated route.
                 let at_policy = |one| Violation { path: format!("policies.{name}"), ..one };
                 let route =
                     Arc::new(route.map_err(|all| all.into_iter().map(at_policy).collect::<Vec<_>>())?);
@@ -48,8 +48,8 @@ impl OwnRoutes {
 }
 
 impl Plan {
-    /// Returns the route of the config whose early limits also count this request, because a
-    /// [limited](PolicyRoute::is_limited) route of a policy takes the request in its place.
+    /// Returns the configured route whose early limits also apply to this request, because a
+    /// policy's [limited](PolicyRoute::is_limited) route has intercepted it.
     pub(crate) fn limiting_route(&self, head: &Head<'_>) -> Option<&CompiledRoute> {
         if !self.catalog.has_path(head.path) {
             return None;

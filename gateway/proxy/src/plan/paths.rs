@@ -1,7 +1,7 @@
-//! Finds the route of a request in all the ways in which targets can read the request.
+//! Routes a request, and checks every reading of it: each way in which a target could interpret it.
 //!
-//! Most routes get a normalised path, and routes with `raw_path` get the unchanged path. In both cases,
-//! policies and the target see the same bytes.
+//! Most routes get a normalised path, and routes with `raw_path` get the unchanged path. In both
+//! cases, policies and the target see the same bytes.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -15,32 +15,32 @@ use http::Method;
 
 use crate::plan::{Action, CompiledRoute, Matched, Plan};
 
-/// Why no route takes a request.
+/// Why a request is not routed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unrouted {
-    /// No route can take requests with this path.
+    /// The path is invalid for every route.
     #[error(transparent)]
     Path(BadPath),
-    /// Only a route with `raw_path` could take requests with this path.
+    /// The path is valid only for routes with `raw_path`.
     #[error("{0}, which only routes with `raw_path` accept")]
     NotRaw(BadPath),
-    /// The path is a different one for servers that ignore parameters.
+    /// Servers that ignore path parameters (`;`) would see a different path.
     #[error("the path is ambiguous: without its `;` parameters it matches another route")]
     Parameters,
-    /// A target could read the path in a way that gets around another route.
+    /// A target could interpret the path in a way that bypasses another route.
     #[error("the path is ambiguous: a target could read it as the path of another route")]
     Guarded,
     /// The normalised path belongs to a route with `raw_path`, but the unchanged path does not.
     #[error("the path has dot segments or double slashes that its target could read differently")]
     Changed,
-    /// The method has a letter in lower case.
+    /// The method contains a lowercase letter.
     #[error("the method is not in upper case")]
     MethodCase,
-    /// A target could read the method, a header or a query parameter in a way that gets around
-    /// another route, or that no route takes.
+    /// A target could interpret the method, a header or a query parameter in a way that bypasses
+    /// another route or matches no route.
     #[error(transparent)]
     Ambiguous(#[from] Ambiguous),
-    /// No route fits.
+    /// No route matches.
     #[error("no route matches this request")]
     NoRoute,
 }
@@ -63,13 +63,13 @@ impl Plan {
         sent: &'h str,
         reading: &mut Reading,
     ) -> Result<(Matched<'_>, Cow<'h, str>), Unrouted> {
-        // Methods have a case (RFC 9110, section 9.1), but Django and others ignore it.
+        // Methods are case-sensitive (RFC 9110, section 9.1), but Django and others ignore case.
         if head.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
             return Err(Unrouted::MethodCase);
         }
         let (matched, path) = self.find_by_path(head, sent, reading)?;
         if *head.method == Method::HEAD && matched.route.matches[matched.index].methods().is_empty() {
-            // Targets answer HEAD with their code for GET (RFC 9110, section 9.3.2).
+            // Targets serve HEAD with their GET handler (RFC 9110, section 9.3.2).
             let get = self.find(&Head { method: &Method::GET, ..*head }, sent, &mut Reading::default())?;
             if guards(get.0.route, matched.route) {
                 return Ok(get);
@@ -96,7 +96,7 @@ impl Plan {
         if is_changed && self.raw_routes > 0 {
             match self.find_raw(head, sent, reading) {
                 Ok(Some(matched)) => return Ok((matched, Cow::Borrowed(sent))),
-                // Another route may still take the normalised path.
+                // Another route may still match the normalised path.
                 other => refusal = other.err(),
             }
         }
@@ -140,9 +140,9 @@ impl Plan {
         Ok(Some(matched))
     }
 
-    /// Checks that targets can't read a normalised path as the path of another route: servlet
-    /// containers ignore parameters (`;`), and most targets read `%40` as `@`. A pattern that names
-    /// the parameter or the escape is exempt.
+    /// Checks that targets can't interpret a normalised path as another route's path: servlet
+    /// containers ignore parameters (`;`), and most targets decode `%40` to `@`. A pattern that
+    /// itself contains the parameter or the escape is exempt.
     fn check_normal(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> Result<(), Unrouted> {
         let pattern = &matched.route.matches[matched.index].path;
         if let Some(path) = path::without_parameters(head.path).filter(|_| !pattern.contains(';')) {
@@ -164,8 +164,9 @@ impl Plan {
         Ok(())
     }
 
-    /// Checks the further readings of a method, header or query parameter that routes have looked at.
-    /// Each must have a route, and must not get around another route with any reading of the path.
+    /// Checks the alternative readings of each method, header or query parameter that routing has
+    /// examined. Each must match a route, and must not bypass another route with any reading of the
+    /// path.
     #[cold]
     fn check_readings(
         &self,
@@ -178,7 +179,7 @@ impl Plan {
             let path = reading.path(head.path, &[]);
             let other = Head { path: &path, ..*head };
             let is_refused = if matches!(matched.route.action, Action::Respond(_) | Action::Redirect(_)) {
-                // No target reads the request, so only policies matter.
+                // The request reaches no target, so only policies matter.
                 self.route_in(&other, reading)
                     .is_some_and(|other| has_more_policies(other.route, matched.route))
             } else if path == head.path {
@@ -194,8 +195,9 @@ impl Plan {
         Ok(())
     }
 
-    /// True if another route guards this reading of a path, unchanged or with escapes for its brackets. The second
-    /// spelling doesn't count if the matched route itself names a bracket.
+    /// True if another route guards this reading of a path, as it is or with its brackets
+    /// percent-encoded. The encoded form is ignored if the matched pattern itself contains a
+    /// bracket.
     fn gets_around(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
         let pattern = &matched.route.matches[matched.index].path;
         let is_guarded = |path: &str| {
@@ -207,9 +209,9 @@ impl Plan {
             || self.gets_around_loosely(head, matched, reading)
     }
 
-    /// True if a target that ignores case and a slash at the end can take the path for that of a route
-    /// with a further policy or a fixed error. A pattern that names the capital letter or the slash is
-    /// exempt.
+    /// True if a target that ignores case and trailing slashes could confuse the path with that of
+    /// a route that has an additional policy or a fixed error. A pattern that itself contains the
+    /// uppercase letter or the slash is exempt.
     #[inline]
     fn gets_around_loosely(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
         let is_guarded = |path: &String| {
@@ -228,7 +230,7 @@ impl Plan {
     }
 }
 
-/// True if a pattern names a parameter or an escape that this reading of a path has lost.
+/// True if a pattern contains a parameter or an escape that this reading of the path has dropped.
 fn is_exempt(pattern: &PathPattern, path: &str) -> bool {
     (pattern.contains('%') || pattern.contains(';')) && !pattern.matches(path)
 }

@@ -1,4 +1,4 @@
-//! Finds the requests that another route would take after a change of the config.
+//! Finds the requests that would match a different route after a config change.
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -10,7 +10,7 @@ use model::{Config, Name, api::Reroute};
 
 use crate::plan::Plan;
 
-/// A report has at most this many pairs of an old and a new route.
+/// The maximum number of (old route, new route) pairs in a report.
 const REROUTES_MAX: usize = 100;
 /// The maximum number of example requests for each pair.
 const EXAMPLES_MAX: usize = 3;

@@ -39,21 +39,21 @@ use rare::RareParts;
 pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
 pub(crate) use weighted::Weighted;
 
-/// A compiled route. It refers to policies and upstreams by their names, so that a change of these
-/// does not affect it.
+/// A compiled route. It refers to policies and upstreams by name, so it need not be recompiled when
+/// they change.
 #[derive(Debug)]
 pub struct CompiledRoute {
     /// The name of the route.
     pub name: Name,
     /// The destination of requests.
     pub action: Action,
-    /// Changes to the headers of the request.
+    /// Changes to the request headers.
     pub request: CompiledHeaders,
-    /// Changes to the headers of the response.
+    /// Changes to the response headers.
     pub response: CompiledHeaders,
     /// True if plain HTTP requests are redirected to HTTPS.
     pub(crate) https_redirect: bool,
-    /// True if the route takes paths as the client has sent them.
+    /// True if the route matches the raw path instead of the normalised one.
     pub(crate) raw_path: bool,
     /// Which requests appear in the access log.
     pub(crate) access_log: LogRule,
@@ -88,7 +88,7 @@ pub enum Action {
     Redirect(Box<CompiledRedirect>),
     /// Respond with a fixed response.
     Respond(Box<CompiledResponse>),
-    /// Send requests to several upstreams, and build one response from theirs.
+    /// Send requests to several upstreams, and combine their responses.
     Compose(Box<Composition>),
 }
 
@@ -177,7 +177,7 @@ impl CompiledRoute {
         }
     }
 
-    /// True if the route puts something about the caller into requests for the target, or into redirects.
+    /// True if the route puts caller-specific data into upstream requests or redirects.
     pub(crate) fn has_personal_requests(&self) -> bool {
         self.request.is_personal() || self.rare.as_ref().is_some_and(|rare| rare.has_personal_requests())
     }
@@ -192,12 +192,12 @@ impl CompiledRoute {
         self.rare.as_ref()?.redirect_path.as_ref()
     }
 
-    /// Returns whether URLs of the target are replaced in responses.
+    /// Returns whether the target's URLs are rewritten in responses.
     pub(crate) fn public_urls(&self) -> Option<bool> {
         self.rare.as_ref()?.public_urls
     }
 
-    /// Returns the changes for the upstream that was picked, if upstreams have changes of their own.
+    /// Returns the request and response changes specific to the picked upstream, if any.
     pub(crate) fn split_changes(&self, picked: &Name) -> Option<&SplitChanges> {
         let splits = &self.rare.as_ref()?.splits;
         let Action::Forward(weighted) = &self.action else { return None };
@@ -216,8 +216,8 @@ impl CompiledRoute {
         self.spec.hosts.iter().map(String::as_str).chain(any)
     }
 
-    /// Returns a number that changes when the config changes what targets get or what clients get. It is 0
-    /// if the route has no policy of the stage [`Stage::Cache`].
+    /// Returns a version that changes whenever the config changes the upstream request or the
+    /// response. It is 0 if the route has no policy in [`Stage::Cache`].
     pub(crate) fn version(&self) -> u64 {
         self.rare.as_ref().map_or(0, |rare| rare.version)
     }
@@ -227,8 +227,8 @@ impl CompiledRoute {
         self.rare.as_ref()?.log_condition.as_ref()
     }
 
-    /// Returns what the expressions in the path and the header changes read of a request, or `None` if
-    /// there are no expressions.
+    /// Returns the request facts that the path and header expressions read, or `None` if there are
+    /// no expressions.
     pub(crate) fn expression_facts(&self) -> Option<FactSet> {
         self.rare.as_ref()?.facts
     }
@@ -359,7 +359,7 @@ impl Action {
             }
             (false, None, Some(respond), None) => {
                 let mut headers = HeaderMap::new();
-                // `model` refuses more.
+                // Validation in `model` rejects any further headers.
                 for (name, value) in respond.headers.iter().take(header_map::CONFIGURED_MAX) {
                     let location = format!("{path}.respond.headers.{name}");
                     headers.extend(

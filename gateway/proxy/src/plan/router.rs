@@ -36,15 +36,15 @@ const LABELS_MAX: usize = 127;
 pub(crate) struct Router {
     /// The host patterns: exact names, `.suffix` for wildcards, and an empty name for all hosts.
     hosts: Table<Host>,
-    /// The number of wildcards by their number of labels, to skip useless look-ups.
+    /// The number of wildcard hosts for each label count, to skip useless look-ups.
     wildcards: Arc<[u32; LABELS_MAX + 1]>,
-    /// The number of all wildcards. Without any, suffixes need no look-up.
+    /// The total number of wildcard hosts. If it is 0, suffixes need no look-up.
     wildcards_in_all: u32,
     /// The candidates by the hash of their host, shape and literals.
     buckets: Table<Bucket>,
     hasher: RandomState,
     next_host: u32,
-    /// Each change of the routes replaces this cache.
+    /// A cache that is reset whenever the routes change.
     overlaps: Arc<owner::Overlaps>,
 }
 
@@ -54,13 +54,13 @@ struct Host {
     /// The key, as returned by [`host_key`].
     name: CompactString,
     id: u32,
-    /// The shapes of its path patterns with the number of patterns, in the order of precedence.
+    /// The shapes of the host's path patterns, each with its pattern count, in order of precedence.
     shapes: SmallVec<[(Shape, u32); 2]>,
-    /// Its regular expressions in the order of precedence.
+    /// The host's regex matches, in order of precedence.
     regexes: Option<Arc<Vec<Candidate>>>,
 }
 
-/// A match of a route at one of its hosts.
+/// One match of a route, for one of the route's hosts.
 #[derive(Clone)]
 struct Candidate {
     route: Arc<CompiledRoute>,
@@ -173,8 +173,7 @@ impl Router {
         Some((&candidate.route, candidate.index.into()))
     }
 
-    /// Returns the suffixes of a host, longest first. Omits those with a number of labels that no
-    /// wildcard has.
+    /// Returns the suffixes of a host, longest first. Skips label counts that no wildcard has.
     fn suffixes<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
         let any = self.wildcards_in_all > 0;
         let dots = if any { host.bytes().filter(|byte| *byte == b'.').count() } else { 0 };
@@ -247,7 +246,6 @@ impl Router {
         Some(hash.finish())
     }
 
-    /// Adds a route.
     pub(crate) fn insert(&mut self, route: &Arc<CompiledRoute>) {
         self.overlaps = Arc::default();
         for pattern in distinct_hosts(route) {
@@ -277,7 +275,6 @@ impl Router {
         }
     }
 
-    /// Removes a route.
     pub(crate) fn remove(&mut self, route: &Arc<CompiledRoute>) {
         self.overlaps = Arc::default();
         for pattern in distinct_hosts(route) {
@@ -353,8 +350,7 @@ fn pattern_hash(hasher: &RandomState, host: u32, matcher: &CompiledMatch) -> Opt
     Some((shape, hash.finish()))
 }
 
-/// Adds a piece and its end to the hash, so that the pieces `a`, `bc` and `ab`, `c` have different
-/// hashes.
+/// Hashes a string and a terminator, so that `a`, `bc` and `ab`, `c` hash differently.
 fn hash_piece(hash: &mut ahash::AHasher, text: &str) {
     hash.write(text.as_bytes());
     hash.write_u8(b'/');
@@ -373,8 +369,7 @@ fn host_key(pattern: &str) -> &str {
     pattern.strip_prefix('*').unwrap_or(pattern)
 }
 
-/// The ends of the segments in a path, up to the largest number of segments that a pattern can
-/// have.
+/// The end offsets of a path's segments, up to the maximum number of segments in a pattern.
 struct Segments<'a> {
     path: &'a str,
     ends: [u32; SEGMENTS_MAX + 1],

@@ -1,4 +1,4 @@
-//! The sinks of a Plan: which requests they get, and where they are.
+//! The sinks of a Plan: their request filters and their destinations.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use model::{
     sink::{self, Sink, SinkHeader, SinkLogs, SinkType},
 };
 
-/// Headers of the message itself, which the gateway sets.
+/// Headers that the gateway sets itself, and that a sink therefore can't configure.
 const RESERVED: [HeaderName; 6] = [
     header::HOST,
     header::CONTENT_TYPE,
@@ -28,7 +28,7 @@ const RESERVED: [HeaderName; 6] = [
     header::TRANSFER_ENCODING,
     header::CONNECTION,
 ];
-/// Request headers that always have credentials, and so can't be in log lines.
+/// Request headers that always carry credentials, and so must not be logged.
 const CREDENTIALS: [&str; 4] = ["authorization", "proxy-authorization", "cookie", "x-api-key"];
 /// The maximum number of request headers in a log line, and the maximum length of their names. With
 /// these limits, a line fits into a syslog message.
@@ -46,7 +46,7 @@ pub(crate) struct Sinks {
     pub(crate) all: Arc<[Arc<CompiledSink>]>,
     /// True if a sink wants traces or log lines.
     pub(crate) wants_requests: bool,
-    /// The highest share of traces that a sink wants, or `None` if no sink wants traces.
+    /// The highest trace sampling rate of any sink, or `None` if no sink wants traces.
     pub(crate) trace_percent: Option<f64>,
     /// The request headers that any sink wants.
     pub(crate) headers: Arc<[HeaderName]>,
@@ -64,9 +64,9 @@ pub(crate) struct CompiledSink {
     pub(crate) headers: HeaderMap,
     pub(crate) queue: Arc<Queue>,
     buffer_bytes: usize,
-    /// The memory for data that waits. The rest of the buffer is for the bodies of requests to the sink.
+    /// The memory budget for queued data. The rest of the buffer is for request bodies to the sink.
     pub(crate) memory: Arc<Memory>,
-    /// How many bytes are sent at the same time.
+    /// The maximum number of bytes in flight.
     pub(crate) round_bytes: usize,
     /// The size of the spool, or 0.
     pub(crate) spool_bytes: u64,
@@ -97,7 +97,7 @@ impl Sinks {
     }
 }
 
-/// Compiles a sink. It takes over the waiting data and the counts of the sink that had its name before.
+/// Compiles a sink. It inherits the queued data and the counters of the previous sink of that name.
 fn compile(
     name: &Name,
     spec: &Sink,
@@ -150,7 +150,7 @@ fn compile(
     })
 }
 
-/// Checks the sizes, and that the fields fit to the type.
+/// Checks the sizes, and that the fields are valid for the sink's type.
 fn check_fields(spec: &Sink, path: &str, violations: &mut Violations) {
     if spec.traces.is_none() && spec.logs.is_none() && !spec.audit {
         violations.add(path.to_owned(), "needs traces, logs or audit".to_owned());
@@ -230,7 +230,7 @@ fn compile_headers(spec: &Sink, config: &Config, path: &str, violations: &mut Vi
         let parsed = HeaderName::try_from(name.as_str()).ok().filter(|name| !RESERVED.contains(name));
         match (parsed, HeaderValue::try_from(text.as_str())) {
             (Some(name), Ok(mut value)) => {
-                // Most of them are credentials.
+                // Most of these headers carry credentials.
                 value.set_sensitive(true);
                 headers.insert(name, value);
             }

@@ -1,4 +1,4 @@
-//! The TCP routes of a Plan, and the selection for a connection.
+//! The TCP routes of a Plan, and route selection for a connection.
 
 use std::sync::{
     Arc,
@@ -43,8 +43,7 @@ impl CompiledTcpRoute {
     }
 }
 
-/// The state of a TCP route apart from its config. It is kept as long as a route with this name
-/// exists.
+/// The runtime state of a TCP route. It survives config changes as long as the route's name exists.
 #[derive(Debug, Default)]
 pub(crate) struct TcpState {
     /// Open connections. Counted only if the route limits them.
@@ -166,8 +165,8 @@ impl TcpRoutes {
     }
 
     /// Returns the TCP route for a connection to the TLS listener, or `None` if the gateway must
-    /// terminate TLS itself. The more specific host pattern wins, of a route or a certificate. A
-    /// route for all hosts applies only if no certificate matches.
+    /// terminate TLS itself. Between a route and a certificate, the more specific host pattern
+    /// wins. A catch-all route applies only if no certificate matches.
     pub(crate) fn for_tls(
         &self,
         host: Option<&str>,
@@ -188,12 +187,12 @@ impl Listener {
         !(self.exact.is_empty() && self.wildcard.is_empty())
     }
 
-    /// Returns the route for a client that sends this host name, or none.
+    /// Returns the route for this server name (SNI), or for a client that sends none.
     pub(crate) fn for_host(&self, host: Option<&str>) -> Option<&Arc<CompiledTcpRoute>> {
         host.and_then(|host| self.named(host)).map(|(route, _)| route).or(self.any.as_ref())
     }
 
-    /// Returns the route for all other hosts.
+    /// Returns the catch-all route.
     pub(crate) fn any(&self) -> Option<&Arc<CompiledTcpRoute>> {
         self.any.as_ref()
     }

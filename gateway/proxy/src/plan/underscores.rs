@@ -1,5 +1,5 @@
-//! Drops request headers whose names have `_`, `.` or other punctuation than `-`. Many servers take
-//! `x_user` for `x-user`, so a client could forge a header that only the target knows.
+//! Drops request headers whose names contain `_`, `.` or any other punctuation except `-`. Many
+//! servers treat `x_user` as `x-user`, so a client could forge a header that only the target knows.
 
 use gateway_core::message::{grpc::Call, headers};
 use http::{HeaderMap, HeaderName, Method};
@@ -9,9 +9,8 @@ use policy::directory::Directory;
 use crate::plan::{Action, CompiledRoute, Plan};
 
 impl Plan {
-    /// Drops the headers with punctuation from a request of this route, and returns their names.
-    /// Headers that the route asks for by name stay. So does the metadata of a gRPC call to an
-    /// upstream with HTTP/2.
+    /// Drops the headers with punctuation in their names, and returns these names. Keeps headers
+    /// that the route references by name, and the metadata of gRPC calls to an HTTP/2 upstream.
     #[cold]
     pub(crate) fn drop_punctuated(
         &self,

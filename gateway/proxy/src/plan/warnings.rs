@@ -1,4 +1,4 @@
-//! Warns about changes that give an operation a second address with less protection.
+//! Warns about changes that expose an operation at a second, less protected address.
 
 use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::plan::{CompiledRoute, Plan, route::PolicyKinds};
 const ROUTES_MAX: usize = 100;
 
 impl Plan {
-    /// Returns the warnings about a valid change, in sentences. `after` is the config with the change.
+    /// Returns warning messages for a valid change. `after` is the config with the change applied.
     pub fn warnings(&self, after: &Config, ops: &[Op]) -> Vec<String> {
         let put = ops.iter().filter(|op| matches!(op, Op::Put { .. })).map(Op::target);
         let put: BTreeSet<(Kind, &Name)> =
@@ -88,8 +88,9 @@ impl Plan {
         })
     }
 
-    /// Describes a route for gRPC calls whose access control the JSON route `name` lacks, although it
-    /// calls the same method of the same upstream. `is_new` selects the routes that are worth a warning.
+    /// Describes a gRPC route that has access control which the JSON route `name` lacks, although
+    /// both call the same method of the same upstream. `is_new` selects the routes that are worth a
+    /// warning.
     fn find_guarded_grpc_route(
         &self,
         policy: &dyn Policy,

@@ -1,4 +1,4 @@
-//! The phase in which the policies of a route decide about a request.
+//! The authorization phase, which runs a route's policies on a request.
 
 use std::{borrow::Cow, future::poll_fn, time::Duration};
 
@@ -19,10 +19,10 @@ use crate::plan::{Action, CompiledRoute, Matched, Plan};
 
 /// How long one policy may wait.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How often one policy may wait, or have the body read, for one request.
+/// How many times one policy may wait or request the body, per request.
 const WAITS_MAX: usize = 16;
 
-/// What the policies of a route have decided.
+/// The result of running a route's policies.
 #[derive(Default)]
 pub(super) struct Authorized {
     /// The response of a policy that answers the request.
@@ -30,9 +30,9 @@ pub(super) struct Authorized {
     /// The query if a policy has changed it. The inner value is `None` if the policy has removed
     /// it.
     pub(super) changed_query: Option<Option<String>>,
-    /// The path that a policy wants to be forwarded.
+    /// The path to forward, if a policy has rewritten it.
     pub(super) new_path: Option<String>,
-    /// Who sends the request, for the expressions of a composition.
+    /// The caller, for the expressions of a composition.
     pub(super) caller: Option<Caller<'static>>,
 }
 
@@ -100,8 +100,8 @@ impl Flow<'_> {
     }
 }
 
-/// Returns the policies for a request in their order, or only those `after` a policy. A route of the
-/// gateway itself can get early limits of another route.
+/// Returns a request's policies in order, or only the ones after `after`. A route added by the
+/// gateway itself can inherit the early limits of another route.
 fn policies_to_run<'p>(
     plan: &'p Plan,
     route: &'p CompiledRoute,
@@ -149,7 +149,7 @@ impl Services {
         exchange: &mut Exchange<'_>,
     ) -> Result<Option<Box<Response<ResponseBody>>>, Refused<'p>> {
         for policy in policies {
-            // A route is never served without a policy that it names.
+            // Fail closed: a route is never served if one of its policies is missing.
             let policy = policy.ok_or_else(|| {
                 let text = "The gateway can't serve this route. Try again later.";
                 Refused { policy: None, refusal: Refusal::new(Code::Unavailable, Reason::Internal, text) }
@@ -173,8 +173,8 @@ impl Services {
         Ok(None)
     }
 
-    /// Does what a policy waits for, until the policy has decided. Returns the response if the
-    /// policy answers the request.
+    /// Drives a policy until it decides, performing each operation that it waits for. Returns the
+    /// response if the policy answers the request.
     async fn decide(
         &self,
         policy: &dyn Policy,
@@ -213,8 +213,8 @@ impl Services {
     }
 }
 
-/// The refusal of a request whose body could not be read. `exceeded` is the limit that the body has
-/// exceeded.
+/// Returns the refusal for an unreadable request body. `exceeded` is the size limit that the body
+/// exceeded, if any.
 pub(super) fn unreadable(missing: Missing, exceeded: Option<u64>) -> Refusal {
     match (missing, exceeded) {
         (_, Some(bytes_max)) => Refusal::body_too_large(bytes_max),

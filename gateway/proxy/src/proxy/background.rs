@@ -1,4 +1,4 @@
-//! Runs the rest of a route without a client, for a policy.
+//! Runs the rest of a route in the background on behalf of a policy, without a client.
 
 use std::{borrow::Cow, pin::Pin, rc::Rc, sync::Arc};
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::plan::{CompiledRoute, Matched};
 
-/// The rest of the route that a request has taken.
+/// The remaining policies and the action of the matched route.
 pub(super) struct RouteChain<'f> {
     pub(super) services: &'f Rc<Services>,
     pub(super) connection: &'f Rc<Connection>,
@@ -72,7 +72,7 @@ impl RemainingChain for RouteChain<'_> {
     }
 }
 
-/// A request that is independent of its client.
+/// A background request, detached from its client.
 struct Detached {
     services: Rc<Services>,
     /// The connection of the client that caused the request. Targets get its address.

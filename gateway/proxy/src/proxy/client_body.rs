@@ -1,4 +1,4 @@
-//! The body of a response as the client gets it. The exchange ends with it.
+//! The response body sent to the client. The exchange ends with it.
 
 use std::{
     pin::Pin,
@@ -25,15 +25,15 @@ use panics::{Operation, Panic};
 
 use super::{services::Services, stream::OpenStream, upgrade::Tunnel};
 
-/// The body of a response as the client gets it. The exchange ends when this is dropped.
+/// The response body sent to the client. The exchange ends when it is dropped.
 pub(crate) struct ClientBody {
     body: ResponseBody,
-    /// What the connection becomes after a 101 response.
+    /// The tunnel that takes over the connection after a 101 response.
     tunnel: Option<Box<Tunnel>>,
     exchange: Box<Ending>,
 }
 
-/// The facts about an exchange that are recorded when it ends, however it ends.
+/// The state of an exchange that is recorded on drop, however the exchange ends.
 pub(crate) struct Ending {
     services: Rc<Services>,
     connection: Rc<Connection>,
@@ -50,10 +50,10 @@ pub(crate) struct Ending {
     pub(crate) upload: Option<Rc<Progress>>,
     /// Permits of concurrency limits, which the exchange holds until it ends.
     pub(crate) guards: Vec<Box<dyn Guard>>,
-    /// How many bytes of the body the client was sent.
+    /// The number of body bytes sent to the client.
     bytes_out: u64,
     pub(crate) began: Instant,
-    /// True for a request of a client. Others are not counted.
+    /// True for a client's request. Background requests are not counted.
     has_client: bool,
 }
 
@@ -69,7 +69,7 @@ impl Ending {
         Self::new(services, connection, stream, true)
     }
 
-    /// Begins an exchange of the gateway itself, because of a request on this connection.
+    /// Begins a background exchange that a request on this connection has triggered.
     pub(super) fn without_client(services: &Rc<Services>, connection: &Rc<Connection>) -> Box<Self> {
         Box::new(Self::new(services.clone(), connection.clone(), None, false))
     }
@@ -97,8 +97,8 @@ impl Ending {
         }
     }
 
-    /// Reports a panic that has ended the request with this id before its response began. Returns the
-    /// error for the client.
+    /// Reports a panic that ended request `id` before its response began. Returns the error for the
+    /// client.
     #[cold]
     pub(super) fn fail(&mut self, panic: Panic, id: &HeaderValue) -> ErrorResponse {
         self.report(panic.label("request_id", id.to_str().unwrap_or_default()));
@@ -172,7 +172,7 @@ impl ClientBody {
         self.tunnel.take()
     }
 
-    /// The length of a complete body.
+    /// Returns the length of the body if it is fully buffered.
     pub(crate) fn full_length(&self) -> Option<u64> {
         self.body.full_length()
     }
@@ -187,7 +187,7 @@ impl ClientBody {
         (self.exchange.status, self.exchange.reason) = (status, Some(reason));
     }
 
-    /// Records that the client did not get all of the response. Unless the body itself broke off,
+    /// Records that the response was truncated. Unless the body itself failed, the cause is that
     /// the client has gone away.
     pub(crate) fn was_cut(&mut self) {
         self.exchange.reason.get_or_insert(Reason::ClientGone);

@@ -1,7 +1,7 @@
-//! Composition: a route sends requests to several upstreams, and builds one response from theirs.
+//! Composition: a route sends requests to several upstreams, and combines their responses.
 //!
-//! [`run`] runs the steps. It knows neither upstreams nor connections, so the order of the steps can
-//! be tested, and a config can be tried out, without targets.
+//! [`run`] runs the steps. It knows neither upstreams nor connections, so the order of the steps
+//! can be tested, and a config can be tried out, without targets.
 
 mod background;
 mod budget;
@@ -75,7 +75,7 @@ pub(super) struct ComposedRequest<'a> {
 }
 
 impl Flow<'_> {
-    /// Sends the requests of all steps, and returns the response that is built from theirs.
+    /// Sends the requests of all steps, and returns the combined response.
     pub(super) async fn compose(
         &mut self,
         head: &Parts,
@@ -148,8 +148,8 @@ impl Flow<'_> {
         Ok(headers)
     }
 
-    /// Records the outcome of the steps in the metrics and the access log, and informs policies
-    /// that learn from the response time.
+    /// Records the outcome of the steps in the metrics and the access log, and reports the response
+    /// time to adaptive policies.
     fn record(&mut self, composition: &Composition, composed: &Composed) {
         let Composed { response, steps } = composed;
         self.count(composition, steps, response.is_ok());
@@ -197,7 +197,7 @@ impl Flow<'_> {
         let refusal = match upload.read(bytes_max, memory).await {
             Ok(()) => match upload.content(bytes_max) {
                 Content::Whole(body) => {
-                    // The body is not larger than the limit.
+                    // This cannot fail, because the body is within the limit.
                     let _ = budget.count(body.len());
                     return Ok(Some(body.clone()));
                 }
@@ -209,7 +209,7 @@ impl Flow<'_> {
     }
 }
 
-/// Stands for the response in place of the name of a step.
+/// The pseudo step name that refers to the response.
 const RESPOND: &str = "respond";
 
 fn no_memory() -> Refusal {
@@ -217,9 +217,9 @@ fn no_memory() -> Refusal {
     Refusal::new(Code::Unavailable, Reason::Overloaded, text)
 }
 
-/// Reads the client's body for expressions. Its type must say that it is JSON: web pages can send
-/// other types to other sites without permission (Fetch standard, section 3.2.1), and the gateway
-/// would make valid JSON of them.
+/// Parses the client's body for expressions. The content type must be JSON: browsers send other
+/// types cross-site without a preflight (Fetch standard, section 3.2.1), and the gateway would turn
+/// such a body into valid JSON.
 async fn read_json(
     headers: &HeaderMap,
     body: &Bytes,

@@ -45,7 +45,7 @@ use crate::{
 
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 const TE: HeaderValue = HeaderValue::from_static("te");
-/// Bodies of up to this length are not ended when their caller loses the access.
+/// Bodies up to this size are not aborted when their caller loses access.
 const SHORT_BODY_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Where a request is forwarded, and for whom.
@@ -54,24 +54,23 @@ pub(super) struct Forwarding<'f> {
     pub(super) upstream: &'f UpstreamRef<'f>,
     /// The changes that the route makes only for this upstream.
     pub(super) split: Option<&'f SplitChanges>,
-    /// The path that a policy has chosen, in place of the changes of the route.
+    /// The path that a policy has set. It overrides the route's rewrite.
     pub(super) new_path: Option<String>,
     /// The client's address, as reported by trusted proxies.
     pub(super) client: IpAddr,
     /// The scheme of the URL that the client requested.
     pub(super) scheme: Scheme,
-    /// What the client's headers asked for.
+    /// The options from the client's hop-by-hop headers.
     pub(super) found: headers::HopInfo,
 }
 
-/// True if a body can take a long time.
+/// True if a body may take a long time to transfer.
 fn is_long(body: &impl Body) -> bool {
     body.size_hint().exact().is_none_or(|length| length > SHORT_BODY_BYTES_MAX)
 }
 
 impl Flow<'_> {
-    /// Turns the head of the request into the head for the target. Returns the version of HTTP that
-    /// the client speaks.
+    /// Rewrites the request head for the target. Returns the client's HTTP version.
     fn prepare(
         &self,
         head: &mut Parts,
@@ -118,14 +117,15 @@ impl Flow<'_> {
         Ok(version)
     }
 
-    /// Applies changes of the route to the headers of the request.
+    /// Applies the route's changes to the request headers.
     #[inline]
     fn change_headers(&self, changes: &CompiledHeaders, headers: &mut HeaderMap) {
         forged::remove(headers, self.upload.as_ref(), changes.removed());
         changes.apply(headers, |changes, _| self.render(changes, None));
     }
 
-    /// Adds the headers that inform a target about the client, who speaks this version of HTTP.
+    /// Adds the forwarding headers that describe the client. `version` is the client's HTTP
+    /// version.
     pub(super) fn describe_client(
         &self,
         headers: &mut HeaderMap,
@@ -182,7 +182,7 @@ impl Flow<'_> {
         if let Some(copies) = copies.take_if(|copies| copies.is_ready()) {
             copies.send(client, self.connection);
         }
-        // When the response arrives, this part of the route is no longer in the CPU cache.
+        // Read this now: by the time the response arrives, the route is no longer in the CPU cache.
         let public_urls = split.and_then(|split| split.public_urls).or_else(|| route.public_urls());
         let caller = Caller::client(self.connection, address, version);
         let forwarded = {
@@ -253,7 +253,7 @@ impl Flow<'_> {
         Ok(response)
     }
 
-    /// Ends a long response when its caller loses the access.
+    /// Arranges for a long response to be aborted when its caller loses access.
     pub(super) fn watch_access(&mut self, body: &mut ResponseBody) {
         if is_long(body)
             && let Some(caller) = self.caller.take()
@@ -310,7 +310,7 @@ impl Forwarding<'_> {
     }
 }
 
-/// Returns the upgrade that the client requests in this version of HTTP. The target gets it in HTTP/1.1.
+/// Returns the upgrade that the client requests. The request to the target always uses HTTP/1.1.
 fn requested_upgrade(
     request: &mut Request<RequestBody>,
     version: Version,
@@ -321,8 +321,8 @@ fn requested_upgrade(
     requested
 }
 
-/// True if the time until this response says something about the speed of the target. The duration of an
-/// upload does not, nor does a failure, unless the target was too slow.
+/// True if the response time is a valid latency sample for the target. Uploads, 5xx responses and
+/// failures don't count, except for timeouts.
 fn shows_response_time(forwarded: &Result<TargetResponse, ErrorResponse>, has_body: bool) -> bool {
     match forwarded {
         Ok(answer) => !has_body && !answer.response.status().is_server_error(),
@@ -330,7 +330,7 @@ fn shows_response_time(forwarded: &Result<TargetResponse, ErrorResponse>, has_bo
     }
 }
 
-/// Removes the headers of a response that are only for the gateway. The client speaks this version of HTTP.
+/// Removes the response headers that are meant only for the gateway. `version` is the client's.
 fn clean_head(head: &mut http::response::Parts, version: Version) {
     // A 426 response names the protocol to upgrade to in `Upgrade`, which HTTP/2 does not have.
     let asks_for_upgrade = head.status == StatusCode::UPGRADE_REQUIRED && version == Version::HTTP_11;

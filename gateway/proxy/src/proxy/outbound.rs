@@ -15,7 +15,7 @@ use super::services::Services;
 
 impl Outbound for Services {
     fn send(&self, upstream: &Name, mut request: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>> {
-        // Policies can send the headers of a client.
+        // Policies may forward client headers, which can contain private cookies.
         self.plan().remove_private_cookies(request.headers_mut());
         let (services, upstream) = (self.this.upgrade(), upstream.clone());
         Box::pin(async move {

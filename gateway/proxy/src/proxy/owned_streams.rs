@@ -23,7 +23,7 @@ use crate::plan::Plan;
 #[derive(Default)]
 pub(crate) struct OwnedStreams {
     open: RefCell<Vec<Weak<OwnedStream>>>,
-    /// The version of the access rights that the streams were checked with.
+    /// The access version at which the streams were last checked.
     checked: Cell<u64>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct OwnedStream {
 impl OwnedStreams {
     /// Watches a stream until the returned value is dropped.
     pub(super) fn open(&self, owner: CallerId, plan: &Plan, now_s: u64) -> Rc<OwnedStream> {
-        // The caller may have lost the access before the target has answered.
+        // The caller may have lost access before the target responded.
         let is_revoked = Cell::new(!owner.has_access(plan, now_s));
         let stream = Rc::new(OwnedStream { owner, is_revoked, waker: RefCell::default() });
         let mut open = self.open.borrow_mut();
@@ -69,7 +69,7 @@ impl OwnedStreams {
 }
 
 impl OwnedStream {
-    /// Ready when the caller has lost the access.
+    /// Ready when the caller has lost access.
     fn poll_revoked(&self, cx: &Context<'_>) -> Poll<()> {
         if self.is_revoked.get() {
             return Poll::Ready(());
@@ -81,13 +81,13 @@ impl OwnedStream {
         Poll::Pending
     }
 
-    /// Waits until the caller has lost the access.
+    /// Waits until the caller has lost access.
     pub(super) async fn revoked(&self) {
         poll_fn(|cx| self.poll_revoked(cx)).await;
     }
 }
 
-/// Polls a future until it is ready. Returns `None` if the caller of the stream loses the access before.
+/// Polls a future to completion. Returns `None` if the stream's caller loses access first.
 pub(super) fn unless_revoked<F: Future>(
     stream: Option<Rc<OwnedStream>>,
     mut future: Pin<&mut F>,
@@ -98,7 +98,7 @@ pub(super) fn unless_revoked<F: Future>(
     })
 }
 
-/// The body of a response that ends with an error when its caller loses the access.
+/// A response body that fails when its caller loses access.
 pub(super) struct OwnedBody {
     pub(super) body: ResponseBody,
     pub(super) stream: Rc<OwnedStream>,

@@ -1,7 +1,7 @@
-//! Replaces the target's own URLs and paths in responses by public ones, which the client can request.
+//! Rewrites the target's internal URLs and paths in responses to their public form.
 //!
-//! A target often knows only its own address, and the path after the route has changed it. Its
-//! redirects would lead clients past the gateway.
+//! A target often knows only its own address and the rewritten path, so its redirects would make
+//! clients bypass the gateway.
 
 use gateway_core::message::headers;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -9,7 +9,7 @@ use upstream::endpoint::Endpoint;
 
 const REFRESH: HeaderName = HeaderName::from_static("refresh");
 
-/// The public URL of a request, and what the target knows instead.
+/// The public URL of a request, and the corresponding host and prefix that the target saw.
 #[derive(Debug)]
 pub(super) struct PublicUrls<'a> {
     /// `http` or `https`, as the client has requested it.
@@ -18,15 +18,14 @@ pub(super) struct PublicUrls<'a> {
     pub(super) authority: &'a str,
     /// The `Host` header that the target got.
     pub(super) sent_host: &'a str,
-    /// The prefix that the target got, and the client's prefix for it, without trailing slashes, if the
-    /// route replaces the prefix.
+    /// If the route rewrites the prefix: the target's prefix and the client's, without trailing
+    /// slashes.
     pub(super) prefixes: Option<(&'a str, &'a str)>,
-    /// True if paths, links and cookies are replaced too, and not only URLs with the target's
-    /// address.
+    /// True to rewrite paths, links and cookies too, not only URLs with the target's address.
     pub(super) is_complete: bool,
 }
 
-/// True if a response with this status can have URLs to replace, by the `public_urls` of its route.
+/// True if a response with this status needs URL rewriting, given the route's `public_urls`.
 pub(super) fn are_in(status: StatusCode, public_urls: Option<bool>) -> bool {
     public_urls.unwrap_or_else(|| status.is_redirection() || status == StatusCode::CREATED)
 }
@@ -48,7 +47,7 @@ impl PublicUrls<'_> {
         }
     }
 
-    /// Replaces the values of a header for which `new` returns another one.
+    /// Replaces each value of a header for which `new` returns `Some`.
     fn replace(&self, headers: &mut HeaderMap, name: &HeaderName, new: impl Fn(&str) -> Option<String>) {
         let changed = |value: &HeaderValue| HeaderValue::try_from(new(value.to_str().ok()?)?).ok();
         let values: Vec<_> = headers.get_all(name).iter().map(|value| (value, changed(value))).collect();
@@ -67,7 +66,7 @@ impl PublicUrls<'_> {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https:") => ("https", rest),
             _ if self.is_complete && url.starts_with('/') => {
                 let path = Some(self.path(url)).filter(|path| path != url)?;
-                // Browsers take `//other.example` for another host, also with a backslash or tab.
+                // Browsers treat `//other.example` as another host, also with a backslash or tab.
                 let names_host = matches!(path.as_bytes(), [_, b'/' | b'\\' | b'\t', ..]);
                 return Some(if names_host { self.absolute(&path) } else { path });
             }
@@ -83,7 +82,7 @@ impl PublicUrls<'_> {
         format!("{}://{}{path}", self.scheme, self.authority)
     }
 
-    /// True if this host and port stand for the target.
+    /// True if this host and port refer to the target.
     fn is_own(&self, scheme: &str, authority: &str, target: &Endpoint) -> bool {
         let (host, port) = split_port(authority, scheme);
         let is = |(name, at): (&str, u16)| host.eq_ignore_ascii_case(name) && port == at;
@@ -103,7 +102,7 @@ impl PublicUrls<'_> {
         let below =
             |prefix: &str| path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'));
         match self.prefixes {
-            // Some programs know their public path, for example from `X-Forwarded-Prefix`.
+            // Some applications know their public path, for example from `X-Forwarded-Prefix`.
             Some((own, public)) if below(public).is_none() || own.len() >= public.len() => match below(own) {
                 Some("") if public.is_empty() => format!("/{rest}"),
                 Some(below) => format!("{public}{below}{rest}"),
@@ -137,7 +136,7 @@ impl PublicUrls<'_> {
             let (name, value) = part.trim().split_once('=').unwrap_or((part.trim(), ""));
             if at > 0 && name.eq_ignore_ascii_case("path") && value.starts_with('/') {
                 let path = self.path(value);
-                // The path `/a/` would not fit a request for `/a`.
+                // The cookie path `/a/` would not match a request for `/a`.
                 let path = if value == "/" && path.len() > 1 { path.trim_end_matches('/') } else { &path };
                 parts.push(format!(" {name}={path}"));
             } else if at > 0 && name.eq_ignore_ascii_case("domain") {

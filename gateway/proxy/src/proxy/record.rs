@@ -1,5 +1,5 @@
-//! Collects the facts about a request for the access log, sinks and taps, and gives them to these when
-//! the request ends.
+//! Collects data about a request, and passes it to the access log, sinks and taps when the request
+//! ends.
 
 use gateway_core::{
     client::{connection::Connection, upload::Upload},
@@ -23,7 +23,7 @@ impl Services {
         self.taps.is_every_request_wanted() || plan.sinks.wants_requests
     }
 
-    /// Returns the entry for a request of the gateway's client.
+    /// Returns the log entry for a client's request.
     pub(super) fn entry(
         &self,
         plan: &Plan,
@@ -49,7 +49,7 @@ impl Services {
     ) -> ExchangeRecord {
         let mut entry = self.entry(plan, connection, head, id);
         if self.taps.is_active() {
-            // The gateway's own routes get passwords and issue tokens.
+            // Requests to the gateway's own routes carry passwords and tokens.
             let is_own = path::normalise(head.uri.path()).is_ok_and(|path| plan.catalog.has_path(&path));
             entry.capture = self.taps.capture(&head.headers, !is_own);
             if let Some((copy, upload)) =

@@ -25,7 +25,7 @@ pub(super) fn redirected(
 ) -> Result<Response<ResponseBody>, Rejection> {
     let authority = target.authority.as_ref();
     if authority.is_none() && !redirect.sets_host() {
-        // HTTP/1.0 has requests without a Host.
+        // An HTTP/1.0 request may lack a `Host` header.
         return Err(
             ErrorResponse::bad_request("The request can't be redirected, since it names no host").into()
         );

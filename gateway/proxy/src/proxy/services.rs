@@ -1,4 +1,4 @@
-//! What a worker thread offers to the exchanges on it.
+//! The per-worker services that exchanges use.
 
 use std::{
     cell::{Cell, RefCell},
@@ -37,7 +37,7 @@ use crate::{
     settings::Settings,
 };
 
-/// What a worker thread offers to the exchanges on it.
+/// The per-worker services that exchanges use.
 pub(crate) struct Services {
     /// For futures that outlive the call that creates them.
     pub(super) this: Weak<Self>,
@@ -53,7 +53,7 @@ pub(crate) struct Services {
     pub(crate) taps: Arc<Taps>,
     /// The memory for bodies that policies need to read. All workers share it.
     pub(crate) body_memory: Arc<Memory>,
-    /// The same for responses. Clients that don't read theirs can't use up the memory for requests.
+    /// A separate budget for response bodies, so that slow readers can't starve requests of memory.
     pub(crate) response_memory: Arc<Memory>,
     cancellations: Arc<CancellationsByAddress>,
     plan: RefCell<CurrentPlan>,
@@ -73,7 +73,7 @@ pub(crate) struct WorkerCounts {
 pub(crate) struct Shared {
     pub(crate) settings: Arc<Settings>,
     pub(crate) plan: Arc<ArcSwap<Plan>>,
-    /// How many HTTP/2 requests the clients of each address have cancelled.
+    /// The number of cancelled HTTP/2 requests per client address.
     pub(crate) cancellations: Arc<CancellationsByAddress>,
     /// Writes the access log.
     pub(crate) access: SyncSender<access::Lines>,
@@ -97,8 +97,8 @@ impl CurrentPlan {
     }
 }
 
-/// A Plan that requests of one worker hold. Its reference count belongs to this thread; the count
-/// of the Plan itself is written by all cores.
+/// A worker's handle to a Plan. Requests clone it with a thread-local reference count, because all
+/// cores contend on the Plan's own count.
 pub(crate) struct PinnedPlan(Arc<Plan>);
 
 impl std::ops::Deref for PinnedPlan {
@@ -116,7 +116,7 @@ impl Services {
             shared;
         let WorkerCounts { exchanges: metrics, client: client_counts } = counts;
         let (limits, workers) = (&settings.limits, settings.worker_count());
-        // The thread of the sinks counts its requests like a further worker.
+        // The sink thread counts its requests as if it were an additional worker.
         let mut client = upstream::Client::new(
             (number, workers + 1),
             limits.clone(),
@@ -147,7 +147,7 @@ impl Services {
         })
     }
 
-    /// The current Plan, which a request uses to its end.
+    /// Returns the current Plan. A request keeps the same Plan until it ends.
     pub(crate) fn plan(&self) -> Rc<PinnedPlan> {
         let CurrentPlan { cache, pinned } = &mut *self.plan.borrow_mut();
         let newest = cache.load();
@@ -167,7 +167,7 @@ impl Services {
         self.owned_streams.end_revoked(&self.plan(), clock::unix_s());
     }
 
-    /// Returns what policies can use while they decide about a request in this Plan.
+    /// Returns the environment in which the policies of this Plan run.
     pub(super) fn environment<'a>(&'a self, plan: &'a Plan) -> Environment<'a> {
         let (lease, rates) = (&self.settings.lease, &self.settings.rate_limits);
         Environment { directory: plan, outbound: self, lease, rates, memory: &self.body_memory }
@@ -192,8 +192,8 @@ impl Services {
         }
     }
 
-    /// Lets a hook change a response. Returns the error that the client gets instead if this fails.
-    /// `client` is the client's address, unless it stands for many clients.
+    /// Runs a hook on a response. On failure, returns the error to send instead. `client` is the
+    /// client's address, or `None` if many clients share it.
     pub(super) async fn change_response(
         &self,
         mut hook: Box<dyn ResponseHook>,
@@ -216,8 +216,8 @@ impl Services {
         Ok(())
     }
 
-    /// Waits for the addresses of an upstream's targets, which are not resolved yet. Returns the
-    /// upstream of the Plan that has them, or this one if that takes longer than a connection may.
+    /// Waits until an upstream's targets are resolved. Returns the upstream from the updated Plan,
+    /// or `upstream` itself after the connect timeout.
     pub(crate) async fn resolved(&self, upstream: Arc<CompiledUpstream>) -> Arc<CompiledUpstream> {
         let waiting = async {
             loop {
@@ -235,12 +235,12 @@ impl Services {
         newest.flatten().unwrap_or(upstream)
     }
 
-    /// True if the access log has all requests, except for routes that switch it off.
+    /// True if all requests are logged, except on routes that turn the access log off.
     pub(crate) fn logs_requests(&self) -> bool {
         self.settings.access_log.is_some()
     }
 
-    /// A number that increases by one at each call, to take turns.
+    /// Returns a counter that increases with each call, for round-robin selection.
     pub(crate) fn turn(&self) -> u64 {
         let turn = self.turn.get();
         self.turn.set(turn.wrapping_add(1));

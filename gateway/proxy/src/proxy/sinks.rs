@@ -1,8 +1,9 @@
-//! Sends traces and log lines to sinks ([ADR 0060](../../../../docs/adr/0060-the-way-to-a-sink.md)).
+//! Sends traces and log lines to sinks ([ADR
+//! 0060](../../../../docs/adr/0060-the-way-to-a-sink.md)).
 //!
-//! Workers write them into buffers of their own, in their final form, and put these into the queue of
-//! the sink. One thread has a task for each sink, which stores and sends the data. So neither requests
-//! nor other sinks ever wait for a sink.
+//! Each worker encodes them into its own buffers, and pushes the buffers to the sink's queue. One
+//! thread has a task for each sink, which stores and sends the data. So neither requests nor other
+//! sinks ever wait for a sink.
 
 mod disk;
 mod sender;
@@ -20,10 +21,10 @@ use crate::plan::sinks::{CompiledSink, Sinks};
 
 /// A worker hands over a buffer at each tick, or when it has this many bytes.
 const CHUNK_BYTES: usize = 32 << 10;
-/// How often the thread of the sinks wakes while it has little to do.
+/// The sink thread's tick interval while it is mostly idle.
 const QUIET_TICK: Duration = Duration::from_millis(250);
 
-/// The spans and log lines of one worker that are not in the queues of their sinks yet.
+/// One worker's spans and log lines that are not yet flushed to the sinks' queues.
 #[derive(Default)]
 pub(crate) struct SinkBuffers(RefCell<Buffers>);
 
@@ -106,7 +107,7 @@ impl SinkBuffers {
         }
     }
 
-    /// Puts everything into the queues, and releases sinks that the config no longer has.
+    /// Flushes all buffers, and releases sinks that are no longer in the config.
     pub(crate) fn flush(&self, sinks: &Sinks) {
         let own = &mut *self.0.borrow_mut();
         own.flush();

@@ -12,9 +12,9 @@ use http::request::Parts;
 
 use super::services::Services;
 
-/// The memory of a larger head counts towards `body_memory`.
+/// A head larger than this is charged to `body_memory`.
 const UNCOUNTED_HEAD_BYTES_MAX: usize = 16 * 1024;
-/// About the memory of a line in a `HeaderMap`, without its name and value.
+/// The approximate overhead of a `HeaderMap` entry, excluding its name and value.
 const LINE_BYTES: usize = 64;
 
 /// An HTTP/2 stream of a client, from its request until the end of the response.

@@ -23,7 +23,7 @@ impl Flow<'_> {
             return;
         }
         for name in self.plan.drop_punctuated(route, &head.method, &mut head.headers) {
-            // Clients choose the length of a name.
+            // Truncate the name, because its length is client-controlled.
             let header = name.as_str().get(..64).unwrap_or(name.as_str());
             if !settings.is_trial && REPORTS.admit() {
                 tracing::info!(route = %route.name, header, reason = ADVICE, "a request header was dropped");

@@ -49,7 +49,7 @@ pub(crate) struct RequestedUpgrade {
     protocols: HeaderValue,
     /// The id of the request.
     id: Option<HeaderValue>,
-    /// For HTTP/2, the key that the target's response must prove.
+    /// For HTTP/2, the WebSocket key that the target's `Sec-WebSocket-Accept` must match.
     key: Option<Key>,
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn requested<B>(request: &mut Request<B>) -> Option<RequestedUpgrade>
     Some(RequestedUpgrade { client, protocols, id, key })
 }
 
-/// Returns the permitted protocols in `Upgrade`. Clients ask for them, and targets with status 426 (RFC
+/// Returns the permitted protocols in the `Upgrade` header of a request or a 426 response (RFC
 /// 9110, sections 7.8 and 15.5.22).
 pub(crate) fn permitted_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
     let lines = headers.get_all(header::UPGRADE).iter();
@@ -103,7 +103,7 @@ pub(crate) struct Tunnel {
     /// Permits of concurrency limits, which the tunnel holds until it ends.
     guards: Vec<Box<dyn Guard>>,
     lease: Lease,
-    /// Ends the tunnel when the caller loses the access.
+    /// Closes the tunnel when the caller loses access.
     owned: Option<Rc<OwnedStream>>,
 }
 
@@ -130,9 +130,9 @@ impl Tunnel {
     }
 }
 
-/// Opens a tunnel after the target's 101 response. Returns the response for the client, and the
-/// tunnel if the client's whole connection becomes one. Returns `None` if the connection to the
-/// target has ended.
+/// Opens a tunnel after the target's 101 response. Returns the response for the client, plus the
+/// tunnel if it takes over the whole client connection. Returns `None` if the connection to the
+/// target has closed.
 pub(super) fn open(
     services: &Rc<Services>,
     connection: &Rc<Connection>,

@@ -1,4 +1,4 @@
-//! Serves a client's connection, in the version of HTTP that the client speaks.
+//! Serves a client connection with the client's HTTP version.
 
 use std::{rc::Rc, time::Duration};
 

@@ -21,7 +21,7 @@ use tokio_rustls::{
 
 use crate::proxy::services::Services;
 
-/// The least time between two warnings about a missing certificate.
+/// The minimum interval between warnings about a missing certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A client connection after its TLS handshake.
@@ -99,7 +99,7 @@ async fn handshake(
         HandshakeStart::Hello(start) => *start,
     };
     if let Some(config) = services.settings.challenges.config(&start.client_hello()) {
-        // An authority only looks at the certificate, and sends no request.
+        // An ACME CA only validates the certificate, and sends no request.
         let _ = start.into_stream(config).await;
         return Err(HandshakeError::Io(io::ErrorKind::ConnectionAborted.into()));
     }

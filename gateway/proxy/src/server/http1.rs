@@ -38,15 +38,15 @@ const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The next step for a connection after a request.
 enum NextStep {
-    /// It waits for another request.
+    /// Wait for another request.
     Request,
-    /// It is closed.
+    /// Close the connection.
     Close,
-    /// It is upgraded to another protocol.
+    /// Upgrade the connection to another protocol.
     Tunnel(Box<Tunnel>),
 }
 
-/// The properties of a request that decide the form of its response.
+/// The request properties that determine the response format.
 struct RequestProperties {
     is_head: bool,
     version: Version,
@@ -192,7 +192,7 @@ async fn respond(
     let (head, mut body) = response.into_parts();
     let switches = head.status == StatusCode::SWITCHING_PROTOCOLS;
     if switches && !wire.is_between_requests() {
-        // The client has sent more data without waiting for the 101, which could be another
+        // The client sent more data without waiting for the 101. That data could be a smuggled
         // request.
         body.replace_status(StatusCode::BAD_REQUEST, Reason::Invalid);
         let id = body.take_tunnel().and_then(|tunnel| tunnel.id).unwrap_or_else(|| services.ids.create());
@@ -263,8 +263,8 @@ async fn respond(
     })
 }
 
-/// Reads the rest of an answered request. It is sent to the target that has responded, or
-/// discarded. Returns `false` if the client stops sending before the end.
+/// Drains the body of an already answered request, forwarding it to the target or discarding it.
+/// Returns `false` if the client stops sending before the end.
 async fn read_rest(services: &Services, wire: &Wire, connection: &Connection, body: &mut ClientBody) -> bool {
     let mut left = UNWANTED_BYTES_MAX;
     let unwanted = wire.is_body_unwanted();
@@ -289,8 +289,7 @@ async fn read_rest(services: &Services, wire: &Wire, connection: &Connection, bo
     }
 }
 
-/// Sends an error response to something that is not a valid request. It is the last response on the
-/// connection.
+/// Sends the error response for a malformed request. It is the last response on the connection.
 async fn send_error(
     services: &Services,
     wire: &Wire,

@@ -85,7 +85,7 @@ where
         if connection.must_end() {
             return Poll::Ready(Ok(()));
         }
-        // Before its first request, a new connection has no reason to end.
+        // A new connection is not closed before its first request.
         let is_ending = connection.is_finishing() || connection.is_ending_soon() && connection.is_used();
         if is_ending && !std::mem::replace(&mut finishing, true) {
             serving.as_mut().graceful_shutdown();

@@ -101,8 +101,8 @@ async fn find_route(session: &mut TcpSession, stream: &mut TcpStream) -> Option<
     }
 }
 
-/// Serves a connection of the TLS listener until it ends. A TCP route may take it; otherwise the
-/// gateway terminates TLS.
+/// Serves a connection of the TLS listener until it ends. A matching TCP route forwards it;
+/// otherwise the gateway terminates TLS.
 pub(crate) async fn serve_tls(services: Rc<Services>, stream: TcpStream, connection: Rc<Connection>) {
     match Box::pin(decide_tls(&services, stream, &connection)).await {
         Some(TlsDecision::Forward(session, stream, (route, read))) => {
@@ -163,7 +163,7 @@ async fn decide_tls(
     None
 }
 
-/// Returns the server name that the client requests, in its normal form.
+/// Returns the normalised server name (SNI) that the client requests.
 fn server_name(accepted: &Accepted) -> Option<String> {
     accepted.client_hello().server_name().map(tcp::normalise_host)
 }

@@ -37,7 +37,7 @@ use crate::{
     server::{connection, tcp},
 };
 
-/// Connections and pools are checked once in this many ticks.
+/// The number of ticks between sweeps of connections and pools.
 const TICKS_PER_SWEEP: u32 = 10;
 /// The number of tasks that tokio runs before it checks for I/O events. This is tokio's default,
 /// with which the benchmarks were made.
@@ -93,7 +93,6 @@ struct ListenerInfo {
     port: u16,
 }
 
-/// The kind of a listener.
 #[derive(Debug, Clone)]
 enum ListenerKind {
     Plain,
@@ -218,7 +217,8 @@ impl Worker {
             self.changed.notify_waiters();
         }
         let services = self.services.clone();
-        // Separate tasks, so that a small one does not need the memory of the largest.
+        // Spawn a separate future for each kind, so that small ones don't pay for the size of the
+        // largest.
         match &listener.kind {
             ListenerKind::Plain => spawn(guard, connection::serve(services, stream, connection)),
             ListenerKind::Tls if plan.tcp.on(PROXY_TLS).is_some() => {
@@ -343,7 +343,7 @@ impl Worker {
 struct ConnectionGuard {
     worker: Rc<Worker>,
     number: u64,
-    /// Counts it for the client's address, if that is limited.
+    /// The slot in the per-address connection limit, if there is one.
     slot: Option<ConnectionSlot>,
 }
 

@@ -1,4 +1,4 @@
-//! The settings of the data plane that users set, besides the limits.
+//! The user-configurable settings of the data plane, apart from the limits.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! The messages of a trial: sends them, and records them.
+//! Sends and records the HTTP messages of a trial.
 
 use std::{io, net::SocketAddr};
 
@@ -23,7 +23,7 @@ pub(super) async fn exchange(
     is_tls: bool,
 ) -> io::Result<Response<Incoming>> {
     if is_tls {
-        // The gateway trusts this address to have decrypted the request.
+        // The gateway trusts this peer to have terminated TLS.
         request.headers_mut().insert(X_FORWARDED_PROTO, HeaderValue::from_static("https"));
     }
     let stream = TcpStream::connect(address).await?;
@@ -34,8 +34,8 @@ pub(super) async fn exchange(
     sender.send_request(request).await.map_err(io::Error::other)
 }
 
-/// Removes the entries that the next gateway adds once more. Both see a client on this machine, so the
-/// target gets the same headers as from a single gateway.
+/// Removes the forwarding header entries that the relay gateway will add again. Both gateways see a
+/// local client, so the target gets the same headers as from a single gateway.
 pub(super) fn leave_no_trace(headers: &mut HeaderMap) {
     for (name, own) in [(X_FORWARDED_FOR, "127.0.0.1"), (header::VIA, "1.1 phalanx")] {
         let lines = headers.get_all(&name).iter().filter_map(|line| line.to_str().ok());
@@ -76,7 +76,7 @@ pub(super) fn record(headers: &HeaderMap, body: &Bytes) -> TrialMessage {
         };
         (name.to_string(), value)
     };
-    // A gRPC message can be valid UTF-8, but it begins with a zero.
+    // A gRPC message can be valid UTF-8, but it begins with a zero byte.
     let text = std::str::from_utf8(body).ok().filter(|text| !text.contains('\0'));
     let text = text.map(|text| text.chars().take(SHOWN_CHARS_MAX).collect());
     TrialMessage {

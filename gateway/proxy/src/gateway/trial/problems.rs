@@ -1,4 +1,4 @@
-//! Collects why something in a trial has failed. The data plane only logs it.
+//! Collects the failures in a trial, which the data plane reports only in its log.
 
 use std::{
     fmt::{self, Write},
@@ -21,7 +21,7 @@ const PROBLEMS_MAX: usize = 100;
 pub(super) struct Problems(Arc<Mutex<Vec<String>>>);
 
 impl Problems {
-    /// Returns the log for the workers of a trial.
+    /// Returns the `tracing` dispatcher for the trial's workers.
     pub(super) fn log(&self) -> Dispatch {
         Dispatch::new(self.clone())
     }

@@ -1,4 +1,4 @@
-//! Stands between a route and an upstream, and records what passes.
+//! A proxy between a route and an upstream that records requests and responses.
 
 use std::{
     convert::Infallible,
@@ -44,30 +44,30 @@ impl Log {
     }
 }
 
-/// Stands between a route and an upstream.
+/// A recording proxy between a route and an upstream.
 #[derive(Debug, Clone)]
 pub(super) struct Recorder {
-    /// The step of a composition, or an empty text.
+    /// The name of the composition step, or an empty string.
     pub(super) step: String,
     pub(super) upstream: Name,
-    /// The response, if no request is sent to the upstream.
+    /// The canned response, used instead of calling the upstream.
     pub(super) response: Option<TrialResponse>,
-    /// Shows the relay gateway that a request comes from this trial.
+    /// Proves to the relay gateway that a request comes from this trial.
     pub(super) secret: String,
-    /// The gateway that has the real upstream.
+    /// The address of the relay gateway, which has the real upstream.
     pub(super) relay: Option<SocketAddr>,
-    /// True if the step of a composition may change something. `None` for other routes, whose methods
-    /// decide.
+    /// Whether the composition step has side effects. `None` for other routes, where the request
+    /// method decides.
     pub(super) writes: Option<bool>,
-    /// The host of the target. Compositions send it if the config names no other.
+    /// The target's host. Compositions send it unless the config sets another.
     pub(super) host: Option<HeaderValue>,
-    /// True if requests that may change something are passed on.
+    /// True if requests with side effects are forwarded.
     pub(super) write: bool,
     pub(super) log: Log,
 }
 
 impl Recorder {
-    /// Listens on a free port until `tasks` are ended.
+    /// Listens on a free port until `tasks` are aborted.
     pub(super) async fn start(self, tasks: &mut JoinSet<()>) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
         let address = listener.local_addr()?;
@@ -126,7 +126,7 @@ impl Recorder {
                 ..message::record(response.headers(), response.body())
             });
         });
-        // Policies would report a body that the target has never sent.
+        // The body stays empty, or policies would report a body that the target never sent.
         response.unwrap_or_else(|| error("")).map(Full::new)
     }
 
@@ -158,13 +158,13 @@ fn error(text: &str) -> Response<Bytes> {
     response
 }
 
-/// Returns the response that the user wants to try.
+/// Builds the canned response that the user specified.
 fn canned(spec: &TrialResponse) -> Response<Bytes> {
     let mut response = Response::new(Bytes::copy_from_slice(spec.body.as_bytes()));
     *response.status_mut() = StatusCode::from_u16(spec.status).unwrap_or_default();
     let headers = response.headers_mut();
     *headers = header_map::parse(&spec.headers, h1::response::HEADERS_MAX).unwrap_or_default();
-    // The body here has a length of its own.
+    // Drop the framing headers, because the length follows from the canned body.
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::TRANSFER_ENCODING);
     if !headers.contains_key(header::CONTENT_TYPE) {

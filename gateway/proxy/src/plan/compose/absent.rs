@@ -1,5 +1,5 @@
-//! Finds expressions that would fail because a step that may fail or be skipped has no value. A
-//! partial failure would then become a complete one, and only when it happens.
+//! Finds expressions that would fail if an optional or conditional step has no value. Such an
+//! expression would turn a partial failure into a total one, and only at run time.
 
 use expression::{Absence, AbsenceEffect, Name, Program};
 use model::{Compose, compose::Step};
@@ -14,13 +14,13 @@ use super::{
 pub(super) struct Absences<'c> {
     spec: &'c Compose,
     sources: &'c [Source],
-    /// The step with the expressions. `None` for the response.
+    /// The step that contains the expressions, or `None` for the response.
     reader: Option<&'c Step>,
-    /// The steps whose presence the condition of this step has checked.
+    /// The steps that this step's condition has checked to be present.
     known: StepSet,
 }
 
-/// The value that is absent.
+/// Which part of a step's result is absent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     /// The value, the status and the headers.
@@ -38,9 +38,10 @@ impl<'c> Absences<'c> {
         Self { spec, sources, reader, known: StepSet::EMPTY }
     }
 
-    /// The following expressions only run if this condition is true.
+    /// Records that the following expressions run only if this condition is true.
     pub(super) fn rely_on(&mut self, condition: &Program) {
-        // A condition that fails counts as false. But if it has alternatives, it need not fail.
+        // A failing condition counts as false. But one with alternatives may succeed without the
+        // value.
         let has_alternatives = condition.text().contains(['?', '|']);
         for step in self.steps(condition).iter() {
             let effect = self.effect(condition, step, Part::All);
@@ -50,7 +51,7 @@ impl<'c> Absences<'c> {
         }
     }
 
-    /// Describes the error in an expression.
+    /// Returns an error message for each absent value that would make the expression fail.
     pub(super) fn check(&self, program: &Program, must_not_be_null: bool) -> Vec<String> {
         let is_wrong = |effect: AbsenceEffect| effect.fails || (must_not_be_null && effect.is_null);
         let mut messages = Vec::new();
@@ -62,7 +63,7 @@ impl<'c> Absences<'c> {
                 ));
                 continue;
             }
-            // An optional step may fail.
+            // Expressions in an optional step are allowed to fail.
             if self.reader.is_some_and(|reader| reader.optional) {
                 continue;
             }
@@ -91,7 +92,7 @@ impl<'c> Absences<'c> {
         messages
     }
 
-    /// The steps that an expression names.
+    /// Returns the steps that an expression references.
     fn steps(&self, program: &Program) -> StepSet {
         program.names().iter().fold(StepSet::EMPTY, |steps, name| match source(self.sources, name) {
             Source::Step(step) | Source::StepStatus(step) | Source::StepHeaders(step) => {
@@ -109,7 +110,7 @@ impl<'c> Absences<'c> {
     /// True if the step may have no response when the expression runs.
     fn may_be_absent(&self, step: &Step, program: &Program) -> bool {
         let may_be_skipped = step.when.as_ref().is_some_and(|when| {
-            // With the same condition, both steps run or none.
+            // Two steps with the same condition either both run or are both skipped.
             let has_same = self.reader.is_some_and(|reader| reader.when.as_ref() == Some(when));
             !has_same && !program.text().contains(when.trim())
         });

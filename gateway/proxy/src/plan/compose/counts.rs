@@ -58,7 +58,7 @@ impl StepOutcome {
     }
 }
 
-/// The requests that one worker has counted, by outcome.
+/// One worker's request counters, by outcome.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct RequestCounts([Count; RequestOutcome::ALL.len()]);
@@ -73,12 +73,12 @@ impl RequestCounts {
     }
 }
 
-/// How a step has ended, as one worker has counted it.
+/// One worker's counters for a step.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(crate) struct StepCounts {
     outcomes: [Count; StepOutcome::ALL.len()],
-    /// The number of steps by duration, without skipped steps.
+    /// The histogram of step durations, excluding skipped steps.
     pub(crate) durations: [Count; BOUNDS_US.len() + 1],
     pub(crate) duration_us: Count,
 }

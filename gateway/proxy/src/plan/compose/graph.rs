@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A set of steps, with a bit for each. A step is its index in the order of the names.
+/// A bitset of steps. Steps are identified by their index when sorted by name.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct StepSet(u32);
 
@@ -20,7 +20,7 @@ impl StepSet {
         self.0 & Self::of(step).0 != 0
     }
 
-    /// True if the other set contains every step of this one.
+    /// True if this set is a subset of `other`.
     pub(crate) const fn is_within(self, other: Self) -> bool {
         self.0 & !other.0 == 0
     }
@@ -29,7 +29,7 @@ impl StepSet {
         *self = self.with(Self::of(step));
     }
 
-    /// Returns the steps of both sets.
+    /// Returns the union of both sets.
     #[must_use]
     pub(crate) const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -52,17 +52,17 @@ impl fmt::Debug for StepSet {
     }
 }
 
-/// What the order of the steps depends on.
+/// The properties of a step that determine the execution order.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StepFacts {
-    /// The steps that this one names in an expression or in `after`.
+    /// The steps that this step references in an expression or in `after`.
     pub(crate) needs: StepSet,
-    /// True if its requests change something at the target.
+    /// True if the step's requests have side effects.
     pub(crate) writes: bool,
     pub(crate) optional: bool,
 }
 
-/// No order of the steps fulfils all conditions.
+/// Why the steps have no valid execution order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NoOrder {
     /// Each of these steps needs the next one, and the last needs the first.
@@ -94,7 +94,7 @@ pub(crate) fn order(steps: &[StepFacts]) -> Result<Vec<StepSet>, NoOrder> {
     Ok(order.collect())
 }
 
-/// Returns, for each step, all steps that it needs, directly or not.
+/// Returns the transitive dependencies of each step.
 fn ancestors(steps: &[StepFacts]) -> Result<Vec<StepSet>, NoOrder> {
     let mut ancestors: Vec<StepSet> = steps.iter().map(|facts| facts.needs).collect();
     // Each round reaches ancestors at least one step further away.
@@ -110,7 +110,7 @@ fn ancestors(steps: &[StepFacts]) -> Result<Vec<StepSet>, NoOrder> {
     }
 }
 
-/// Returns the shortest cycle that contains this step, which must be in one.
+/// Returns the shortest cycle through `first`, which must be part of a cycle.
 fn cycle(steps: &[StepFacts], first: usize) -> Vec<usize> {
     // Paths from the first step, shortest ones first.
     let mut paths = std::collections::VecDeque::from([vec![first]]);

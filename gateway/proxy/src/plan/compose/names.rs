@@ -1,4 +1,4 @@
-//! The names that expressions of a composition know, and where their values come from.
+//! The variables available to a composition's expressions, and where their values come from.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use model::{
 };
 use policy::facts::{self, Fact};
 
-/// Where the value of a name comes from.
+/// Where the value of a variable comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// A fact about the client's request.
@@ -25,10 +25,10 @@ pub(crate) enum Source {
     Item,
 }
 
-/// The names that are known in the expressions of one route.
+/// The variables available to the expressions of one route.
 pub(super) struct Names {
     pub(super) scope: Scope,
-    /// The source of each name of the scope.
+    /// The source of each variable in the scope.
     pub(super) sources: Vec<Source>,
 }
 
@@ -52,15 +52,15 @@ impl Names {
     }
 }
 
-/// Returns the source of a name. Only the current element is not in the list, because its name
-/// depends on the step.
+/// Returns the source of a variable. The `each` item is not in `sources`, because its name depends
+/// on the step.
 pub(crate) fn source(sources: &[Source], name: &Name) -> Source {
     sources.get(name.index()).copied().unwrap_or(Source::Item)
 }
 
 impl Source {
-    /// True if the client alone chooses the value. A wrong value is then a client error.
-    /// `item_is_of_client` says this about the current element.
+    /// True if the value is entirely client-controlled, so an invalid value is a client error.
+    /// `item_is_of_client` says whether the current `each` item is.
     pub(crate) fn is_of_client(self, item_is_of_client: bool) -> bool {
         match self {
             Self::Variable(_) => true,
@@ -71,7 +71,7 @@ impl Source {
     }
 }
 
-/// True if an expression that reads these names reads only what the client has sent.
+/// True if all of these variables are client-controlled.
 pub(crate) fn are_of_client(sources: &[Source], names: &[Name], item_is_of_client: bool) -> bool {
     !names.is_empty() && names.iter().all(|name| source(sources, name).is_of_client(item_is_of_client))
 }

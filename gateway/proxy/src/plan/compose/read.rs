@@ -16,7 +16,7 @@ use super::{
 };
 use crate::plan::route::{self, PolicyKinds};
 
-/// Compiles expressions. Collects their errors and the names that they read.
+/// Compiles expressions, and collects their errors and the variables that they read.
 pub(super) struct Reader<'r, 'k> {
     names: &'r Names,
     variables: &'r Variables,
@@ -26,17 +26,17 @@ pub(super) struct Reader<'r, 'k> {
     /// The steps whose values may be absent where the current expressions run.
     absences: Absences<'r>,
     kinds: &'r PolicyKinds<'k>,
-    /// The steps that the expressions of the current step name.
+    /// The steps that the current step's expressions reference.
     pub(super) needs: StepSet,
     pub(super) uses: Uses,
     violations: &'r mut Violations,
 }
 
-/// What the expressions of a composition read.
+/// The inputs that a composition's expressions read.
 #[derive(Debug, Default)]
 pub(super) struct Uses {
     pub(super) client_body: ClientBodyUse,
-    /// True if an expression reads headers of the client, or who the client is.
+    /// True if an expression reads request headers or the client's identity.
     pub(super) reads_client: bool,
 }
 
@@ -53,18 +53,18 @@ impl<'r, 'k> Reader<'r, 'k> {
         Self { names, variables, spec, extended: None, absences, kinds, needs, uses, violations }
     }
 
-    /// The following expressions belong to this step, or to the response if it is `None`.
+    /// Starts compiling the expressions of this step, or of the response if `step` is `None`.
     pub(super) fn begin(&mut self, step: Option<usize>) {
         (self.needs, self.extended) = (StepSet::EMPTY, None);
         self.absences = Absences::new(self.spec, &self.names.sources, step);
     }
 
-    /// The following expressions know the current element by this name.
+    /// Binds the current `each` item to the variable `item` for the following expressions.
     pub(super) fn begin_items(&mut self, item: &str) {
         self.extended = Some(self.names.scope.clone().value(item));
     }
 
-    /// True if an expression outside of `each` reads only what the client has sent.
+    /// True if an expression outside of `each` reads only client-controlled values.
     pub(super) fn is_of_client(&self, program: &Program) -> bool {
         are_of_client(&self.names.sources, program.names(), false)
     }
@@ -98,7 +98,7 @@ impl<'r, 'k> Reader<'r, 'k> {
         Some(program)
     }
 
-    /// Compiles a text with expressions in braces. If it is only one expression, this may be null.
+    /// Compiles a string template. If it consists of a single expression, the value may be null.
     pub(super) fn template(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
         let must_not_be_null = template.as_program().is_none();
@@ -106,7 +106,7 @@ impl<'r, 'k> Reader<'r, 'k> {
         Some(template)
     }
 
-    /// Compiles a text in which no value must be null.
+    /// Compiles a string template whose values must not be null.
     pub(super) fn template_not_null(&mut self, path: &str, text: &str) -> Option<Template> {
         let template = self.compile_template(path, text)?;
         template.programs().for_each(|program| self.check_absent(path, program, true));
@@ -170,7 +170,7 @@ impl<'r, 'k> Reader<'r, 'k> {
         }
     }
 
-    /// Records what an expression reads.
+    /// Records the variables that an expression reads.
     fn record_reads(&mut self, path: &str, names: &[Name]) {
         for name in names {
             match source(&self.names.sources, name) {

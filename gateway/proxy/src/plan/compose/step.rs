@@ -19,24 +19,24 @@ pub(crate) struct PlannedStep {
     pub(crate) target: Target,
     pub(crate) headers: Box<[(HeaderName, HeaderText)]>,
     pub(crate) body: RequestBody,
-    /// Headers of the client that the target gets.
+    /// The client's request headers that are forwarded to the target.
     pub(crate) send: Box<[HeaderName]>,
     pub(crate) when: Option<Program>,
     pub(crate) each: Option<Box<Each>>,
-    /// The members of the response to keep. Empty for all.
+    /// The JSON members to keep from the response. Empty means all.
     pub(crate) pick: Arc<[Box<str>]>,
     pub(crate) optional: bool,
     /// The value of a step that was skipped, or that is optional and has failed.
     pub(crate) default: Value,
     pub(crate) timeout: Option<Duration>,
     pub(crate) pass_errors: bool,
-    /// True if the request may change something at the target.
+    /// True if the request may have side effects.
     pub(crate) writes: bool,
     /// The policies that see each request and response, in the order in which they run.
     pub(crate) policies: Box<[Name]>,
     /// The headers whose values come from the client or from expressions.
     pub(crate) chosen_headers: Box<[HeaderName]>,
-    /// Differs for each step of a route, and changes with its config. 0 if it has no policies.
+    /// Identifies the step within its route, and changes with its config. 0 if it has no policies.
     pub(crate) version: u64,
 }
 
@@ -61,20 +61,20 @@ pub(crate) enum RequestBody {
     Expression(Program),
 }
 
-/// A list whose elements each cause a request.
+/// A fan-out: one request for each element of a list.
 #[derive(Debug)]
 pub(crate) struct Each {
     pub(crate) list: Program,
-    /// True if the elements come from the client's request alone.
+    /// True if the elements are entirely client-controlled.
     pub(crate) is_of_client: bool,
-    /// The member of the element that gets the response.
+    /// The member under which the response is added to each element.
     pub(crate) add: Option<Box<str>>,
     pub(crate) calls_max: usize,
     pub(crate) parallel: usize,
 }
 
 impl PlannedStep {
-    /// Returns the number of texts in a request: its path, parameters and headers.
+    /// Returns the number of string templates in a request: its path, parameters and headers.
     pub(crate) fn texts(&self) -> usize {
         let parameters = if let Target::Expressions { query, .. } = &self.target { query.len() } else { 0 };
         1 + parameters + self.headers.len()

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use model::{Config, Entry, Kind, Name, PolicyCatalog, objects::Diff};
 use policy::Catalog;
 
-/// Returns the policies whose overrides by groups may have changed.
+/// Returns the policies whose group overrides may have changed.
 pub(super) fn policies_with_changed_overrides<'a>(old: &'a Config, new: &'a Config) -> BTreeSet<&'a Name> {
     let of = |entry: &'a Entry<model::Group>| entry.spec.policies.keys();
     let mut policies = BTreeSet::new();
@@ -56,7 +56,7 @@ pub(super) fn dependent_policies<'a>(
     policies
 }
 
-/// Sorts policies so that each comes after the policies that it names, because it may contain them.
+/// Sorts policies topologically: each comes after the policies that it references and may embed.
 pub(super) fn in_build_order<'a>(
     catalog: &Catalog,
     config: &Config,

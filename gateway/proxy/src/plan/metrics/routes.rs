@@ -65,7 +65,7 @@ pub(crate) struct RouteCounts {
 
 #[derive(Debug, Default)]
 struct Indexes {
-    /// The route at each index, and the counters at the time when it got the index.
+    /// The route at each index, and the counter values when the index was assigned.
     assigned: Vec<(Name, Responses)>,
     /// The last revision at which all indexes were in use.
     full_at: Option<Revision>,

@@ -1,4 +1,4 @@
-//! The parts of a compiled route that most routes lack.
+//! The rarely used parts of a compiled route.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use policy::facts::{self, FactSet};
 
 use crate::plan::new_path::PathText;
 
-/// Parts that most routes lack.
+/// The rarely used parts of a route, boxed to keep the route small.
 #[derive(Debug, Default)]
 pub(super) struct RareParts {
     /// The new path and host of forwarded requests.
@@ -29,17 +29,17 @@ pub(super) struct RareParts {
     pub(super) redirect_path: Option<PathText>,
     /// The condition for the access log.
     pub(super) log_condition: Option<Arc<access::Condition>>,
-    /// What the expressions in the path and the headers read of a request. `None` if there are none.
+    /// The request facts that the path and header expressions read. `None` if there are none.
     pub(super) facts: Option<FactSet>,
-    /// Whether URLs of the target are replaced in responses.
+    /// Whether the target's URLs are rewritten in responses.
     pub(super) public_urls: Option<bool>,
-    /// The changes for each of several upstreams. Empty if there are none.
+    /// The per-upstream changes of a traffic split. Empty if there are none.
     pub(super) splits: Box<[SplitChanges]>,
     /// See [`CompiledRoute::version`](super::CompiledRoute::version). 0 if the route has no cache.
     pub(super) version: u64,
 }
 
-/// The path and host that the target gets instead of the client's.
+/// The rewritten path and host for the upstream request.
 #[derive(Debug, Default)]
 pub(crate) struct NewTarget {
     pub(crate) path: Option<NewPath>,
@@ -55,7 +55,7 @@ pub(crate) enum NewPath {
     Text(PathText),
 }
 
-/// Changes for one of several upstreams.
+/// The changes specific to one upstream of a traffic split.
 #[derive(Debug)]
 pub(crate) struct SplitChanges {
     pub(crate) target: NewTarget,
@@ -125,7 +125,7 @@ impl RareParts {
         targets.filter_map(NewTarget::text).chain(&self.redirect_path)
     }
 
-    /// True if these parts put something about the caller into requests for the target, or into redirects.
+    /// True if these parts put caller-specific data into upstream requests or redirects.
     pub(super) fn has_personal_requests(&self) -> bool {
         self.texts().flat_map(PathText::names).any(changes::is_personal)
             || self.splits.iter().any(|split| split.request.is_personal())

@@ -1,4 +1,4 @@
-//! The upstreams of a route, divided by weight.
+//! A route's weighted traffic split between upstreams.
 
 use model::{Name, Route};
 use smallvec::SmallVec;
@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 /// Upstreams with weights.
 #[derive(Debug)]
 pub struct Weighted {
-    /// Each upstream with the sum of all weights up to its own.
+    /// Each upstream with its cumulative weight.
     choices: SmallVec<[(Name, u32); 1]>,
 }
 

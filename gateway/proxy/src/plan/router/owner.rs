@@ -1,4 +1,4 @@
-//! Finds out whether one route takes all requests of an operation.
+//! Determines whether a single route receives all requests for an operation.
 
 use std::{
     collections::HashMap,
@@ -14,16 +14,16 @@ use gateway_core::message::{
 use super::{Bucket, Candidate, Host, Router};
 use crate::plan::CompiledRoute;
 
-/// The candidates that match some of the paths, with how many, in the order of precedence.
+/// The candidates that match some of the paths, each with its coverage, in order of precedence.
 type Overlapping = Arc<[(Candidate, Coverage)]>;
 
-/// The results of searches through all routes, by the id of the host and by the paths. Both come from the
-/// config, so clients can't grow this.
+/// Caches searches through all routes, keyed by host id and paths. Both keys come from the config,
+/// so clients can't grow the cache.
 pub(super) type Overlaps = RwLock<HashMap<u32, HashMap<Box<str>, Overlapping>>>;
 
 impl Router {
-    /// True if `route` takes all requests for an address that have the host, the headers and the
-    /// connection of `head`.
+    /// True if `route` receives all requests for `address` that have the same host, headers and
+    /// connection as `head`.
     pub(crate) fn is_owner(&self, route: &Arc<CompiledRoute>, address: &Address, head: &Head<'_>) -> bool {
         let keys = iter::once(head.host).chain(self.suffixes(head.host)).chain([""]);
         for host in keys.filter_map(|key| self.host(key)) {

@@ -12,7 +12,7 @@ use std::{array, sync::Arc};
 // Small in tests, so that tables grow quickly.
 /// The number of leaves in a branch.
 const LEAVES: usize = if cfg!(test) { 4 } else { 64 };
-/// The smallest number of branches, a power of two. Each change copies them.
+/// The minimum number of branches, a power of two. Every change copies the array of branches.
 const BRANCHES_MIN: usize = if cfg!(test) { 2 } else { 64 };
 /// The table doubles its branches when leaves have more values than this on average. A change
 /// copies one leaf. For 100,000 values, the branches take 64 KiB.
@@ -37,8 +37,8 @@ struct Slot<T> {
     value: T,
 }
 
-/// Divides the range of all hashes into `of` parts. Returns the part of this hash, and the position
-/// in the part, scaled to a hash.
+/// Splits the hash space into `of` equal ranges. Returns the index of this hash's range, and its
+/// position within that range, rescaled to a full hash.
 fn part(hash: u64, of: usize) -> (usize, u64) {
     let product = u128::from(hash) * of as u128;
     #[expect(

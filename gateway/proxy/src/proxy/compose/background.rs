@@ -1,4 +1,4 @@
-//! Sends the request of a step once more without a client, for a policy of the step.
+//! Resends a step's request in the background, on behalf of one of the step's policies.
 
 use std::{pin::Pin, rc::Rc, sync::Arc};
 
@@ -38,7 +38,7 @@ impl RemainingChain for StepChain<'_> {
         let step = &self.upstreams.composition.steps[self.step];
         let later = step.policies_after(Some(after)).iter();
         let later = later.filter_map(|name| self.upstreams.plan.policies.get(name));
-        // The expressions of the step have run already, so the request shows all that they have chosen.
+        // The step's expressions have already run, so the request contains all their results.
         let of_step = Effect { version: step.version, is_personal: false };
         later.map(|policy| policy.effect()).fold(of_step, Effect::and)
     }
@@ -47,7 +47,7 @@ impl RemainingChain for StepChain<'_> {
         &self.upstreams.composition.steps[self.step].chosen_headers
     }
 
-    /// Steps never use the connections on which a client has logged in.
+    /// Steps never use upstream connections that a client has authenticated.
     fn has_login(&self) -> bool {
         false
     }
@@ -66,7 +66,7 @@ impl RemainingChain for StepChain<'_> {
     }
 }
 
-/// A request of a step that is independent of its client.
+/// A step's background request, detached from its client.
 struct Detached {
     services: Rc<Services>,
     /// The connection of the client that caused the request.
@@ -101,7 +101,7 @@ impl Detached {
             id: &id,
             client,
             caller: caller.as_ref(),
-            // The request is complete, so it needs nothing of the client's request.
+            // The request is already complete, so it needs nothing from the client's request.
             headers: HeaderMap::new(),
             client_headers: &no_headers,
             client_body: None,
@@ -115,7 +115,7 @@ impl Detached {
         let end_ms = limit.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
         let mut sending = Sending { step, end_ms, record: ExchangeRecord::default(), span: None };
         let Ok(upstream) = upstreams.upstream(step).await else { return };
-        // The hook has seen the response or the failure.
+        // Ignore the result: the hook has already seen the response or the failure.
         let _ = Box::pin(upstreams.pass_policies(&upstream, request, start, &mut sending)).await;
     }
 }

@@ -11,15 +11,14 @@ use http_body_util::BodyExt;
 
 use super::failure::{Cause, StepFailure};
 
-/// The memory that a composition reserves before its first request, and each time when it needs
-/// more.
+/// The increment in which a composition reserves memory, starting before its first request.
 const MEMORY_BYTES: usize = 64 << 10;
 
 /// The memory for all bodies of one composition.
 pub(super) struct Budget(RefCell<Spent>);
 
 struct Spent {
-    /// The bytes that may still arrive.
+    /// The number of bytes left in the budget.
     left: usize,
     /// The reserved bytes that are not in use.
     reserved: usize,
@@ -49,14 +48,14 @@ impl Budget {
         self.reserve_more(bytes)
     }
 
-    /// Stops counting bytes that were spent, because other bytes take their place.
+    /// Returns spent bytes to the budget, because they are being replaced.
     pub(super) fn release(&self, bytes: usize) {
         let spent = &mut *self.0.borrow_mut();
         spent.left += bytes;
         spent.reserved += bytes;
     }
 
-    /// Reserves memory for something else than a response.
+    /// Reserves memory for something other than a response.
     pub(super) fn reserve_more(&self, bytes: usize) -> Result<(), Cause> {
         let spent = &mut *self.0.borrow_mut();
         if spent.reserved < bytes {
@@ -70,7 +69,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Returns the reservation, for as long as the response is in memory.
+    /// Returns the memory permit, to be held while the response is in memory.
     pub(super) fn into_reservation(self) -> Permit {
         self.0.into_inner().reservation
     }
@@ -92,7 +91,7 @@ impl Budget {
         if expected > self.0.borrow().left {
             return Err(Cause::TooLarge.into());
         }
-        // A copy, so that the buffer of the connection can be used again.
+        // Copy the data, so that the connection's buffer can be reused.
         let mut bytes = Vec::with_capacity(expected.min(MEMORY_BYTES));
         let mut trailers = HeaderMap::new();
         while let Some(frame) = body.frame().await {

@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderValue, header};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Strictest {
     is_private: bool,
-    /// The response must be validated before it is used again.
+    /// The response must be revalidated before reuse.
     no_cache: bool,
     no_store: bool,
     /// `None` if a part does not say how long it may be stored.
@@ -14,8 +14,8 @@ pub(super) struct Strictest {
 }
 
 impl Strictest {
-    /// The directives of a response without parts. `is_private` is true if its parts may depend on
-    /// the client's credentials.
+    /// Returns the initial directives, before any part is added. `is_private` is true if the parts
+    /// may depend on the client's credentials.
     pub(super) fn new(is_private: bool) -> Self {
         Self { is_private, no_cache: false, no_store: false, max_age_s: Some(u64::MAX) }
     }
@@ -42,17 +42,17 @@ impl Strictest {
                 _ => {}
             }
         }
-        // Such a response is never the right one for another request (RFC 9111, section 4.1).
+        // Such a response never matches another request (RFC 9111, section 4.1).
         self.no_cache |=
             headers.get_all(header::VARY).iter().any(|value| value.as_bytes().trim_ascii() == b"*");
-        // A cache on the way has stored the part for this long (RFC 9111, section 5.1).
+        // The time that the part has spent in intermediate caches (RFC 9111, section 5.1).
         let age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.trim().parse().ok());
         let max_age_s = max_age_s.map(|seconds| seconds.min(shared_max_age_s.unwrap_or(seconds)));
         let left_s = max_age_s.map(|seconds| seconds.saturating_sub(age.unwrap_or(0)));
         self.max_age_s = self.max_age_s.zip(left_s).map(|(strictest, part)| strictest.min(part));
     }
 
-    /// Returns the header, or `None` if the parts don't say enough for one.
+    /// Returns the `Cache-Control` value, or `None` if no directive applies.
     pub(super) fn header(self) -> Option<HeaderValue> {
         if self.no_store {
             return Some(HeaderValue::from_static("no-store"));

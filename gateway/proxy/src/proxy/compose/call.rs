@@ -8,8 +8,7 @@ use http::{HeaderName, HeaderValue, Method, Uri};
 use super::{effort::Effort, facts::StepFacts, failure::StepFailure, large};
 use crate::plan::compose::{PlannedStep, RequestBody, Target};
 
-/// The part of a request that belongs to a step. Headers that all steps have are added when it is
-/// sent.
+/// The step-specific part of a request. Headers common to all steps are added when it is sent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Call {
     /// The path and query.
@@ -28,7 +27,7 @@ pub(crate) enum CallBody {
 }
 
 impl CallBody {
-    /// Returns the memory that only this body needs, in bytes.
+    /// Returns the size of a JSON body in bytes, or 0 for the client's body, which is shared.
     pub(super) fn len(&self) -> usize {
         if let Self::Json(json) = self { json.len() } else { 0 }
     }
@@ -72,14 +71,14 @@ impl Call {
         Ok(Self { target, headers, body })
     }
 
-    /// True if an equal call need not be sent.
+    /// True if identical calls can be deduplicated.
     pub(super) fn is_shareable(&self, method: &Method) -> bool {
         *method == Method::GET && self.body == CallBody::None
     }
 }
 
-/// Returns the path of a request. Servers decode paths in different ways. So the rules for paths of
-/// clients apply here as well.
+/// Renders the request path. Servers decode paths in different ways, so the rules for client paths
+/// apply here too.
 fn render_path(template: &Template, facts: &StepFacts<'_>, cost_max: u64) -> Result<String, StepFailure> {
     let rendered = template.render_path(facts, cost_max);
     let target = rendered.map_err(|failure| facts.explain(&failure))?;
@@ -88,7 +87,7 @@ fn render_path(template: &Template, facts: &StepFacts<'_>, cost_max: u64) -> Res
         Ok(_) => "a segment of the path is empty or a dot segment".to_owned(),
         Err(error) => format!("can't send the path: {error}"),
     };
-    // Only the values in the path can be wrong. Find the first wrong value.
+    // Only interpolated values can make the path invalid. Find the first such value.
     let is_wrong = |program: &&Program| {
         let value = program.run(facts, cost_max).ok();
         let segment =

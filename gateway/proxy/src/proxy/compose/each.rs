@@ -15,7 +15,7 @@ use super::{
 };
 use crate::plan::compose::Each;
 
-/// The requests of a step. Equal ones are sent once.
+/// The deduplicated requests of a step.
 struct Calls {
     unique: Vec<Call>,
     /// For each element, the index in `unique`, or why its expressions have failed.
@@ -33,7 +33,7 @@ pub(super) async fn run<T: Targets>(
     let step = &run.composition.steps[at];
     let list = large::run(&each.list, &run.facts(None), &Effort::new(1, 0)).await?;
     if list.is_null() && step.optional {
-        // The list is the value of an optional step that has none.
+        // The list comes from an optional step that has no value.
         return Ok(None);
     }
     let elements = list.elements_up_to(each.calls_max).ok_or_else(|| {
@@ -69,7 +69,7 @@ pub(super) async fn run<T: Targets>(
         responses[index] = Some(value);
     }
     drop(running);
-    // The response of equal requests occurs several times in the value.
+    // A deduplicated response occurs several times in the value.
     let bytes =
         calls.of_elements.iter().flatten().fold(0_usize, |sum, index| sum.saturating_add(sizes[*index]));
     if bytes > run.composition.bytes_max {

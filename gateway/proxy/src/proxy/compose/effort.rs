@@ -11,22 +11,22 @@ use gateway_core::support::timer;
 
 use crate::plan::compose::PlannedStep;
 
-/// How long a worker thread works on one request before others get their turn.
+/// The time slice for one request before it yields to other requests.
 const TURN: Duration = Duration::from_millis(1);
-/// The cost that every expression may have. Simple ones need less.
+/// The minimum cost limit for an expression. Simple expressions need less.
 const COST_MIN: u64 = 50;
 
-/// The effort that all expressions of a step together may cause.
+/// The CPU budget for all expressions of a step.
 pub(super) struct Effort {
-    /// The cost of each expression for a text, such as a header.
+    /// The cost limit for each string expression, such as a header value.
     text_max: u64,
-    /// The cost of each expression for a body.
+    /// The cost limit for each body expression.
     pub(super) body_max: u64,
     turn_began: Cell<Instant>,
 }
 
 impl Effort {
-    /// Returns the effort for this number of messages, each with this number of texts and a body.
+    /// Divides the budget among `messages` messages, each with `texts` strings and a body.
     pub(super) fn new(messages: usize, texts: usize) -> Self {
         let share = |count: usize| COST_ON_HELPER / u64::try_from(count.max(1)).unwrap_or(u64::MAX);
         Self {
@@ -36,19 +36,18 @@ impl Effort {
         }
     }
 
-    /// Returns the effort for this number of requests of a step.
+    /// Divides the budget among `requests` requests of a step.
     pub(super) fn of_step(step: &PlannedStep, requests: usize) -> Self {
         Self::new(requests, step.texts())
     }
 
-    /// Returns the `cost_max` for the next text. Before that, other requests can continue if this one
-    /// has had its turn.
+    /// Yields if the time slice is used up, then returns the `cost_max` for the next string.
     pub(super) async fn next_text(&self) -> u64 {
         self.pass().await;
         self.text_max
     }
 
-    /// Lets other requests continue if this one has had its turn.
+    /// Yields to other requests if the time slice is used up.
     pub(super) async fn pass(&self) {
         if timer::refresh().saturating_duration_since(self.turn_began.get()) >= TURN {
             tokio::task::yield_now().await;

@@ -37,18 +37,18 @@ pub(super) struct StepFacts<'r> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Item<'r> {
     pub(super) value: &'r Value,
-    /// True if it comes from the client's request alone.
+    /// True if the element is entirely client-controlled.
     pub(super) is_of_client: bool,
 }
 
 impl StepFacts<'_> {
-    /// Returns why a step has failed with an expression.
+    /// Converts an expression failure to a step failure.
     pub(super) fn explain(&self, failure: &Failure) -> StepFailure {
         let is_missing = failure.reason() == Reason::Missing;
         self.failure(failure.names(), failure.to_string(), is_missing)
     }
 
-    /// Returns why a step has failed with the value of an expression that reads these names.
+    /// Returns the step failure for an invalid result of an expression that reads these variables.
     pub(super) fn wrong_value(&self, names: &[Name], why: impl Into<String>) -> StepFailure {
         self.failure(names, why.into(), false)
     }

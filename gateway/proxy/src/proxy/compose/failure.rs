@@ -1,4 +1,4 @@
-//! Why a step of a composition has no value, and what the client gets then.
+//! Step failures, and the errors that the client gets for them.
 
 use std::borrow::Cow;
 
@@ -10,12 +10,13 @@ use model::Code;
 #[derive(Debug, Clone)]
 pub(crate) struct StepFailure {
     pub(super) cause: Cause,
-    /// Headers of the target's response that the client gets.
+    /// The target's response headers that are passed on to the client.
     pub(super) headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// Returns the headers of an error of a target that tell the client what to do. A 401 response needs
-/// `WWW-Authenticate` (RFC 9110, section 15.5.2). `Proxy-Authenticate` is for the gateway alone.
+/// Returns the headers of a target's error response that tell the client how to proceed. A 401
+/// response needs `WWW-Authenticate` (RFC 9110, section 15.5.2). `Proxy-Authenticate` is for the
+/// gateway alone.
 pub(super) fn advice(status: StatusCode, headers: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
     let challenges = headers.get_all(header::WWW_AUTHENTICATE).iter();
     let challenges = challenges.filter(|_| status == StatusCode::UNAUTHORIZED);
@@ -26,22 +27,22 @@ pub(super) fn advice(status: StatusCode, headers: &HeaderMap) -> Vec<(HeaderName
 /// The cause of a failed step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// The target responded with a status that is no success.
+    /// The target responded with a non-2xx status.
     Status(StatusCode),
     /// There was no complete response, for this reason.
     Gateway(Reason),
     /// A policy of the step has refused the request, or could not change a message, for this reason.
     Policy(Reason),
-    /// The response is not what a step can read.
+    /// The response can't be parsed as a step value.
     Response(Cow<'static, str>),
     /// The client's body and the responses are larger than `max`.
     TooLarge,
     /// An expression failed, or gave a value that can't be sent.
     Expression(Cow<'static, str>),
-    /// As [`Expression`](Self::Expression), but the expression reads only what the client has sent.
+    /// Like [`Expression`](Self::Expression), but all inputs are client-controlled.
     Request {
         why: Cow<'static, str>,
-        /// True if a value is missing. `why` is then of use for the client.
+        /// True if a value is missing. Only then is `why` useful to the client.
         is_missing: bool,
     },
 }
@@ -92,7 +93,7 @@ impl StepFailure {
         }
     }
 
-    /// The kind of error in interfaces that have no HTTP status.
+    /// The error code for protocols without an HTTP status.
     pub(super) fn code(&self) -> Code {
         match self.client_status().as_u16() {
             400 | 412 | 422 | 428 => Code::Invalid,
@@ -106,7 +107,7 @@ impl StepFailure {
         }
     }
 
-    /// The reason in `Incomplete-Parts`. It reveals nothing about the inside.
+    /// The reason in `Incomplete-Parts`. It reveals no internal details.
     pub(super) fn public_reason(&self) -> &'static str {
         match (&self.cause, self.client_status().as_u16()) {
             (_, 504) => "timeout",

@@ -1,8 +1,8 @@
-//! Work that would hold up the other requests of a worker thread: large documents and expensive
-//! expressions. A helper thread does it.
+//! Offloads large documents and expensive expressions to a helper thread, so that they don't block
+//! the worker.
 //!
-//! Large values stay JSON documents. Lists and objects in memory would need much more memory than
-//! the documents, and the worker thread would have to free them.
+//! Large values stay serialised as JSON. Parsed lists and objects would need much more memory, and
+//! the worker thread would have to free them.
 
 use std::sync::Arc;
 
@@ -30,38 +30,37 @@ use crate::plan::compose::names::{Source, source};
 
 /// A worker thread copies at most this many bytes itself.
 const COPIED_BYTES_MAX: usize = 1 << 20;
-/// The maximum memory of an expression, for each byte of `max`. The values that it reads need up to 5 more.
+/// An expression's memory limit, per byte of `max`. Its inputs need up to 5 more bytes per byte.
 const MEMORY_PER_BYTE: usize = 10;
 /// The maximum memory for the index of a document, for each byte of `max`. It is enough for `[0,0,…]`.
 const INDEX_PER_BYTE: usize = 4;
-/// A smaller `max` has the same budget as this one.
+/// The lower bound on `max` when memory budgets are computed.
 const MAX_MIN: usize = 1 << 20;
 
-/// A body that becomes a value.
+/// A body to be parsed into a value.
 #[derive(Debug, Default)]
 pub(super) struct Document {
     pub(super) body: Bytes,
     pub(super) encoding: BodyEncoding,
-    /// True for a text, false for JSON.
+    /// True for plain text, false for JSON.
     pub(super) is_text: bool,
-    /// The members to keep. Empty for all.
+    /// The JSON members to keep. Empty means all.
     pub(super) pick: Arc<[Box<str>]>,
 }
 
-/// Why a body has no value.
+/// Why a body can't be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unreadable {
     Encoding(DecodeError),
     Json(InvalidJson),
     /// The text is not UTF-8.
     Text,
-    /// The gateway ends.
+    /// The gateway is shutting down.
     Stopped,
 }
 
 impl Document {
-    /// Returns the value, and the size of the body without compression, which may be at most
-    /// `bytes_max`.
+    /// Returns the value and the decompressed body size, which may be at most `bytes_max`.
     pub(super) async fn read(self, bytes_max: usize) -> Result<(Value, usize), Unreadable> {
         compute(!self.encoding.is_long(self.body.len()), move || self.value(bytes_max))
             .await
@@ -94,8 +93,8 @@ fn parse(json: Bytes, bytes_max: usize) -> Result<Value, Unreadable> {
     Value::from_json(json).map_err(Unreadable::Json)
 }
 
-/// Runs work on this thread if it is short, and otherwise on a helper thread. Returns `None` if the
-/// gateway ends.
+/// Runs `work` inline if it is short, and otherwise on a helper thread. Returns `None` if the
+/// gateway is shutting down.
 async fn compute<T: Send + 'static>(is_short: bool, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     if is_short { Some(work()) } else { helper::run(work).await }
 }
@@ -104,7 +103,7 @@ fn stopped() -> StepFailure {
     StepFailure::expression("the gateway is shutting down")
 }
 
-/// Evaluates an expression: on this thread if it needs little time.
+/// Evaluates an expression, inline if it is cheap and otherwise on a helper thread.
 pub(super) async fn run(
     program: &Program,
     facts: &StepFacts<'_>,
@@ -158,13 +157,13 @@ async fn run_with<T: Send + 'static>(
     ended.map_err(|failure| facts.explain(&failure))
 }
 
-/// Writes a value as JSON. `bytes` is about its size.
+/// Serialises a value as JSON. `bytes` is its estimated size.
 pub(super) async fn write_json(value: Value, bytes: usize) -> Result<Vec<u8>, StepFailure> {
     compute(bytes <= COPIED_BYTES_MAX, move || value.to_json()).await.ok_or_else(stopped)
 }
 
-/// Puts a value into each element of a list, as the member with this name. `bytes` is about the size
-/// of the result.
+/// Adds a member with this name to each element of a list. `bytes` is the estimated size of the
+/// result.
 pub(super) async fn add_members(
     elements: Vec<Value>,
     values: Vec<Value>,
@@ -189,13 +188,13 @@ pub(super) async fn add_members(
     compute(bytes <= helper::DOCUMENT_BYTES_MAX, add).await.ok_or_else(stopped)?
 }
 
-/// The values that one expression reads, for another thread.
+/// A copy of an expression's inputs that can be sent to another thread.
 struct Snapshot {
-    /// By the index of the name.
+    /// The values, by variable index.
     values: Vec<(usize, Option<Value>)>,
-    /// The headers of steps, by the index of the name.
+    /// The response headers of steps, by variable index.
     headers: Vec<(usize, HeaderMap)>,
-    /// For names that are looked up one entry at a time.
+    /// For variables that are looked up one entry at a time.
     request: RequestCopy,
 }
 

@@ -28,10 +28,10 @@ use super::{
 };
 use crate::proxy::{authorize::changed_query, forward::origin_form};
 
-/// Where a request begins among the policies of its step.
+/// A request's starting point in its step's policy chain.
 #[derive(Default)]
 pub(super) struct Start {
-    /// The policy after which the request begins. `None`: it begins with the first policy.
+    /// The policy after which to resume, or `None` to start with the first policy.
     pub(super) after: Option<Name>,
     /// The hooks of earlier policies.
     pub(super) hooks: Hooks,
@@ -49,7 +49,7 @@ enum Passed {
 type Outcome = Result<Response<ResponseBody>, StepFailure>;
 
 impl Upstreams<'_> {
-    /// Sends a request through the policies of its step, and returns the response as they leave it.
+    /// Sends a request through its step's policies, and returns the response after their hooks.
     pub(super) async fn pass_policies(
         &self,
         upstream: &CompiledUpstream,
@@ -58,7 +58,7 @@ impl Upstreams<'_> {
         sending: &mut Sending,
     ) -> Result<Response<Bytes>, StepFailure> {
         let end_ms = sending.end_ms;
-        // A cache can wait for the response to another request, which has another time limit.
+        // A cache can wait for another request's response, which has a different deadline.
         let passed = self.until(end_ms, self.run_policies(sending.step, request, &mut start)).await;
         let is_from_policy = matches!(passed, Ok(Passed::Response(_)));
         let (outcome, received) = match passed {
@@ -90,8 +90,8 @@ impl Upstreams<'_> {
         done.unwrap_or_else(|| Err(Cause::Gateway(Reason::RequestTimeout).into()))
     }
 
-    /// Sends a request to a target, and reads all of its response. So a cache can also replace a response
-    /// that breaks off.
+    /// Sends a request to a target and buffers the whole response, so that a cache can also replace
+    /// a truncated one.
     async fn receive(
         &self,
         upstream: &CompiledUpstream,
@@ -180,7 +180,7 @@ impl Upstreams<'_> {
     }
 }
 
-/// Returns the response that hooks see. For a failure, also returns it and its code.
+/// Returns the response that hooks see. For a failure, also returns the failure and its code.
 fn as_response(outcome: Outcome) -> (Response<ResponseBody>, Option<StepFailure>, Option<&'static str>) {
     match outcome {
         Ok(response) => (response, None, None),

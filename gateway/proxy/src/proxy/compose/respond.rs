@@ -72,7 +72,7 @@ impl<T: Targets> Run<'_, T> {
         Ok(response)
     }
 
-    /// The memory of the values of all steps.
+    /// Returns the memory used by all step values, in bytes.
     fn memory(&self) -> usize {
         self.values.iter().filter_map(|value| value.get()).map(|step| step.value.memory()).sum()
     }
@@ -85,7 +85,7 @@ impl<T: Targets> Run<'_, T> {
         }))
     }
 
-    /// Returns the header that names the optional steps that have failed.
+    /// Returns the `Incomplete-Parts` value, which lists the failed optional steps.
     fn missing_parts(&self) -> Option<HeaderValue> {
         let mut list = String::new();
         for (step, report) in self.composition.steps.iter().zip(self.reports.borrow().iter()) {

@@ -1,4 +1,4 @@
-//! Runs the steps of a composition, each as soon as its data is there.
+//! Runs the steps of a composition, each as soon as its inputs are ready.
 //!
 //! The steps are futures in one task. Dropping [`run`] drops the requests that are in progress.
 
@@ -30,8 +30,8 @@ use super::{
 };
 use crate::plan::compose::{Composition, PlannedStep, counts::StepOutcome};
 
-/// Sends the requests of steps. The proxy sends them to upstreams. Others can answer them in another
-/// way, to try out a config or the order of steps.
+/// Sends the requests of steps. The proxy's implementation sends them to upstreams; others fake the
+/// responses, to try out a config or test the step order.
 pub(crate) trait Targets {
     /// Sends one request of a step, and reads the whole response. `end_ms` is the deadline on the
     /// clock of [`timer::now_ms`].
@@ -43,25 +43,25 @@ pub(crate) trait Targets {
     /// Returns the memory for bodies, to which long expressions charge their results.
     fn memory(&self) -> &Arc<Memory>;
 
-    /// Counts the bytes that a response has more after its decompression.
+    /// Counts the additional bytes that result from decompressing a response.
     fn count_decoded(&self, bytes: usize) -> Result<(), StepFailure>;
 }
 
 /// The response to a request of a step.
 #[derive(Debug)]
 pub(crate) struct Received {
-    /// The body may be missing if the status is no success, unless the step has `pass_errors`.
+    /// The body of a non-2xx response may be missing, unless the step has `pass_errors`.
     pub(crate) response: Result<Response<Bytes>, StepFailure>,
-    /// How often the request was sent again.
+    /// The number of retries.
     pub(crate) retries: u32,
 }
 
-/// What a step did.
+/// The outcome and statistics of a step.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StepReport {
     /// `None` if the step has not finished, because a required step has failed.
     pub(crate) outcome: Option<StepOutcome>,
-    /// Why the step has failed. It is set exactly if the outcome is `Failed`.
+    /// Why the step failed. Set if and only if the outcome is `Failed`.
     pub(crate) failure: Option<StepFailure>,
     /// The status of the last response.
     pub(crate) status: Option<StatusCode>,
@@ -89,12 +89,12 @@ pub(crate) struct FailedStep {
 #[derive(Debug)]
 pub(crate) struct Composed {
     pub(crate) response: Result<Response<Bytes>, FailedStep>,
-    /// What each step did, in the order of the composition.
+    /// The report of each step, in the composition's order.
     pub(crate) steps: Vec<StepReport>,
 }
 
-/// Runs all steps, and builds the response. `end_ms` is the time at which the client must have it, on
-/// the clock of [`timer::now_ms`].
+/// Runs all steps, and builds the response. `end_ms` is the deadline, on the clock of
+/// [`timer::now_ms`].
 pub(crate) async fn run<T: Targets>(
     composition: &Composition,
     request: &ClientRequest<'_>,
@@ -109,7 +109,7 @@ pub(crate) async fn run<T: Targets>(
         end_ms,
         values: (0..steps).map(|_| OnceCell::new()).collect(),
         reports: RefCell::new(vec![StepReport::default(); steps]),
-        // Every target learns who the caller is.
+        // The response is private if there is a caller, because every target sees its identity.
         cache_control: Cell::new(Strictest::new(composition.is_private || request.view.caller.is_some())),
     };
     let response = match run.steps().await {
@@ -124,11 +124,11 @@ pub(super) struct Run<'r, T> {
     pub(super) composition: &'r Composition,
     pub(super) request: &'r ClientRequest<'r>,
     pub(super) targets: &'r T,
-    /// When the client must have its response, on the clock of [`timer::now_ms`].
+    /// The deadline for the response, on the clock of [`timer::now_ms`].
     end_ms: Option<u64>,
     /// The value of each finished step.
     pub(super) values: Vec<OnceCell<StepValue>>,
-    /// What each step did.
+    /// The report of each step.
     pub(super) reports: RefCell<Vec<StepReport>>,
     pub(super) cache_control: Cell<Strictest>,
 }
@@ -201,8 +201,8 @@ impl<T: Targets> Run<'_, T> {
         (at, ended)
     }
 
-    /// Returns the value of a step, or `None` if its condition is false. `passed` gets the response
-    /// that the client gets instead if the step fails.
+    /// Returns the value of a step, or `None` if its condition is false. If the step fails with a
+    /// response that the client must get, it is stored in `passed`.
     async fn value(
         &self,
         at: usize,
@@ -226,7 +226,7 @@ impl<T: Targets> Run<'_, T> {
                 Err(failure) if failure.reason() == expression::Reason::Cost => {
                     return Err(facts.explain(&failure));
                 }
-                // As in policies, a condition about something that is missing counts as false.
+                // As in policies, a condition that reads a missing value counts as false.
                 Err(failure) => {
                     tracing::debug!(target: DIAGNOSTIC, step = %step.name, %failure, "a condition has failed");
                     return Ok(None);
@@ -239,7 +239,7 @@ impl<T: Targets> Run<'_, T> {
         let call = Call::build(step, &facts, &Effort::of_step(step, 1)).await?;
         self.targets.reserve(call.body.len())?;
         let response = self.send(at, call, end_ms).await?;
-        // The gateway is the proxy that a 407 response means.
+        // A 407 response is addressed to the gateway, not to the client.
         let is_for_client = (response.status().is_client_error() || response.status().is_server_error())
             && response.status() != StatusCode::PROXY_AUTHENTICATION_REQUIRED;
         if step.pass_errors && is_for_client {
@@ -249,8 +249,8 @@ impl<T: Targets> Run<'_, T> {
         Ok(Some(Finished { value, failure: None }))
     }
 
-    /// Returns the value of a response, and the size of its body without compression. Counts the memory
-    /// that the value needs besides the response.
+    /// Parses a response into a value, and also returns the decompressed body size. Counts the
+    /// value's memory in addition to the response's.
     pub(super) async fn read(
         &self,
         step: &PlannedStep,
@@ -290,7 +290,7 @@ impl<T: Targets> Run<'_, T> {
     }
 }
 
-/// The time at which a request that began then must end, on the clock of [`timer::now_ms`].
+/// Returns the deadline `began + limit`, on the clock of [`timer::now_ms`].
 pub(super) fn end_ms(began: Instant, limit: Duration) -> u64 {
     let passed = timer::last().saturating_duration_since(began);
     timer::now_ms().saturating_add(timer::millis(limit.saturating_sub(passed)))

@@ -16,8 +16,7 @@ impl<'p> Schedule<'p> {
         Self { waits, started: StepSet::EMPTY, finished: StepSet::EMPTY }
     }
 
-    /// Starts the next step that need not wait. Returns `None` if there is none until another step
-    /// finishes.
+    /// Starts the next ready step. Returns `None` if no step is ready until another one finishes.
     pub(super) fn start_next(&mut self) -> Option<usize> {
         let can_start =
             |step: &usize| !self.started.contains(*step) && self.waits[*step].is_within(self.finished);

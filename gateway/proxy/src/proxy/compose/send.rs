@@ -35,7 +35,7 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const ACCEPT: HeaderValue = HeaderValue::from_static("application/json, text/*;q=0.8, */*;q=0.1");
 const IDENTITY: HeaderValue = HeaderValue::from_static("identity");
 const NOTHING: HeaderValue = HeaderValue::from_static("0");
-/// The longest body of an error that is read to keep the connection open.
+/// The maximum size of an error body that is drained to keep the connection reusable.
 const ERROR_BYTES_MAX: u64 = 16 << 10;
 
 /// Sends the requests of steps to upstreams.
@@ -66,7 +66,7 @@ pub(super) struct Sending {
     pub(super) step: usize,
     /// When the response must be complete, on the clock of [`timer::now_ms`].
     pub(super) end_ms: Option<u64>,
-    /// Gets the attempts.
+    /// Records the attempts.
     pub(super) record: ExchangeRecord,
     /// The number of the request's span, once the request is sent.
     pub(super) span: Option<usize>,
@@ -111,8 +111,7 @@ impl Upstreams<'_> {
         if head.status.is_success() || step.pass_errors {
             return Ok(Response::from_parts(head, self.budget.read(body).await?));
         }
-        // Nobody needs the body of an error. But if it is short, the connection can be used again after
-        // it.
+        // The error body is not needed, but draining a short one keeps the connection reusable.
         if body.size_hint().upper().is_some_and(|bytes| bytes <= ERROR_BYTES_MAX) {
             drop(self.budget.read(body).await);
         }
@@ -153,7 +152,7 @@ impl Upstreams<'_> {
         Ok(response)
     }
 
-    /// Creates the request. `host` is its `Host` unless the step has another one.
+    /// Builds the request. `host` is the default `Host`, which the step can override.
     fn request(&self, at: usize, call: Call, host: Option<&str>) -> Box<Request<upload::RequestBody>> {
         let step = &self.composition.steps[at];
         let mut headers = self.headers.clone();
@@ -163,7 +162,7 @@ impl Upstreams<'_> {
                 headers.append_line(name, value.clone());
             }
         }
-        // The client's value must not replace one that an expression leaves out.
+        // If an expression omits a header, the client's value must not take its place.
         headers::remove_where(&mut headers, |header| {
             step.headers.iter().any(|(name, _)| headers::is_same_for_some(header, name))
         });

@@ -28,7 +28,8 @@ use super::{
 };
 use crate::plan::compose::Composition;
 
-/// A random step. It needs only steps before it in the list, but their names are in another order.
+/// A random step. It depends only on earlier steps in the list, but names sort in a different
+/// order.
 #[derive(Debug, Clone)]
 struct RandomStep {
     name: u16,
@@ -36,7 +37,7 @@ struct RandomStep {
     needs: u32,
     optional: bool,
     writes: bool,
-    /// Decides about the response.
+    /// Selects the simulated response.
     fate: u8,
     /// How often the task is woken before the response arrives.
     delay: u8,
@@ -109,7 +110,7 @@ struct Simulated<'s> {
     memory: Arc<Memory>,
 }
 
-/// Is pending for a number of polls.
+/// A future that stays pending for this many polls.
 struct Delay(u8);
 
 impl Future for Delay {

@@ -1,4 +1,4 @@
-//! The value of a step: what its target has responded.
+//! The value of a step, parsed from its target's response.
 
 use bytes::Bytes;
 use expression::Value;
@@ -30,8 +30,8 @@ impl From<Value> for StepValue {
 }
 
 impl StepValue {
-    /// Reads the response to a request of this step. Also returns the size of its body without
-    /// compression, which may be at most `bytes_max`.
+    /// Parses a step's response. Also returns the decompressed body size, which may be at most
+    /// `bytes_max`.
     pub(super) async fn read(
         step: &PlannedStep,
         response: Response<Bytes>,

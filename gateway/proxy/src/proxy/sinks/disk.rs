@@ -1,4 +1,4 @@
-//! The spool of a sink. Other threads do the work, so that a slow disk delays only this sink.
+//! A sink's disk spool. I/O runs on other threads, so a slow disk delays only this sink.
 
 use std::{
     cell::Cell,
@@ -28,7 +28,7 @@ impl Disk {
         Self { folder, spool: Arc::default(), may_have_data, is_failing: Cell::new(false) }
     }
 
-    /// Stores chunks. Returns the others, for which there is no room or the disk has failed.
+    /// Spools chunks. Returns the chunks that did not fit or could not be written.
     pub(super) async fn store(&self, sink: &CompiledSink, chunks: VecDeque<Chunk>) -> VecDeque<Chunk> {
         let (shared, bytes_max) = (Arc::new(Mutex::new(chunks)), sink.spool_bytes);
         let chunks = shared.clone();
@@ -48,10 +48,10 @@ impl Disk {
         std::mem::take(&mut *shared.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads the oldest chunks with about this many bytes. They stay until [`confirm`](Self::confirm) is
-    /// called.
+    /// Reads about `bytes` bytes of the oldest chunks. They stay spooled until
+    /// [`confirm`](Self::confirm) is called.
     pub(super) async fn read(&self, sink: &CompiledSink, bytes: usize) -> Vec<Chunk> {
-        // Chunks that are stored in the meantime set it again.
+        // Storing a chunk in the meantime sets the flag again.
         while self.may_have_data.replace(false) {
             let Some(found) = self.work(sink, move |spool| spool.read(bytes)).await else {
                 self.may_have_data.set(true);
@@ -93,7 +93,7 @@ impl Disk {
         let _ = removing.await;
     }
 
-    /// Works on the spool. Logs a failure, and returns `None` then.
+    /// Runs `work` on the spool. On failure, logs the error and returns `None`.
     async fn work<T: Send + 'static>(
         &self,
         sink: &CompiledSink,
@@ -118,7 +118,7 @@ impl Disk {
     }
 }
 
-/// Deletes the spools in this folder that belong to none of these sinks.
+/// Deletes the spools in this directory that belong to none of these sinks.
 pub(super) fn remove_others(spools: &Path, sinks: &[Name]) {
     for spool in std::fs::read_dir(spools).into_iter().flatten().flatten() {
         if !sinks.iter().any(|sink| spool.file_name() == sink.as_str()) {

@@ -26,10 +26,9 @@ use super::{
 };
 use crate::{plan::sinks::CompiledSink, proxy::services::Services};
 
-/// How long data waits for more.
+/// How long data is buffered to form a batch.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A request to a sink gets no further chunks when it has this many bytes. Many receivers take 1 MiB at
-/// most.
+/// A batch is closed when it reaches this size. Many receivers accept at most 1 MiB.
 const BATCH_BYTES: usize = 512 << 10;
 /// The maximum number of concurrent requests to a sink.
 const PARALLEL_MAX: usize = 4;
@@ -37,9 +36,10 @@ const PARALLEL_MAX: usize = 4;
 const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::from_secs(30) };
 /// The maximum backoff that a receiver can request.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
-/// How many of the newest records of the audit log a new leader sends. The previous one may not have.
+/// How many recent audit records a new leader resends, in case the previous leader did not send
+/// them.
 const AUDIT_RESENT: u64 = 100;
-/// The memory for records of the audit log. It is separate, so that log lines can't keep them out.
+/// A separate memory budget for audit records, so that log lines can't crowd them out.
 const AUDIT_BYTES: usize = 1 << 20;
 
 /// Sends the data for one sink.
@@ -51,7 +51,7 @@ pub(super) struct Sender {
     /// The chunks to send from memory, the oldest first.
     waiting: RefCell<VecDeque<Chunk>>,
     audit_memory: Arc<Memory>,
-    /// The number of the last record of the audit log that was collected, while this node is the leader.
+    /// The number of the last collected audit record, while this node is the leader.
     audit_number: Cell<Option<u64>>,
     /// The number of failed attempts since the last success.
     failures: Cell<u32>,
@@ -84,8 +84,8 @@ impl Sender {
         }
     }
 
-    /// Uses this version of the sink, also for the data that waits. A change ends a backoff, because it may
-    /// have repaired the sink.
+    /// Switches to this version of the sink, also for queued data. A change cancels the backoff,
+    /// because it may have fixed the sink.
     pub(super) fn follow(&self, sink: &Arc<CompiledSink>) {
         if !Arc::ptr_eq(&self.sink(), sink) {
             self.sink.replace(sink.clone());
@@ -97,7 +97,7 @@ impl Sender {
         self.sink.borrow().clone()
     }
 
-    /// Runs until the gateway ends, and then until everything is sent or a request fails.
+    /// Runs until shutdown, and then until everything is sent or a request fails.
     pub(super) async fn run(self: Rc<Self>) {
         tokio::join!(self.keep_collecting(), self.keep_sending());
     }
@@ -122,7 +122,7 @@ impl Sender {
         }
     }
 
-    /// Moves new chunks into the spool, or else to the chunks that wait in memory.
+    /// Moves new chunks to the spool, or else to the in-memory queue.
     async fn collect(&self, sink: &CompiledSink) {
         let mut chunks = self.waiting.take();
         self.collect_audit_log(sink, &mut chunks);
@@ -133,7 +133,7 @@ impl Sender {
         self.waiting.replace(chunks);
     }
 
-    /// Adds the new records of the audit log. Those for which there is no room are added later.
+    /// Adds new audit records. Records that don't fit are added later.
     fn collect_audit_log(&self, sink: &CompiledSink, chunks: &mut VecDeque<Chunk>) {
         let events = self.services.settings.audit_log.borrow().clone();
         let Some(newest) = events.last().filter(|_| sink.has_audit) else {
@@ -189,12 +189,12 @@ impl Sender {
         chunks
     }
 
-    /// Sends batches until the receiver has taken or refused all of them. Returns false if the gateway ends
-    /// before that.
+    /// Sends batches until the receiver has accepted or refused all of them. Returns false if the
+    /// gateway shuts down first.
     async fn deliver(&self, mut batches: Vec<Vec<Chunk>>) -> bool {
         while !batches.is_empty() {
             let sink = self.sink();
-            // A receiver that has failed gets one request, until it has taken that.
+            // After a failure, send one request at a time until one succeeds.
             let count = batches.len().min(if self.failures.get() == 0 { PARALLEL_MAX } else { 1 });
             let sending = batches[..count].iter().map(|batch| transport::send(&self.services, &sink, batch));
             let mut answers = join_all(sending).await.into_iter();
@@ -217,7 +217,7 @@ impl Sender {
     /// Backs off after a failure, at least as long as the receiver has requested.
     async fn wait(&self, retry_after: Duration) {
         let delay = BACKOFF.delay(self.failures.replace(self.failures.get().saturating_add(1)));
-        // Otherwise all nodes would retry at the same moment.
+        // Jitter keeps all nodes from retrying at the same moment.
         let delay = delay - random::duration_below(delay / 2);
         tokio::select! {
             () = tokio::time::sleep(retry_after.clamp(delay, RETRY_AFTER_MAX)) => {}
@@ -227,7 +227,7 @@ impl Sender {
     }
 }
 
-/// Groups chunks for requests. The chunks of a request have the same content.
+/// Groups chunks into batches, one per request. All chunks in a batch have the same content kind.
 fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
     chunks.sort_by_key(|chunk| chunk.content as u8);
     let (mut batches, mut bytes) = (Vec::<Vec<Chunk>>::new(), 0);
@@ -246,8 +246,8 @@ fn batches(mut chunks: Vec<Chunk>) -> Vec<Vec<Chunk>> {
     batches
 }
 
-/// Counts and logs what the receiver has done with a batch. If the batch must be sent again, returns the
-/// backoff that the receiver has requested.
+/// Counts and logs the outcome of a batch. If it must be retried, returns the backoff that the
+/// receiver requested.
 fn record(sink: &CompiledSink, batch: &[Chunk], answer: Answer) -> Option<Duration> {
     let (queue, name) = (&sink.queue, &sink.name);
     let count: u64 = batch.iter().map(|chunk| chunk.count).sum();

@@ -13,9 +13,9 @@ use crate::{
     proxy::services::{Services, Shared, WorkerCounts},
 };
 
-/// How often the thread looks for a first sink.
+/// The polling interval while no sink is configured.
 const IDLE_TICK: Duration = Duration::from_secs(1);
-/// How long a node that stops waits for its sinks.
+/// How long a stopping node waits for its sinks to flush.
 const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the thread looks for the spools of sinks that were deleted while the node was down.
 const CLEANING_INTERVAL: Duration = Duration::from_secs(600);
@@ -44,7 +44,7 @@ pub(crate) fn run(
 
 struct Senders {
     services: Rc<Services>,
-    /// The folder with a spool for each sink.
+    /// The directory with a spool for each sink.
     spools: Option<PathBuf>,
     ending: CancellationToken,
     all: BTreeMap<Name, (Rc<Sender>, JoinHandle<()>)>,
@@ -82,7 +82,7 @@ impl Senders {
         }
     }
 
-    /// Starts, changes and ends senders as the Plan says. Returns true if a sink was deleted.
+    /// Starts, updates and stops senders to match the Plan. Returns true if a sink was deleted.
     fn follow(&mut self, plan: &Plan) -> bool {
         for sink in &*plan.sinks.all {
             if let Some((sender, _)) = self.all.get(&sink.name) {

@@ -1,4 +1,4 @@
-//! One request to a sink: a POST of OTLP, or a connection of syslog.
+//! Delivers one batch to a sink, as an OTLP POST or over a syslog connection.
 
 use std::{
     io,
@@ -32,15 +32,15 @@ const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// A receiver's error message is truncated to this many characters.
 const REASON_CHARS_MAX: usize = 200;
 
-/// What a receiver has done with a batch.
+/// The receiver's answer to a batch.
 pub(super) enum Answer {
     Accepted,
-    /// The receiver will never take up to this many of the spans or lines. It has taken the others.
+    /// The receiver permanently rejected up to this many spans or lines, and accepted the rest.
     Refused {
         reason: String,
         count: u64,
     },
-    /// The receiver may take the batch after this time.
+    /// A temporary failure. The batch can be retried after this delay.
     Failed {
         reason: String,
         retry_after: Duration,
@@ -57,9 +57,9 @@ impl Answer {
     }
 }
 
-/// Sends chunks with the same content.
+/// Sends a batch, whose chunks all have the same content kind.
 pub(super) async fn send(services: &Rc<Services>, sink: &CompiledSink, batch: &[Chunk]) -> Answer {
-    // The time limits of the upstream count from now.
+    // Refresh the cached clock, so that the upstream's timeouts start now.
     timer::refresh();
     let buffers: Vec<&[u8]> = batch.iter().map(|chunk| &*chunk.bytes).collect();
     let sending = async {
@@ -76,8 +76,8 @@ pub(super) async fn send(services: &Rc<Services>, sink: &CompiledSink, batch: &[
     answered.unwrap_or_else(|_| Answer::failed("the receiver has not taken the data within 30 s"))
 }
 
-/// Sends messages of syslog over a connection of their own. Syslog has no responses, but a receiver closes
-/// the connection when it has read everything.
+/// Sends syslog messages over a new connection. Syslog has no responses, but a receiver closes the
+/// connection when it has read everything.
 async fn stream(services: &Rc<Services>, sink: &CompiledSink, buffers: &[&[u8]]) -> Answer {
     let Some(upstream) = services.plan().upstream(&sink.upstream).cloned() else {
         return Answer::failed(Reason::NoTarget.as_str());
@@ -127,7 +127,7 @@ async fn post(services: &Rc<Services>, sink: &CompiledSink, uri: &Uri, buffers: 
                 }
             }
         }
-        // OTLP names these statuses for which a request is repeated.
+        // The statuses that OTLP defines as retryable.
         status @ (StatusCode::TOO_MANY_REQUESTS
         | StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE

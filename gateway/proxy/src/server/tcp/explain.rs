@@ -1,4 +1,4 @@
-//! Explains which TCP route takes a connection, and why the other routes do not.
+//! Explains which TCP route matches a connection, and why the other routes do not.
 
 use model::{
     api::{TcpCandidate, TcpExplainRequest, TcpExplanation},

@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 64 * 1024;
 const HEADER_BYTES: usize = 5;
 /// The type of a record with a handshake message.
 const HANDSHAKE: u8 = 22;
-/// The maximum number of bytes of one read.
+/// The maximum size of a single read.
 const READ_BYTES: usize = 2048;
 
 /// Reads exactly one ClientHello, which may be split into any number of records and packets.

@@ -23,8 +23,8 @@ use crate::proxy::services::Services;
 const BUFFER_BYTES: usize = 32 * 1024;
 /// The maximum number of reads from one side before other tasks may run.
 const ROUNDS_MAX: usize = 16;
-/// After one side has closed its direction, the other side may be silent for this long, unless the
-/// idle timeout is shorter. Many programs close a connection by closing only their own direction.
+/// The idle timeout for a half-closed connection, unless the regular one is shorter. Many programs
+/// end a connection by closing only their own direction.
 const HALF_CLOSED_MS: u64 = 300_000;
 
 thread_local! {
@@ -115,13 +115,14 @@ pub(crate) struct Relay {
     moved_at_ms: u64,
     /// True if the target closed its connection while the client was still sending.
     has_target_closed: bool,
-    /// True if the relay has ended regularly.
+    /// True if the relay has ended cleanly.
     is_finished: bool,
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        // The connections were cut. A reset keeps both sides from taking the data as complete.
+        // The relay was aborted. A reset keeps both sides from mistaking truncated data for
+        // complete.
         if !self.is_finished {
             for socket in [&self.client, &self.target] {
                 reset_on_close(socket);
@@ -225,8 +226,8 @@ impl Relay {
     }
 }
 
-/// Ends the relay because the sender of `direction` has failed. Resets the other connection too,
-/// unless the sender had finished, so that incomplete data is not taken for complete.
+/// Ends the relay because the sender of `direction` has failed. Unless the sender had finished,
+/// also resets the other connection, so that truncated data is not mistaken for complete.
 fn end_after_failure(ended: End, direction: &Direction, other: &TcpStream) -> End {
     if !direction.sender_closed {
         reset_on_close(other);
@@ -236,11 +237,11 @@ fn end_after_failure(ended: End, direction: &Direction, other: &TcpStream) -> En
 
 /// Makes the socket reset its connection when it is closed.
 fn reset_on_close(socket: &TcpStream) {
-    // A failure has no further effect.
+    // A failure is harmless.
     let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
 }
 
-/// Wakes a relay at the end of its idle timeout. It is only renewed when it expires, not for every
+/// Wakes a relay when its idle timeout expires. It is rearmed only on expiry, not on every
 /// transfer.
 struct IdleTimer<'w> {
     services: &'w Services,
@@ -249,7 +250,7 @@ struct IdleTimer<'w> {
 }
 
 impl IdleTimer<'_> {
-    /// Returns `true` if the time has come. Otherwise sets the alarm.
+    /// Returns `true` if the idle timeout has expired. Otherwise arms the timer.
     fn is_closed(&mut self, idle_until_ms: Option<u64>, cx: &Context<'_>) -> bool {
         let Some(until_ms) = idle_until_ms else { return false };
         let now_ms = timer::now_ms();

@@ -49,7 +49,7 @@ impl TcpSession {
         self.route.as_ref().map(|route| route.state.stats.worker(self.services.client.number, workers))
     }
 
-    /// Records the route that takes the connection.
+    /// Records the matched route.
     pub(crate) fn set_route(&mut self, route: &Arc<CompiledTcpRoute>) {
         self.route = Some(route.clone());
         if let Some(stats) = self.stats() {
