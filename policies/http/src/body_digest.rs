@@ -1,5 +1,5 @@
-//! Policy `body-digest`: checks that the body of a request has the digest in `Content-Digest` (RFC
-//! 9530), and adds that header to responses.
+//! Policy `body-digest`: verifies request bodies against `Content-Digest` (RFC 9530), and adds that
+//! header to responses.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(crate) struct Spec {
     max: u64,
 }
 
-/// The largest `max`. Larger bodies would also keep a worker busy for too long.
+/// The upper bound for `max`. Hashing a larger body would block a worker for too long.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 fn max_default() -> u64 {
@@ -116,7 +116,7 @@ fn expected(headers: &HeaderMap) -> Option<(&'static Algorithm, Vec<u8>)> {
     let members: Vec<(&str, &str)> =
         lines.flat_map(|line| line.split(',')).filter_map(|member| member.trim().split_once('=')).collect();
     ALGORITHMS.iter().find_map(|(name, algorithm)| {
-        // The last member of a name counts (RFC 9651, section 4.2.2).
+        // For duplicate keys, the last value wins (RFC 9651, section 4.2.2).
         let (_, value) = members.iter().rev().find(|(member, _)| member == name)?;
         let value = value.strip_prefix(':').and_then(|value| value.split(':').next()).unwrap_or_default();
         Some((*algorithm, STANDARD.decode(value).unwrap_or_default()))
@@ -131,7 +131,7 @@ struct AddDigest {
 
 impl ResponseHook for AddDigest {
     fn reads_body(&self, response: &Response<ResponseBody>) -> Option<usize> {
-        // A stream must not wait for its end.
+        // A streaming response must not be buffered until its end.
         let length = response.body().size_hint().exact().and_then(|length| usize::try_from(length).ok())?;
         let is_digested = response.headers().contains_key(CONTENT_DIGEST);
         (length <= self.bytes_max && !is_digested).then_some(length)

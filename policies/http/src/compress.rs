@@ -183,8 +183,8 @@ impl ResponseHook for CompressResponse {
 }
 
 impl CompressResponse {
-    /// Compresses a body in the first encoding for which there is enough memory, or takes the compressed
-    /// body that a cache has kept. Returns `None` if the body stays unchanged.
+    /// Compresses a body with the first encoding that has enough memory, or reuses a cached
+    /// compressed body. Returns `None` if the body stays unchanged.
     fn compress(&self, body: &mut ResponseBody, encoders: &Arc<Memory>) -> Option<Encoding> {
         let (levels, kept) = (&self.settings.levels, body.encoded());
         for encoding in self.accepted.iter().copied() {

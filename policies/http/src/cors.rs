@@ -24,12 +24,12 @@ use self::origin::{OriginSpec, Origins};
 
 /// The maximum number of entries in a list.
 const NAMES_MAX: usize = 64;
-/// The longest `max_age`. No browser caches preflight responses for more than a day.
+/// The upper bound for `max_age`. No browser caches preflight responses for more than a day.
 const MAX_AGE_MAX: Duration = Duration::from_secs(86_400);
 const ANY: HeaderValue = HeaderValue::from_static("*");
 const TRUE: HeaderValue = HeaderValue::from_static("true");
 
-/// The response headers of CORS. They are removed from responses of targets, because the policy decides.
+/// The CORS response headers. The target's are removed, because the policy decides.
 const CORS_HEADERS: [HeaderName; 6] = [
     header::ACCESS_CONTROL_ALLOW_ORIGIN,
     header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
@@ -113,7 +113,7 @@ struct CorsSettings {
 enum Allowed {
     None,
     Listed(HeaderValue),
-    /// Everything that the preflight asks for. It replaces `*`, which has no special meaning with
+    /// Echo whatever the preflight requests. This replaces `*`, which has no special meaning with
     /// credentials (Fetch standard, section 3.2.5).
     Requested,
 }
@@ -210,7 +210,7 @@ impl Policy for Cors {
     }
 }
 
-/// A preflight request: what a browser asks before it sends the request of a page.
+/// A CORS preflight request.
 #[derive(Debug)]
 struct Preflight {
     method: HeaderValue,

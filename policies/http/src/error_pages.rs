@@ -144,7 +144,7 @@ impl ResponseHook for ReplaceError {
             return;
         }
         vary::add(response.headers_mut(), &header::ACCEPT);
-        // The gateway's own error document takes the place of a JSON page.
+        // The gateway's own problem document counts as a JSON page.
         let have = |format| page.has(format) || (format == page::Format::Json && facts.problem.is_some());
         let Some(format) = accept::choose(&self.accept, have) else { return };
         let facts = Facts {

@@ -287,8 +287,7 @@ impl Abort {
                 Err(refusal)
             }
             Self::Grpc(status) => {
-                // A gRPC response without a body has the trailers in its head (gRPC over HTTP/2,
-                // "Responses").
+                // A trailers-only gRPC response (gRPC over HTTP/2, "Responses").
                 let mut response = Response::new(ResponseBody::empty());
                 let headers = response.headers_mut();
                 headers.insert(header::CONTENT_TYPE, GRPC);

@@ -110,7 +110,7 @@ impl Policy for GrpcWeb {
 }
 
 /// True if the client's `Accept` asks for Base64, false if it asks for binary data, `None` if it
-/// names no type of gRPC-Web.
+/// lists no gRPC-Web type.
 fn accepts_text(headers: &HeaderMap) -> Option<bool> {
     let accepted = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut kinds =
@@ -127,7 +127,7 @@ struct ToGrpcWeb {
 impl ResponseHook for ToGrpcWeb {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, _: &ResponseFacts<'_>) {
         let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-        // Other responses are errors of the gateway or no gRPC, and stay unchanged.
+        // Gateway errors and non-gRPC responses stay unchanged.
         let Some(rest) = kind.and_then(|kind| kind.strip_prefix(GRPC)) else { return };
         if !(rest.is_empty() || rest.starts_with(['+', ';'])) {
             return;

@@ -1,5 +1,5 @@
-//! Policy `request-id`: sends the id of a request to the client, and to the target in a header of
-//! choice.
+//! Policy `request-id`: sends the request id to the client, and to the target in a configurable
+//! header.
 
 use std::{slice, sync::Arc};
 

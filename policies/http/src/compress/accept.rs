@@ -9,8 +9,8 @@ use super::encoding::{ENCODINGS, Encoding};
 /// The encodings that a client accepts, in order of its preference.
 pub(super) type Accepted = SmallVec<[Encoding; ENCODINGS.len()]>;
 
-/// Returns the offered encodings that the client accepts and does not like less than an
-/// uncompressed body. Encodings with the same weight keep their order in `offered`.
+/// Returns the offered encodings that the client accepts with at least the weight of `identity`.
+/// Encodings with the same weight keep their order in `offered`.
 ///
 /// Without the header, nothing is compressed. Compression would be permitted, but such clients
 /// rarely support it.

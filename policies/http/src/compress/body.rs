@@ -19,7 +19,7 @@ use super::{
 const SLICE_BYTES: usize = 16 * 1024;
 /// The task yields after this many bytes of input, which take about a millisecond of CPU time.
 const YIELD_BYTES: usize = 32 * 1024;
-/// If more input is available, smaller outputs than this are held back and combined.
+/// Output smaller than this is coalesced while more input is available.
 const OUTPUT_BYTES_MIN: usize = 4 * 1024;
 
 /// A response body that is compressed while it is streamed.
@@ -32,18 +32,18 @@ pub(super) struct CompressedBody {
     input: Bytes,
     /// Trailers, which follow the last data.
     trailers: Option<Frame<Bytes>>,
-    /// The number of bytes compressed since other tasks could last run.
+    /// The number of bytes compressed since the task last yielded.
     worked_bytes: usize,
     unflushed: Unflushed,
     reservation: MemoryReservation,
 }
 
-/// Whether the encoder holds data that the client did not get yet.
+/// Whether the encoder holds data that is not yet flushed to the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Unflushed {
     Nothing,
     Some,
-    /// It does, and the source has already had a chance to deliver more.
+    /// There is unflushed data, and the source has already had a chance to deliver more.
     Waited,
 }
 

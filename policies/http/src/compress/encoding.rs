@@ -13,8 +13,7 @@ pub(crate) const ENCODINGS: [Encoding; 3] = [Encoding::Gzip, Encoding::Br, Encod
 /// content, but need more memory in the gateway and the client.
 const WINDOW_BITS: u32 = 18;
 const KIB: usize = 1024;
-/// The highest levels. Above these an encoder takes more memory and time than an answer in flight
-/// is worth.
+/// The maximum levels. Higher ones take too much memory and time for on-the-fly compression.
 const GZIP_MAX: u8 = 9;
 const BR_MAX: u8 = 6;
 const ZSTD_MAX: u8 = 9;
@@ -83,15 +82,15 @@ impl Encoding {
         }
     }
 
-    /// Returns the encoding with this name. `x-gzip` is another name of gzip.
+    /// Returns the encoding with this name. `x-gzip` is an alias for gzip.
     pub(super) fn from_name(name: &[u8]) -> Option<Self> {
         let named = |encoding: &Self| encoding.name().as_bytes().eq_ignore_ascii_case(name);
         let alias = name.eq_ignore_ascii_case(b"x-gzip").then_some(Self::Gzip);
         ENCODINGS.into_iter().find(named).or(alias)
     }
 
-    /// Returns the most memory that an encoder uses, as measured with a counting allocator (zlib-rs
-    /// 0.6, brotli 9, zstd 1.5.7).
+    /// Returns an encoder's peak memory use, as measured with a counting allocator (zlib-rs 0.6,
+    /// brotli 9, zstd 1.5.7).
     pub(super) fn memory_bytes(self, levels: &Levels) -> usize {
         let kib = match (self, levels) {
             (Self::Gzip, _) => 410,
@@ -149,7 +148,7 @@ impl Encoder {
         }
     }
 
-    /// Writes everything that was added to the output, so that the client can decode it.
+    /// Flushes all input so far to the output, so that the client can decode it.
     pub(super) fn flush(&mut self) -> io::Result<()> {
         match self {
             Self::Gzip(encoder) => encoder.flush(),

@@ -6,7 +6,7 @@ use gateway_core::{observe::metrics::Count, support::limits::Limits};
 
 use super::metrics::CompressCounts;
 
-/// The budgets of all workers, by their number.
+/// The budget of each worker, indexed by worker number.
 #[derive(Debug)]
 pub(super) struct Budgets(pub(super) Box<[Arc<Memory>]>);
 

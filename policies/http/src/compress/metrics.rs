@@ -13,7 +13,7 @@ pub(super) struct CompressCounts {
     pub(super) bytes_in: [Count; ENCODINGS.len()],
     /// Bytes after compression, by [`Encoding`].
     pub(super) bytes_out: [Count; ENCODINGS.len()],
-    /// Responses for whose encoder there was no memory.
+    /// Responses left uncompressed for lack of encoder memory.
     pub(super) skipped: Count,
 }
 

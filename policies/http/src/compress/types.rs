@@ -4,7 +4,7 @@ use base::media_type;
 use http::HeaderValue;
 use policy::Violations;
 
-/// The most media types of a policy.
+/// The maximum number of media types in a policy.
 pub(super) const TYPES_MAX: usize = 64;
 /// The types that are compressed by default: all kinds of text. Images, videos, archives and most
 /// fonts are already compressed.

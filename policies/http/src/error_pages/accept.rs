@@ -5,7 +5,7 @@ use http::HeaderValue;
 
 use super::page::Format;
 
-/// Returns the media types that stand for a format.
+/// Returns the media types of a format.
 fn types(format: Format) -> &'static [(&'static str, &'static str)] {
     match format {
         Format::Json => &[("application", "json"), ("application", "problem+json")],

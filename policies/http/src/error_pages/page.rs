@@ -1,4 +1,4 @@
-//! Error pages in several formats, with placeholders for facts about the error.
+//! Error pages in several formats, with placeholders for details of the error.
 
 use std::fmt::Write;
 
@@ -8,7 +8,7 @@ use policy::Violations;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The largest page, in bytes per format.
+/// The maximum size of a page in each format, in bytes.
 const TEXT_BYTES_MAX: usize = 16_384;
 
 /// The formats of a page.
@@ -64,7 +64,7 @@ enum Piece {
     RequestId,
 }
 
-/// Facts about an error.
+/// The values for a page's placeholders.
 pub(super) struct Facts<'a> {
     pub(super) status: StatusCode,
     pub(super) code: &'a str,
@@ -127,7 +127,7 @@ impl Page {
         self.0[format as usize].is_some()
     }
 
-    /// Returns the page in this format. The facts are escaped for the format.
+    /// Renders the page in this format, and escapes the placeholder values accordingly.
     pub(super) fn text(&self, format: Format, facts: &Facts<'_>) -> Option<String> {
         let pieces = self.0[format as usize].as_deref()?;
         let mut text = String::new();
@@ -144,7 +144,8 @@ impl Page {
     }
 }
 
-/// Escapes a fact. A request id can come from any client if a trusted proxy has accepted it.
+/// Escapes a placeholder value. A request id is client-controlled if a trusted proxy has accepted
+/// it.
 fn escape(fact: &str, format: Format, to: &mut String) {
     if matches!(format, Format::Html) {
         return to.push_str(&html::escape(fact));

@@ -1,4 +1,4 @@
-//! Panics on purpose, as a drill: it shows that a bug costs one request, and that alerts notice it.
+//! Injects panics as a drill, to show that a bug fails only one request and that alerts fire.
 
 use std::{
     pin::Pin,
@@ -83,7 +83,7 @@ impl ResponseHook for PanicHook {
     }
 }
 
-/// A body that panics in place of its end.
+/// A body that panics instead of ending.
 struct PanicBody(ResponseBody);
 
 impl BodyStream for PanicBody {
@@ -108,8 +108,8 @@ impl Body for PanicBody {
     }
 }
 
-/// Lets tests of clusters provoke a bug in the check or the installation of a config, by the name of a
-/// policy. This needs a debug build with the variable `PHALANX_TEST_PANIC`.
+/// Lets cluster tests trigger a panic while a config is checked or installed, selected by policy
+/// name. Requires a debug build and the environment variable `PHALANX_TEST_PANIC`.
 pub(super) fn while_compiling(name: &Name, is_check: bool) {
     if !cfg!(debug_assertions) || std::env::var_os("PHALANX_TEST_PANIC").is_none() {
         return;

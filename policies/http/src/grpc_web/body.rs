@@ -1,4 +1,4 @@
-//! The bodies of gRPC-Web: trailers in a frame, and optional Base64.
+//! gRPC-Web bodies: the trailers frame, and optional Base64 encoding.
 
 use std::{
     pin::Pin,
@@ -18,8 +18,7 @@ use http::HeaderMap;
 use http_body::{Body, Frame};
 use policy::ResponseBody;
 
-/// The first byte of a frame with trailers (grpc/doc/PROTOCOL-WEB.md): the highest bit, without
-/// compression.
+/// The flags byte of an uncompressed trailers frame (grpc/doc/PROTOCOL-WEB.md).
 const TRAILERS: u8 = 0x80;
 
 /// A response body that ends with the trailers as a frame.
@@ -96,7 +95,7 @@ fn trailers_frame(trailers: &HeaderMap) -> Bytes {
     frame.freeze()
 }
 
-/// Decodes Base64 in parts of any length, each of which may end with padding.
+/// A streaming Base64 decoder. Chunks can have any length, and each may end with padding.
 #[derive(Debug, Default)]
 pub(super) struct Base64Decoder {
     /// The beginning of an incomplete group of four characters.
