@@ -24,7 +24,7 @@ use crate::{
     scope::{Counting, OnPartition},
 };
 
-/// The kind of its counters. 0 is never the length of a window.
+/// The counter kind for concurrency limits. It is distinct, because no window has length 0.
 const IN_FLIGHT: u32 = 0;
 /// The value of `Retry-After` in seconds. It is a guess, because nobody knows when another request
 /// will end.

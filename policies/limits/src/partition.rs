@@ -1,4 +1,4 @@
-//! Partitions of rate limits: by which properties requests are counted separately.
+//! Rate limit partitions: the request properties that select a counter.
 
 use std::{borrow::Cow, net::IpAddr, num::NonZeroU64, slice};
 
@@ -30,7 +30,7 @@ const LABEL_BYTES: usize = 6;
 /// The length of the partition key in Base64.
 pub(super) const LABEL_CHARS: usize = LABEL_BYTES / 3 * 4;
 
-/// A property of requests by which they are counted separately.
+/// A request property by which requests are counted separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Property {
     Consumer,
@@ -46,7 +46,7 @@ pub(super) enum Property {
     Expression(Computed),
 }
 
-/// A property that an expression computes. Two with the same text are equal.
+/// A property computed by an expression. Equality compares the source text.
 #[derive(Debug, Clone)]
 pub(super) struct Computed {
     text: Box<str>,
@@ -269,13 +269,13 @@ impl Partition {
         NonZeroU64::new(bits ^ (bits >> 31)).unwrap_or(NonZeroU64::MIN)
     }
 
-    /// Returns the partition key in responses as a number.
+    /// Returns the partition key that responses show, as a number.
     pub(super) fn label_number(&self) -> u64 {
         self.label
     }
 
-    /// Returns the partition key in responses, in Base64. It distinguishes partitions, but reveals
-    /// nothing about the counter's key.
+    /// Returns the partition key that responses show, in Base64. It distinguishes partitions, but
+    /// reveals nothing about the counter's key.
     pub(super) fn label(&self) -> [u8; LABEL_CHARS] {
         let mut text = [b'A'; LABEL_CHARS];
         // Always fits: 6 bytes are 8 characters.
@@ -292,7 +292,7 @@ pub(super) fn group_with_own_counters(by: &[Property], group: Option<&Name>) -> 
     group.filter(|_| !has_own_counters).cloned()
 }
 
-/// True if each client address has counters of its own, and authentication can't change which. An
+/// True if each client address has its own counters, regardless of authentication. An
 /// unauthenticated client can then use up only the limit of its own address.
 pub(super) fn is_by_address(by: &[Property]) -> bool {
     let needs_authentication = |property: &Property| match property {
@@ -304,7 +304,7 @@ pub(super) fn is_by_address(by: &[Property]) -> bool {
         && !by.iter().any(needs_authentication)
 }
 
-/// Describes the partition for people, for example `consumer acme, route orders`.
+/// Returns a human-readable description, for example `consumer acme, route orders`.
 pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
     let values = by.iter().filter_map(|property| property.value(exchange).ok());
     let words = values.map(|value| match value {
@@ -322,8 +322,8 @@ pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
     words.collect::<Vec<_>>().join(", ")
 }
 
-/// Shortens a value. Unless it is a simple word, it is quoted, so that a client can't imitate another
-/// property.
+/// Truncates a value, and quotes it unless it is a simple word, so that a client can't spoof
+/// another property.
 fn quoted(value: &str) -> String {
     let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
     let is_word = shown.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte));

@@ -46,7 +46,7 @@ const QUOTA_NAME_INTERVAL: u32 = 16;
 pub(crate) struct RateLimit {
     name: Name,
     by: Box<[Property]>,
-    /// The group whose variant this is, if it has separate counters.
+    /// The group that this policy variant is for, if the variant has separate counters.
     group: Option<Name>,
     /// Longest window first. If a request exceeds several limits, the response describes the
     /// limit that lasts longest.
@@ -80,7 +80,7 @@ enum Span {
 struct CurrentLimit {
     rule: Rule,
     key: NonZeroU64,
-    /// The rest of the window or period, in microseconds.
+    /// The time left in the window or period, in microseconds.
     left_us: u64,
     /// The end of a calendar period, in seconds since the Unix epoch.
     ends_at_s: Option<u64>,
@@ -150,7 +150,7 @@ impl PolicyType for RateLimit {
     }
 }
 
-/// The type `quota`: a [`RateLimit`] over periods of the calendar.
+/// The policy type `quota`: a [`RateLimit`] over calendar periods.
 pub(crate) struct QuotaType;
 
 impl PolicyType for QuotaType {
@@ -169,7 +169,8 @@ impl PolicyType for QuotaType {
     }
 }
 
-/// Sets the description of a schema. Rate limits and quotas share [`Spec`], and so its comment.
+/// Overrides a schema's description, because rate limits and quotas share the doc comment of
+/// [`Spec`].
 fn with_summary(mut schema: Schema, summary: &str) -> Schema {
     let description = format!("{summary} Needs either `limit` or `limits`.");
     schema.insert("description".to_owned(), description.into());
@@ -284,7 +285,7 @@ impl RateLimit {
     }
 }
 
-/// Returns `true` once in `many` calls by this thread.
+/// Returns `true` once every `many` calls on this thread.
 fn is_sampled(many: u32) -> bool {
     thread_local! {
         static CALLS: Cell<u32> = const { Cell::new(0) };

@@ -17,10 +17,10 @@ use limits::{Bounds, Gradient};
 use model::Name;
 use policy::Guard;
 
-/// The maximum number of routes with an adaptive limit. Above that, all limits start again.
+/// The maximum number of routes with an adaptive limit. Beyond that, all limits are reset.
 const ROUTES_MAX: usize = 100_000;
 
-/// The adaptive limits of a policy, by route. They last through changes of the policy.
+/// A policy's adaptive limits, by route. They survive changes to the policy.
 #[derive(Debug, Default)]
 pub(super) struct AdaptiveLimits(ArcSwap<OrdMap<Name, Arc<AdaptiveLimit>>>);
 

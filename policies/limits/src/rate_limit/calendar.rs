@@ -51,8 +51,8 @@ impl Calendar {
         self.limit
     }
 
-    /// Returns a number that separates its counters from the counters of windows, other periods and other
-    /// time zones.
+    /// Returns the counter kind, which keeps these counters apart from those of windows, other
+    /// period lengths and other time zones.
     pub(super) fn kind(&self) -> u32 {
         let name = self.zone.iana_name().unwrap_or_default().bytes();
         // A simple hash is enough, because few time zones are used together.

@@ -33,14 +33,14 @@ pub(super) struct CostHeader {
 impl CostHeader {
     /// The cost in these response headers.
     pub(super) fn read(&self, headers: &HeaderMap) -> u32 {
-        // The last line comes from the nearest server.
+        // The last header line comes from the nearest server.
         let last = headers.get_all(&self.name).iter().next_back();
         let cost = last.and_then(|value| value.to_str().ok()?.trim().parse::<u128>().ok());
         cost.map_or(self.default, |cost| u32::try_from(cost).unwrap_or(u32::MAX)).min(self.max)
     }
 }
 
-/// Corrects the counters when the response is there, or when a later limit refuses the request.
+/// Corrects the counters when the response arrives, or when a later limit refuses the request.
 #[derive(Debug)]
 pub(super) struct Charges {
     pub(super) charges: SmallVec<[Charge; 2]>,

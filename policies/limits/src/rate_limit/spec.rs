@@ -70,7 +70,7 @@ fn headers_default() -> bool {
     true
 }
 
-/// A form in which a limit can be written.
+/// A config syntax for a limit.
 pub(super) trait CompileLimit {
     /// Compiles the limit. Errors are reported at this path.
     fn span(&self, scope: Scope, path: &str, violations: &mut Violations) -> Option<Span>;
@@ -115,14 +115,14 @@ impl CompileLimit for Quota {
     }
 }
 
-/// A number of requests in a time.
+/// A number of requests per time window.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, expecting = "a rate, as {requests: 100, per: 1s}")]
 pub(crate) struct Rate {
-    /// The number of requests in this time.
+    /// The number of requests per window.
     #[schemars(range(min = 1, max = Rule::LIMIT_MAX))]
     requests: u32,
-    /// The time, from 100ms to 1d, such as `10s` or `minute`.
+    /// The window length, from 100ms to 1d, such as `10s` or `minute`.
     #[serde(deserialize_with = "per::window")]
     #[schemars(schema_with = "per::window_schema")]
     per: Duration,
@@ -200,7 +200,8 @@ pub(super) enum Cost {
 }
 
 impl Cost {
-    /// Returns the cost that is charged when the request arrives. An ambiguous cost is the maximum.
+    /// Returns the cost to charge when the request arrives. If it is ambiguous, charges the
+    /// maximum.
     pub(super) fn of_request(&self, exchange: &Exchange<'_>) -> u32 {
         match self {
             Self::Fixed(cost) => *cost,
