@@ -58,7 +58,7 @@ impl Default for VersionSpec {
     }
 }
 
-/// Returns an object without fields.
+/// Deserializes `T` from an empty object.
 fn empty<T: DeserializeOwned>() -> Option<T> {
     serde_json::from_str("{}").ok()
 }

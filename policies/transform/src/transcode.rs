@@ -35,7 +35,7 @@ use transcode::{Call, Exceeded, Format, InvalidRequest, Match, Options, Schema, 
 
 use self::{addresses::Addresses, budget::Limits, reply::ToJson};
 
-/// The largest `max`.
+/// The upper bound for `max`.
 const BYTES_MAX: u64 = 16 << 20;
 
 /// Offers a gRPC service as a JSON API, at the paths that its `google.api.http` options name.
@@ -146,11 +146,12 @@ impl PolicyType for Transcode {
     }
 }
 
-/// Compiles the files with this name. Returns `None` if there are none, which is reported elsewhere.
+/// Compiles the schema with this name. Returns `None` if it is missing, which is reported
+/// elsewhere.
 fn compile(name: &Name, context: BuildContext<'_>) -> Result<Option<(Schema, ChangeVersion)>, Vec<String>> {
     let Some(set) = context.config.and_then(|config| config.schemas.get(name)) else { return Ok(None) };
     let files = packed::unpack(&set.spec).map_err(|problem| vec![format!("{name} {problem}")])?;
-    // A folder can have other files too, such as `buf.yaml`.
+    // The directory may contain other files too, such as `buf.yaml`.
     let protos = files.iter().filter(|(name, _)| name.ends_with(".proto"));
     let sources: Vec<(&str, &str)> = protos.map(|(name, source)| (name.as_str(), source.as_str())).collect();
     let all: String = sources.iter().flat_map(|(name, source)| [*name, *source]).collect();
@@ -160,7 +161,7 @@ fn compile(name: &Name, context: BuildContext<'_>) -> Result<Option<(Schema, Cha
     Ok(Some((schema, ChangeVersion::new(all.as_bytes()))))
 }
 
-/// The messages for the gRPC service, or `None` if their conversion needs more work than it may take.
+/// The messages for the gRPC service, or `None` if the conversion exceeds its work budget.
 type Converted = Result<Option<Vec<u8>>, Refusal>;
 
 impl Policy for Transcode {
@@ -193,7 +194,7 @@ impl Policy for Transcode {
                 converted => return self.finish(exchange, call, converted),
             }
         }
-        // The policy lives as long as its Plan, and the computation may live longer.
+        // Clone the policy, because the conversion may outlive the Plan.
         let (policy, converting) = (self.clone(), helper::run_for(move |waiter| convert(Some(waiter))));
         Ok(Verdict::wait(async move {
             let converted = converting.await.unwrap_or_else(|| {
@@ -226,7 +227,7 @@ impl Transcode {
     fn find(&self, method: &Method, path: &str) -> Result<Call, Refusal> {
         let path =
             path.strip_prefix(&*self.base).filter(|path| path.starts_with('/')).ok_or_else(unknown_method)?;
-        // The server leaves out the body of a response to HEAD.
+        // The server omits the body of a response to HEAD.
         let method = if *method == Method::HEAD { &Method::GET } else { method };
         match self.schema.find(method.as_str(), path) {
             Match::Call(call) => Ok(call),
@@ -241,7 +242,7 @@ impl Transcode {
         }
     }
 
-    /// Returns the computation that makes the messages for the service.
+    /// Returns a closure that converts the request to gRPC messages.
     fn conversion(
         &self,
         exchange: &Exchange<'_>,
@@ -262,7 +263,7 @@ impl Transcode {
                         .to_owned(),
                 ),
             })?;
-            // The decoded body, and a text without its escapes.
+            // Budget for two copies: the decoded body, and an unescaped string.
             let converted = limits.run(waiter, 2 * body.len(), |budget| {
                 call.request(&query, &content_type, &body, options, budget)
             });
@@ -335,7 +336,7 @@ fn refusal(error: &InvalidRequest, bytes_max: usize) -> Refusal {
     }
 }
 
-/// The refusal of a request that does not fit its method.
+/// The refusal of a request that is invalid for its method.
 fn invalid(detail: String) -> Refusal {
     Refusal::new(Code::Invalid, Reason::ContractBroken, detail)
 }

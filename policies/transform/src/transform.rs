@@ -36,7 +36,7 @@ use self::{
     soap::SoapRequest,
 };
 
-/// The `Accept` for targets whose responses get another format.
+/// The `Accept` header for targets whose responses are converted to another format.
 const READABLE: HeaderValue = HeaderValue::from_static("application/json, application/xml;q=0.9, */*;q=0.8");
 
 #[derive(Debug, Clone)]
@@ -44,7 +44,7 @@ pub(crate) struct Transform {
     name: Name,
     request: Option<Arc<Mapping>>,
     response: Option<Arc<Mapping>>,
-    /// The versions of unchanged formats, and of each format that clients can choose.
+    /// One version for the unconverted format, and one for each format that clients can choose.
     versions: [ChangeVersion; 4],
     /// Set if requests become SOAP envelopes.
     soap: Option<Arc<SoapRequest>>,
@@ -154,7 +154,7 @@ impl Policy for Transform {
         let running = helper::run_for(move |waiter| {
             mapping.run_long(&work, MessageFacts::head(copy.view()), memory, waiter)
         });
-        // The policy lives as long as its Plan, and the future may live longer.
+        // Clone the policy, because the future may outlive the Plan.
         let rest = self.clone();
         Ok(Verdict::wait(async move {
             let outcome = running.await.unwrap_or(Err(MappingError::TooMuchWork));
@@ -209,7 +209,7 @@ impl Transform {
         Ok(Verdict::Pass)
     }
 
-    /// Returns the version of responses that get this format.
+    /// Returns the version of responses that are converted to this format.
     fn version(&self, to: Option<Format>) -> ChangeVersion {
         let [unchanged, json, xml, form] = self.versions;
         match to {
@@ -220,7 +220,7 @@ impl Transform {
         }
     }
 
-    /// Registers the change of the response.
+    /// Registers the response hook.
     fn prepare_response(&self, exchange: &mut Exchange<'_>) {
         let Some(mapping) = &self.response else { return };
         let request = RequestCopy::new(&exchange.view(), mapping.facts);

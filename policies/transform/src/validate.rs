@@ -1,4 +1,4 @@
-//! Policy `validate`: refuses messages that the description of an API does not allow.
+//! Policy `validate`: refuses messages that violate an API description.
 
 mod budget;
 mod response;
@@ -31,7 +31,7 @@ use self::{
     response::CheckResponse,
 };
 
-/// The largest `max`.
+/// The upper bound for `max`.
 const BYTES_MAX: u64 = 16 << 20;
 
 /// Refuses messages that the description of an API does not allow.
@@ -107,7 +107,8 @@ impl PolicyType for Validate {
     }
 }
 
-/// Compiles the description with this name. Returns `None` if there is none, which is reported elsewhere.
+/// Compiles the API description with this name. Returns `None` if it is missing, which is reported
+/// elsewhere.
 fn compile(
     schema: &Name,
     options: &Options,
@@ -149,7 +150,7 @@ impl Policy for Validate {
         let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
             judge(&checked.check_head(query.as_deref(), &headers, budget))
         });
-        // The policy lives as long as its Plan, and the computation may live longer.
+        // Clone the policy, because the check may outlive the Plan.
         let policy = self.clone();
         Ok(Verdict::wait(async move {
             let outcome = checking.await;
@@ -172,8 +173,8 @@ fn remove_lookalikes(exchange: &mut Exchange<'_>, operation: &Operation) {
 }
 
 impl Validate {
-    /// Checks that no target takes the request for another operation. A method override must not lead
-    /// to an unknown operation either.
+    /// Checks that no target can mistake the request for another operation. A method override must
+    /// not lead to an unknown operation either.
     fn check_readings(&self, exchange: &Exchange<'_>, operation: &Operation) -> Result<(), Ambiguous> {
         let (sent, query) = (exchange.method.as_str(), exchange.query.as_deref());
         let mut reading = Reading::default();
@@ -244,7 +245,7 @@ impl Validate {
         }))
     }
 
-    /// Decides about a request after its check.
+    /// Turns the result of a check into the verdict for the request.
     fn finish(
         &self,
         exchange: &mut Exchange<'_>,
@@ -281,7 +282,7 @@ fn judge(violations: &[contract::Violation]) -> Result<(), Refusal> {
     if violations.is_empty() { Ok(()) } else { Err(refusal(violations)) }
 }
 
-/// Decodes a body, and charges the bytes by which it has grown.
+/// Decompresses a body, and charges the additional bytes to the budget.
 fn decode(
     encoding: &BodyEncoding,
     body: &Bytes,
@@ -301,7 +302,7 @@ fn unknown_operation() -> Refusal {
     Refusal::new(Code::NotFound, Reason::OperationUnknown, text)
 }
 
-/// The refusal of a request that breaks the description. It has locations, but no values.
+/// The refusal of a request that violates the API description. It lists locations, but no values.
 fn refusal(violations: &[contract::Violation]) -> Refusal {
     let errors = violations.iter().map(|one| json!({"location": one.location, "expected": one.expected}));
     let detail = violations.first().map(|first| format!("{first}.")).unwrap_or_default();

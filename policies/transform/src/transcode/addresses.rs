@@ -1,5 +1,5 @@
-//! The other ways to a method of the service: gRPC calls, further paths, and further names of fields.
-//! Routes and rules that protect one way must not be bypassed by another (docs/adr/0078).
+//! The alternative ways to reach a method: gRPC calls, additional paths, and alternative field
+//! names. None of them may bypass the routes and rules that protect another (docs/adr/0078).
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ impl Transcode {
         }
     }
 
-    /// Says how clients can get around another policy of the same route, if they can.
+    /// Describes how clients can bypass another policy of the same route, if they can.
     pub(super) fn describe_bypass(&self, name: &Name, other: RequestUse) -> Option<String> {
         let own = &self.name;
         if self.allows_grpc && other.reads_content {

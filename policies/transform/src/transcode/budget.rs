@@ -1,15 +1,15 @@
-//! The work and memory that a conversion may take.
+//! The CPU and memory budget of a conversion.
 
 use std::sync::Arc;
 
 use gateway_core::support::{helper::Waiter, memory::Memory};
 use transcode::Budget;
 
-/// The most work on a worker thread, which takes less than a millisecond.
+/// The work budget on a worker thread, which amounts to less than a millisecond.
 const WORK_ON_WORKER: usize = 256 << 10;
-/// The most work on a helper thread, for each byte of `max`.
+/// The work budget on a helper thread, per byte of `max`.
 const WORK_PER_BYTE: usize = 64;
-/// A smaller `max` has the same budget as this one, since queries and default values are not part of it.
+/// The lower bound on `max` for budgets, because `max` does not cover queries and default values.
 const MAX_MIN: usize = 256 << 10;
 
 /// The limits for converting the request or the response of one call.
@@ -21,12 +21,13 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// The messages of a request may have 4 times `max`. They are nearly always shorter than their JSON.
+    /// Request messages may take 4 times `max` bytes. They are nearly always shorter than their
+    /// JSON.
     pub(super) fn for_request(max: usize, memory: &Arc<Memory>) -> Self {
         Self::new(max, 4, memory)
     }
 
-    /// The JSON of a message may have 8 times `max`, because it has the names of the fields.
+    /// The JSON for a message may take 8 times `max` bytes, because it includes the field names.
     pub(super) fn for_response(max: usize, memory: &Arc<Memory>) -> Self {
         Self::new(max, 8, memory)
     }

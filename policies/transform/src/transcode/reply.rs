@@ -31,7 +31,7 @@ use transcode::{Call, Exceeded, InvalidReply, Reply, Schema};
 use super::{Transcode, budget::Limits};
 
 const DETAILS: HeaderName = HeaderName::from_static("grpc-status-details-bin");
-/// Headers that say something about the gRPC response.
+/// The headers that describe the gRPC response.
 const GRPC_HEADERS: [HeaderName; 7] = [
     GRPC_STATUS,
     GRPC_MESSAGE,
@@ -70,8 +70,7 @@ impl ToJson {
         }
     }
 
-    /// True if the client gets the messages as they arrive. A response with its status in the headers is
-    /// complete already.
+    /// True if messages are streamed to the client. A trailers-only response is already complete.
     fn streams(&self, response: &Response<ResponseBody>) -> bool {
         self.is_stream && !response.headers().contains_key(GRPC_STATUS)
     }
@@ -92,7 +91,7 @@ impl ToJson {
         }
     }
 
-    /// Keeps the result of converting a complete response.
+    /// Stores the result of converting a complete response.
     fn keep(&mut self, reply: Reply, json: Result<Vec<u8>, InvalidReply>) {
         match json.and_then(|json| Ok((json, reply.finish()?))) {
             Ok((mut json, end)) => {
@@ -121,7 +120,8 @@ fn convert_here(reply: &mut Reply, limits: &Limits) -> Option<Result<Vec<u8>, In
     (json != Err(InvalidReply::Exceeded(Exceeded::Work))).then_some(json)
 }
 
-/// A reader that returns from a helper thread, with its result. `None` if the worker stops.
+/// A conversion on a helper thread, which returns the reader and the result. `None` if the worker
+/// stops.
 type Converting = Pin<Box<dyn Future<Output = Option<(Reply, Result<Vec<u8>, InvalidReply>)>>>>;
 
 /// Adds a part of the response, and converts the next messages on a helper thread.
@@ -181,7 +181,7 @@ impl ResponseHook for ToJson {
         facts: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
         if !is_grpc(response) {
-            // An error of the gateway, or of a proxy before the service.
+            // The error comes from the gateway, or from a proxy in front of the service.
             self.reply = None;
             return None;
         }
@@ -224,7 +224,8 @@ impl ResponseHook for ToJson {
                 json: Vec::new(),
                 is_over: false,
             };
-            // The first message has begun already. A `google.api.HttpBody` says which type it has.
+            // The first message has started to arrive. A `google.api.HttpBody` carries its own
+            // content type.
             if let Poll::Ready(Err(error)) = stream.receive(&mut Context::from_waker(Waker::noop())) {
                 *response = self.unreadable(&error).response(facts.id);
                 return;
@@ -306,7 +307,7 @@ impl JsonStream {
         Poll::Ready(self.keep(json))
     }
 
-    /// Keeps the result of a conversion, and reserves the memory that the stream holds now.
+    /// Stores a conversion result, and reserves the memory that the stream now holds.
     fn keep(&mut self, json: Result<Vec<u8>, InvalidReply>) -> Result<(), BodyError> {
         self.json = json.map_err(|problem| failed(&problem))?;
         self.reserve()

@@ -1,4 +1,4 @@
-//! The formats of bodies: expressions and edits see all of them as JSON.
+//! Body formats. Expressions and edits see all of them as JSON.
 
 use std::collections::BTreeMap;
 
@@ -77,13 +77,13 @@ pub(super) struct Converter {
     form: Form,
     /// True if XML and forms are read, too.
     is_enabled: bool,
-    /// The formats from which clients can choose.
+    /// The output formats that clients can choose from.
     to: Vec<Format>,
-    /// Set if bodies become SOAP envelopes, or come out of them.
+    /// Set if bodies are wrapped in or unwrapped from SOAP envelopes.
     soap: Option<SoapVersion>,
 }
 
-/// A body that was read.
+/// A parsed body.
 #[derive(Debug)]
 pub(super) struct ReadBody {
     pub(super) value: Value,
@@ -175,7 +175,7 @@ impl Converter {
         Self { xml, root: spec.root, form, is_enabled, to, soap }
     }
 
-    /// True if bodies can get another format.
+    /// True if bodies may be converted to another format.
     pub(super) fn changes_format(&self) -> bool {
         !self.to.is_empty()
     }
@@ -199,7 +199,8 @@ impl Converter {
         self.soap.is_some() && !self.to.contains(&Format::Soap)
     }
 
-    /// Returns the format that a client with these headers gets, or `None` if it does not change.
+    /// Negotiates the output format from these request headers. Returns `None` if it does not
+    /// change.
     pub(super) fn choose(&self, headers: &HeaderMap) -> Option<Format> {
         let weight = |format: &Format| {
             let accept = || headers.get_all(header::ACCEPT).iter();
@@ -210,7 +211,7 @@ impl Converter {
         self.to.iter().copied().rev().max_by_key(weight)
     }
 
-    /// Returns a body as a value.
+    /// Parses a body into a value.
     pub(super) fn read(
         &self,
         format: Format,
@@ -251,7 +252,7 @@ impl Converter {
         Ok(ReadBody { value: Value::from_json(json).map_err(MappingError::Json)?, root })
     }
 
-    /// Returns changed JSON in another format. `before` is the body that was read.
+    /// Serialises the transformed JSON in another format. `before` is the original parsed body.
     pub(super) fn write(
         &self,
         format: Format,

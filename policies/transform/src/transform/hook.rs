@@ -55,11 +55,12 @@ impl TransformResponse {
         Self { policy: policy.name.clone(), stats, mapping, request, version, to, outcome: None }
     }
 
-    /// True if the mapping may change the response. Its condition is decided as far as possible.
+    /// True if the mapping may apply to the response. Evaluates its condition if that is already
+    /// possible.
     fn takes(&self, response: &Response<ResponseBody>) -> bool {
         let status = response.status();
         if !self.mapping.has_condition() {
-            // Faults have the status 500.
+            // SOAP faults have status 500.
             return status.is_success() || self.mapping.formats.reads_envelopes();
         }
         status != StatusCode::SWITCHING_PROTOCOLS
@@ -82,7 +83,7 @@ impl TransformResponse {
             Some(Err(Missing::Larger)) if self.mapping.passes_larger => None,
             Some(Err(Missing::Larger)) => return Err(MappingError::Larger(self.mapping.bytes_max)),
             Some(Err(Missing::NoMemory)) => return Err(MappingError::NoMemory),
-            // The beginning may contain members that the mapping removes.
+            // The truncated body may contain members that the mapping must remove.
             Some(Err(Missing::Broken)) => return Err(MappingError::Incomplete),
         };
         let format = self.mapping.formats.readable(response.headers());

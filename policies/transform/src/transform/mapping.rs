@@ -31,11 +31,11 @@ use super::{
     spec::{EditSpec, MappingSpec, Otherwise},
 };
 
-/// The largest `max`.
+/// The upper bound for `max`.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The most memory of a mapping, for each byte of `max`.
+/// The memory budget of a mapping, per byte of `max`.
 const MEMORY_PER_BYTE: usize = 16;
-/// A smaller `max` has the same budget as this one.
+/// The lower bound on `max` when the memory budget is computed.
 const MAX_MIN: usize = 1 << 20;
 
 /// The compiled changes to a request or response.
@@ -49,14 +49,14 @@ pub(super) struct Mapping {
     query: CompiledQuery,
     /// True if the body is changed, or an expression reads it.
     pub(super) reads_body: bool,
-    /// What the expressions read of the request.
+    /// The request facts that the expressions read.
     pub(super) facts: FactSet,
     /// True if the changes may depend on who sends the request.
     pub(super) is_personal: bool,
     pub(super) bytes_max: usize,
     /// True if larger bodies pass unchanged.
     pub(super) passes_larger: bool,
-    /// True if bodies that are not what their type says pass unchanged.
+    /// True if bodies that don't match their `Content-Type` pass unchanged.
     passes_invalid: bool,
     passes_other: bool,
     counts: Arc<MappingCounts>,
@@ -68,7 +68,7 @@ struct Condition {
     reads: Reads,
 }
 
-/// What a condition reads, and so when it can be decided.
+/// The inputs of a condition, which determine when it can be evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reads {
     Request,
@@ -94,7 +94,7 @@ enum BodyChange {
     Replace(Program),
 }
 
-/// The body that is mapped.
+/// The input body of a mapping.
 #[derive(Debug)]
 pub(super) struct Work {
     encoding: BodyEncoding,
@@ -103,9 +103,9 @@ pub(super) struct Work {
     format: Format,
     /// The new format, or `None` if it does not change.
     to: Option<Format>,
-    /// True if no header says that the body is JSON. If it is not, it counts as a body of another type.
+    /// True if the body is only assumed to be JSON. If parsing fails, it counts as another type.
     is_guess: bool,
-    /// True if receivers can take the `Content-Type` for different formats.
+    /// True if the `Content-Type` is ambiguous, so that receivers could assume different formats.
     is_type_unclear: bool,
 }
 
@@ -123,8 +123,8 @@ pub(super) struct Changes {
 }
 
 impl Work {
-    /// Returns the work for the body of a message with these headers. `format` is `None` if the body
-    /// can't be read.
+    /// Creates the input for a message with these headers. `format` is `None` if the body can't be
+    /// read.
     pub(super) fn new(
         headers: &HeaderMap,
         format: Option<Format>,
@@ -231,13 +231,13 @@ impl Mapping {
         match Decision::new(&when.program, facts.request).condition(facts, COST_ON_WORKER) {
             Ok(Ok(applies)) => Some(applies),
             Ok(Err(failure)) if !failure.is_cost() => (!reads_caller()).then_some(false),
-            // `run` has more time, and refuses an ambiguous request.
+            // Defer to `run`, which has a larger budget and refuses an ambiguous request.
             _ => Some(true),
         }
     }
 
-    /// Returns the changes after a failed condition. Nobody knows whether headers and parameters must be
-    /// set, so the sender's values are removed.
+    /// Returns the changes to apply if the condition fails to evaluate. It is then unknown whether
+    /// headers and parameters must be set, so the sender's values are removed.
     pub(super) fn removals(&self) -> Changes {
         Changes { headers: self.headers.removals(), query: self.query.removals(), ..Changes::default() }
     }
@@ -257,7 +257,7 @@ impl Mapping {
         let outcome = self.changes(work, facts, cost_max);
         let failures: &[Reason] = match &outcome {
             Ok(changes) => &changes.failures,
-            // A helper thread runs the mapping again.
+            // The mapping will be retried on a helper thread.
             Err(MappingError::TooMuchWork) if cost_max < COST_ON_HELPER => return outcome,
             Err(MappingError::TooMuchWork) => &[Reason::Cost],
             Err(MappingError::Expression(failure)) => &[failure.reason()],
@@ -284,7 +284,7 @@ impl Mapping {
     fn changes(&self, work: &Work, facts: MessageFacts<'_>, cost_max: u64) -> Result<Changes, MappingError> {
         let body = match self.read(work, facts.budget) {
             Ok(body) => body,
-            // Only the body passes unchanged: clients must not get around the other changes.
+            // Only the body passes unchanged: clients must not bypass the other changes.
             Err(MappingError::Larger(_)) if self.passes_larger => None,
             Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
                 if self.passes_invalid || (work.is_guess && !self.refuses(None)) =>
@@ -299,7 +299,7 @@ impl Mapping {
             let agreed = Decision::new(&when.program, facts.request).condition(&facts, cost_max);
             match agreed.map_err(MappingError::Ambiguous)? {
                 Ok(true) => {}
-                // A client must not get around the changes by making its message large.
+                // A client must not bypass the changes by making its message large.
                 Err(failure) if failure.is_cost() => return Err(MappingError::TooMuchWork),
                 Ok(false) => return Ok(Changes::default()),
                 Err(failure) => {
@@ -328,7 +328,7 @@ impl Mapping {
         let to = format.unwrap_or(work.format);
         let write = |json| self.formats.write(to, json, body.as_ref(), self.bytes_max, facts.budget);
         let body = changed.map(write).transpose()?;
-        // A text in JSON can contain the fields of a form.
+        // A JSON string can smuggle form fields.
         let format = format.or((is_request && work.is_type_unclear).then_some(work.format));
         let status = self.status.as_ref().map(|status| run_status(status, &facts, cost_max));
         let (headers, query) = (self.headers.render(&facts, cost_max), self.query.render(&facts, cost_max));
@@ -348,10 +348,10 @@ impl Mapping {
     }
 }
 
-/// Returns the status that an expression names, or why it names none.
+/// Evaluates the status expression. Returns the reason if it yields no valid status.
 fn run_status(program: &Program, facts: &MessageFacts<'_>, cost_max: u64) -> Result<StatusCode, Reason> {
     let status = program.run(facts, cost_max).map_err(|failure| failure.reason())?.as_int();
-    // A part of a body (206) would need a Content-Range.
+    // A 206 response would need a `Content-Range`.
     let status = status.filter(|status| (200..=599).contains(status) && *status != 206);
     status.and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok()).ok_or(Reason::Invalid)
 }

@@ -25,7 +25,7 @@ const SECONDS: (&str, &str) = (
 
 /// The reasons for which failed expressions are counted.
 const REASONS: [Reason; 3] = [Reason::Missing, Reason::Invalid, Reason::Cost];
-/// The upper bounds of the histogram of the times for transforming a message, in microseconds.
+/// The bucket bounds of the transform duration histogram, in microseconds.
 const BOUNDS_US: [u64; 6] = [10, 100, 1_000, 10_000, 100_000, 1_000_000];
 
 /// Counts of the messages that one policy has transformed.
@@ -43,7 +43,7 @@ struct Stripe {
 }
 
 impl MappingCounts {
-    /// Counts the time for transforming a message, and why expressions have failed.
+    /// Records the duration of a transformation, and why expressions have failed.
     pub(super) fn count(&self, duration: Duration, failures: &[Reason]) {
         let stripe = &self.0[stripes::thread_number() % STRIPES];
         let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);

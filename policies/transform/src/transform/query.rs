@@ -49,12 +49,12 @@ impl CompiledQuery {
         Self { removed, added }
     }
 
-    /// Returns what the expressions read.
+    /// Returns the variables that the expressions read.
     pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
         self.added.iter().flat_map(|(_, template)| template.names())
     }
 
-    /// Returns only the removal of all parameters that the changes remove or set.
+    /// Returns changes that only remove: every parameter that would be removed or set is dropped.
     pub(super) fn removals(&self) -> ChangedQuery {
         ChangedQuery { removed: self.removed.clone(), ..ChangedQuery::default() }
     }
@@ -63,7 +63,7 @@ impl CompiledQuery {
     pub(super) fn render(&self, facts: &MessageFacts<'_>, cost_max: u64) -> ChangedQuery {
         let mut added = Vec::with_capacity(self.added.len());
         let mut failures = Vec::new();
-        // All expressions together may take this long.
+        // Divide the cost limit among all expressions.
         let cost_max = cost_max / u64::try_from(self.added.len().max(1)).unwrap_or(u64::MAX);
         for (name, template) in &self.added {
             match changes::render_limited(template, facts, cost_max) {

@@ -8,7 +8,8 @@ use policy::{ErrorResponse, Form, Reason, exchange::Exchange};
 
 /// The header with the action in SOAP 1.1.
 const SOAP_ACTION: HeaderName = HeaderName::from_static("soapaction");
-/// The largest details of a fault that clients get, as JSON. Their tree needs up to 130 times as much.
+/// The maximum size of the fault details that clients get, as JSON. Parsed, they need up to 130
+/// times as much.
 const DETAIL_BYTES_MAX: usize = 16 << 10;
 
 /// The head of SOAP requests.
@@ -42,8 +43,8 @@ impl SoapRequest {
     }
 }
 
-/// Returns the error that the client gets for the fault of a service. If the service blames the
-/// client, the client learns why.
+/// Converts a SOAP fault to the client's error response. The reason is revealed if the fault blames
+/// the client.
 pub(super) fn problem(fault: &formats::Fault) -> ErrorResponse {
     if !fault.blames_client {
         return ErrorResponse::from_target(Reason::SoapFault);

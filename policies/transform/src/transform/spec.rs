@@ -178,7 +178,7 @@ impl Otherwise {
 }
 
 impl RequestSpec {
-    /// Makes requests SOAP envelopes.
+    /// Wraps request bodies in SOAP envelopes.
     pub(crate) fn wrap(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
         self.soap = Some(version);
         self.to = Some(Format::Soap);
@@ -187,7 +187,7 @@ impl RequestSpec {
 }
 
 impl MappingSpec {
-    /// Takes the bodies of responses out of their SOAP envelopes. By default, they become JSON.
+    /// Unwraps response bodies from their SOAP envelopes. By default, they become JSON.
     pub(crate) fn unwrap_envelope(&mut self, version: SoapVersion, namespaces: &BTreeMap<String, String>) {
         self.soap = Some(version);
         if matches!(&self.to, FormatsSpec::Several(formats) if formats.is_empty()) {

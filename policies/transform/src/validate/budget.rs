@@ -18,7 +18,7 @@ const STEPS_ON_WORKER: usize = 100_000;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Overloaded;
 
-/// The time and memory of one check.
+/// The time and memory budget of one check.
 pub(super) struct Budget<'w> {
     reserved: RefCell<Permit>,
     /// `None` on the worker thread.

@@ -22,7 +22,7 @@ pub(super) struct CheckResponse {
     policy: Validate,
     operation: Operation,
     method: Method,
-    /// Why the response is wrong.
+    /// Why the response is invalid.
     problem: Option<String>,
 }
 
