@@ -1,7 +1,7 @@
 //! Detects routes that have regressed, when the regression began, and after which config revision.
 //!
 //! Error counts fluctuate, especially on routes with little traffic. So a difference counts only if
-//! it is statistically significant: see [`Part::deviations_above`].
+//! it is statistically significant: see [`Proportion::z_score_above`].
 
 mod part;
 #[cfg(test)]
@@ -9,16 +9,16 @@ mod tests;
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use self::part::Part;
-use crate::{Counts, RequestStats, Summary, histogram::BUCKETS_IN_DOUBLE};
+use self::part::Proportion;
+use crate::{Counts, RequestStats, Summary, histogram::BUCKETS_PER_DOUBLING};
 
 /// The minimum increase in the error rate that is reported: one percentage point.
-const POINT: f64 = 0.01;
+const ERROR_RATE_RISE_MIN: f64 = 0.01;
 /// The significance threshold, in standard deviations above the earlier rate. Random variation
 /// exceeds it once in millions of comparisons.
-const DEVIATIONS: f64 = 5.0;
+const Z_SCORE_MIN: f64 = 5.0;
 /// The maximum time from a revision to a regression that is attributed to it, in seconds.
-const CAUSE_S: u64 = 120;
+const CAUSE_WINDOW_S: u64 = 120;
 
 /// How a route has regressed.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -41,58 +41,58 @@ pub enum Worse {
 
 /// The criterion by which a request counts as bad.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
+enum BadRequestCriterion {
     Error,
     /// Requests in this histogram bucket or a slower one.
     SlowFrom(usize),
 }
 
-impl Fault {
-    fn part(self, stats: &RequestStats) -> Part {
+impl BadRequestCriterion {
+    fn part(self, stats: &RequestStats) -> Proportion {
         match self {
-            Self::Error => Part { bad: stats.tally.errors, all: stats.tally.requests },
+            Self::Error => Proportion { bad: stats.tally.errors, all: stats.tally.requests },
             Self::SlowFrom(bucket) => {
-                Part { bad: stats.durations.count_from(bucket), all: stats.durations.count() }
+                Proportion { bad: stats.durations.count_from(bucket), all: stats.durations.count() }
             }
         }
     }
 }
 
 /// A regression, the criterion for bad requests, and the z-score.
-type Finding = (Worse, Fault, f64);
+type Finding = (Worse, BadRequestCriterion, f64);
 
-fn more_errors(before: &RequestStats, after: &RequestStats) -> Option<Finding> {
-    let (before, after) = (Fault::Error.part(before), Fault::Error.part(after));
-    let deviations = after.deviations_above(before);
+fn find_error_increase(before: &RequestStats, after: &RequestStats) -> Option<Finding> {
+    let (before, after) = (BadRequestCriterion::Error.part(before), BadRequestCriterion::Error.part(after));
+    let z_score = after.z_score_above(before);
     let (from, to) = (before.share(), after.share());
-    (deviations >= DEVIATIONS && to >= from + POINT).then_some((
+    (z_score >= Z_SCORE_MIN && to >= from + ERROR_RATE_RISE_MIN).then_some((
         Worse::Errors { from, to },
-        Fault::Error,
-        deviations,
+        BadRequestCriterion::Error,
+        z_score,
     ))
 }
 
 /// Compares the latency in several intervals with the baseline. It must have doubled in each.
 fn find_slowdown(before: &RequestStats, after: &[&RequestStats]) -> Option<Finding> {
     let usual = before.durations.percentile_bucket(99)?;
-    let fault = Fault::SlowFrom(usual + BUCKETS_IN_DOUBLE);
+    let criterion = BadRequestCriterion::SlowFrom(usual + BUCKETS_PER_DOUBLING);
     let mut all = crate::Histogram::default();
-    let mut slow = Part::default();
+    let mut slow = Proportion::default();
     for stats in after {
-        if stats.durations.percentile_bucket(99)? < usual + BUCKETS_IN_DOUBLE {
+        if stats.durations.percentile_bucket(99)? < usual + BUCKETS_PER_DOUBLING {
             return None;
         }
         all.merge(&stats.durations);
-        slow += fault.part(stats);
+        slow += criterion.part(stats);
     }
-    let deviations = slow.deviations_above(fault.part(before));
+    let z_score = slow.z_score_above(criterion.part(before));
     let worse = Worse::Slower { from_us: before.durations.percentile(99)?, to_us: all.percentile(99)? };
-    (deviations >= DEVIATIONS).then_some((worse, fault, deviations))
+    (z_score >= Z_SCORE_MIN).then_some((worse, criterion, z_score))
 }
 
 /// Returns the regression of a route, if any: see [`find_changes`].
 fn find_change(hour: &RequestStats, earlier: &RequestStats, last: &RequestStats) -> Option<Finding> {
-    more_errors(hour, last).or_else(|| find_slowdown(hour, &[earlier, last]))
+    find_error_increase(hour, last).or_else(|| find_slowdown(hour, &[earlier, last]))
 }
 
 /// Returns the routes that have regressed, the most significant first.
@@ -108,8 +108,8 @@ pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace
     for (route, now) in last.routes.iter() {
         let Some(before) = hour.route(route) else { continue };
         let earlier = earlier.route(route).unwrap_or(&none);
-        if let Some((worse, fault, deviations)) = find_change(before, earlier, now) {
-            found.push((deviations, Trace { route: route.to_owned(), worse, fault, steps: BTreeMap::new() }));
+        if let Some((worse, criterion, z_score)) = find_change(before, earlier, now) {
+            found.push((z_score, Trace { route: route.to_owned(), worse, criterion, steps: BTreeMap::new() }));
         }
     }
     found.sort_by(|(one, _), (other, _)| other.total_cmp(one));
@@ -125,14 +125,14 @@ pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace
 pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace> {
     let mut found: Vec<(u64, Trace)> = Vec::new();
     for (route, now) in last.routes.iter() {
-        let part = |counts: &Counts| counts.route(route).map(|stats| Fault::Error.part(stats));
-        let (before, now) = (part(hour).unwrap_or_default(), Fault::Error.part(now));
+        let part = |counts: &Counts| counts.route(route).map(|stats| BadRequestCriterion::Error.part(stats));
+        let (before, now) = (part(hour).unwrap_or_default(), BadRequestCriterion::Error.part(now));
         let mut all = before;
         all += part(earlier).unwrap_or_default();
         all += now;
         if before.all < now.all && now.bad > 0 && all.bad < all.all {
             let (route, worse) = (route.to_owned(), Worse::Errors { from: 0.0, to: now.share() });
-            found.push((now.bad, Trace { route, worse, fault: Fault::Error, steps: BTreeMap::new() }));
+            found.push((now.bad, Trace { route, worse, criterion: BadRequestCriterion::Error, steps: BTreeMap::new() }));
         }
     }
     found.sort_by_key(|(errors, _)| Reverse(*errors));
@@ -140,12 +140,12 @@ pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trac
 }
 
 /// The change point: the time that best splits a route's requests into a good and a bad period.
-struct Split {
-    deviations: f64,
+struct ChangePoint {
+    z_score: f64,
     /// The start and the end of the first bad step.
     step_s: (u64, u64),
-    before: Part,
-    after: Part,
+    before: Proportion,
+    after: Proportion,
 }
 
 /// A route that has regressed. To find out when, [`Trace::add`] the summaries of the last 70
@@ -156,9 +156,9 @@ pub struct Trace {
     pub route: String,
     /// The change.
     pub worse: Worse,
-    fault: Fault,
+    criterion: BadRequestCriterion,
     /// The end time and request counts of each interval, keyed by start time.
-    steps: BTreeMap<u64, (u64, Part)>,
+    steps: BTreeMap<u64, (u64, Proportion)>,
 }
 
 /// When a regression began.
@@ -189,19 +189,19 @@ impl Trace {
             row.add_to(&mut stats, &[]);
             let (to_s, part) = self.steps.entry(summary.from_s).or_default();
             *to_s = summary.to_s.max(*to_s);
-            *part += self.fault.part(&stats);
+            *part += self.criterion.part(&stats);
         }
     }
 
-    fn split(&self) -> Option<Split> {
-        let mut after = Part::default();
+    fn find_change_point(&self) -> Option<ChangePoint> {
+        let mut after = Proportion::default();
         self.steps.values().for_each(|(_, part)| after += *part);
-        let mut before = Part::default();
-        let mut best: Option<Split> = None;
+        let mut before = Proportion::default();
+        let mut best: Option<ChangePoint> = None;
         for (from_s, (to_s, part)) in &self.steps {
-            let deviations = after.deviations_above(before);
-            if deviations > best.as_ref().map_or(0.0, |best| best.deviations) {
-                best = Some(Split { deviations, step_s: (*from_s, *to_s), before, after });
+            let z_score = after.z_score_above(before);
+            if z_score > best.as_ref().map_or(0.0, |best| best.z_score) {
+                best = Some(ChangePoint { z_score, step_s: (*from_s, *to_s), before, after });
             }
             before += *part;
             after -= *part;
@@ -213,9 +213,9 @@ impl Trace {
     #[must_use]
     pub fn confirm(self) -> Option<Self> {
         let Worse::Errors { to: last, .. } = self.worse else { return None };
-        let Split { deviations, before, after, .. } = self.split()?;
+        let ChangePoint { z_score, before, after, .. } = self.find_change_point()?;
         let (from, to) = (before.share(), after.share());
-        let has_risen = deviations >= DEVIATIONS && to.min(last) >= from + POINT;
+        let has_risen = z_score >= Z_SCORE_MIN && to.min(last) >= from + ERROR_RATE_RISE_MIN;
         has_risen.then_some(Self { worse: Worse::Errors { from, to }, ..self })
     }
 
@@ -224,8 +224,8 @@ impl Trace {
     /// [`Totals::installs`](crate::Totals::installs).
     #[must_use]
     pub fn start(&self, installs: &BTreeMap<u64, u64>) -> Option<Start> {
-        let (from_s, to_s) = self.split()?.step_s;
-        let near = installs.iter().filter(|(_, at_s)| (from_s.saturating_sub(CAUSE_S)..to_s).contains(at_s));
+        let (from_s, to_s) = self.find_change_point()?.step_s;
+        let near = installs.iter().filter(|(_, at_s)| (from_s.saturating_sub(CAUSE_WINDOW_S)..to_s).contains(at_s));
         let Some((revision, installed_s)) = near.max_by_key(|(revision, at_s)| (**at_s, **revision)) else {
             return Some(Start { at_s: from_s, cause: None });
         };
@@ -278,7 +278,7 @@ pub fn compare(before: &Counts, after: &Counts) -> Vec<Comparison> {
         .chain(gone)
         .map(|(route, _)| {
             let (before, after) = (before.route(route).unwrap_or(&none), after.route(route).unwrap_or(&none));
-            let found = more_errors(before, after).or_else(|| find_slowdown(before, &[after]));
+            let found = find_error_increase(before, after).or_else(|| find_slowdown(before, &[after]));
             let worse = found.map(|(worse, ..)| worse);
             Comparison { route: route.to_owned(), before: before.into(), after: after.into(), worse }
         })

@@ -7,7 +7,7 @@ use crate::{
     epoch::{ByKind, Epoch, IdMap},
     histogram,
     names::{Names, OTHERS_ID, Table},
-    stats::{Caller, Sums, Target},
+    stats::{Caller, Mergeable, Target},
 };
 
 /// The traffic in an interval, by route, consumer and target. [`ROWS_MAX`] bounds its memory.

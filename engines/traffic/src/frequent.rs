@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use ahash::HashMap;
 
 /// The number of names that [`Frequent`] keeps after an eviction. It holds at most twice as many.
-const KEPT: usize = 1_000;
+const NAMES_AFTER_EVICTION: usize = 1_000;
 /// The maximum number of path segments that [`path_shape`] keeps.
 const SEGMENTS_MAX: usize = 6;
 /// Path segments longer than this many bytes are treated as ids.
@@ -47,8 +47,8 @@ impl Frequent {
             *count = count.saturating_add(requests);
         } else if requests > 0 {
             self.counts.insert(name.into(), requests);
-            if self.counts.len() > 2 * KEPT {
-                self.make_room();
+            if self.counts.len() > 2 * NAMES_AFTER_EVICTION {
+                self.evict_rare_names();
             }
         }
     }
@@ -62,10 +62,10 @@ impl Frequent {
         self.add_others(other.others);
     }
 
-    /// Subtracts the same amount from all counts, so that at most [`KEPT`] stay above 0.
-    fn make_room(&mut self) {
+    /// Lowers all counts equally, so that at most [`NAMES_AFTER_EVICTION`] stay above 0.
+    fn evict_rare_names(&mut self) {
         let mut counts: Vec<u64> = self.counts.values().copied().collect();
-        let lowest = *counts.select_nth_unstable_by_key(KEPT, |count| Reverse(*count)).1;
+        let lowest = *counts.select_nth_unstable_by_key(NAMES_AFTER_EVICTION, |count| Reverse(*count)).1;
         counts.iter().for_each(|count| self.add_others(lowest.min(*count)));
         self.counts.retain(|_, count| {
             *count = count.saturating_sub(lowest);
@@ -126,7 +126,7 @@ mod tests {
             if number >= 900_000 && number % 20 == 0 {
                 frequent.add("late", 1);
             }
-            assert!(frequent.counts.len() <= 2 * KEPT);
+            assert!(frequent.counts.len() <= 2 * NAMES_AFTER_EVICTION);
         }
         let (rows, others) = frequent.top(2);
         let [("busy", busy), ("late", late)] = rows[..] else { panic!("{rows:?}") };

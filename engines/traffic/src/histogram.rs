@@ -4,11 +4,11 @@
 //! of OpenTelemetry's exponential histograms.
 
 /// The number of buckets per doubling of the duration.
-pub(crate) const BUCKETS_IN_DOUBLE: usize = 8;
+pub(crate) const BUCKETS_PER_DOUBLING: usize = 8;
 /// The number of buckets. The last one contains all durations above 12 days.
-pub(crate) const BUCKETS: usize = 40 * BUCKETS_IN_DOUBLE + 1;
+pub(crate) const BUCKETS: usize = 40 * BUCKETS_PER_DOUBLING + 1;
 /// The fractions 2^(1/8) to 2^(7/8), multiplied by 2^63.
-const BOUNDS: [u64; BUCKETS_IN_DOUBLE - 1] = [
+const BOUNDS: [u64; BUCKETS_PER_DOUBLING - 1] = [
     0x8b95_c1e3_ea8b_d6e6,
     0x9837_f051_8db8_a96f,
     0xa5fe_d6a9_b151_38ea,
@@ -30,16 +30,16 @@ pub(crate) fn bucket(us: u64) -> usize {
         0x8000_0000_0000_0000 => 0,
         rest => 1 + BOUNDS.iter().filter(|bound| **bound < rest).count(),
     };
-    (doublings as usize * BUCKETS_IN_DOUBLE + further).min(BUCKETS - 1)
+    (doublings as usize * BUCKETS_PER_DOUBLING + further).min(BUCKETS - 1)
 }
 
 /// Returns the geometric mean of a bucket's bounds, in microseconds. It is 4.4 % from each bound.
-pub(crate) fn middle(bucket: usize) -> f64 {
+pub(crate) fn bucket_midpoint(bucket: usize) -> f64 {
     if bucket == 0 {
         return 1.0;
     }
-    let width = (1.0 / BUCKETS_IN_DOUBLE as f64).exp2();
-    let end = (bucket as f64 / BUCKETS_IN_DOUBLE as f64).exp2();
+    let width = (1.0 / BUCKETS_PER_DOUBLING as f64).exp2();
+    let end = (bucket as f64 / BUCKETS_PER_DOUBLING as f64).exp2();
     2.0 * end / (width + 1.0)
 }
 
@@ -112,7 +112,7 @@ impl Histogram {
     /// there were no requests.
     #[must_use]
     pub fn percentile(&self, percent: u64) -> Option<f64> {
-        self.percentile_bucket(percent).map(middle)
+        self.percentile_bucket(percent).map(bucket_midpoint)
     }
 
     pub(crate) fn percentile_bucket(&self, percent: u64) -> Option<usize> {
@@ -166,7 +166,7 @@ mod tests {
         let mut last = 0;
         for exponent in 0..BUCKETS - 1 {
             #[allow(clippy::cast_possible_truncation, reason = "buckets end below 2^64")]
-            let end = (exponent as f64 / BUCKETS_IN_DOUBLE as f64).exp2().floor() as u64;
+            let end = (exponent as f64 / BUCKETS_PER_DOUBLING as f64).exp2().floor() as u64;
             assert!(bucket(end) <= exponent && bucket(end + 1) > exponent, "bucket {exponent} at {end}");
             assert!(bucket(end) >= last);
             last = bucket(end);

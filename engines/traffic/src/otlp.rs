@@ -81,14 +81,14 @@ impl Span<'_> {
     /// Appends the span to a buffer for [`export`].
     pub fn write(&self, to: &mut Vec<u8>, attributes: impl FnOnce(&mut Attributes<'_>)) {
         const STATUS_ERROR: [u8; 2] = [tag(3, VARINT), 2];
-        message(to, ITEM, |to| {
-            bytes(to, 1, &self.trace_id);
-            bytes(to, 2, &self.span_id);
+        write_message(to, ITEM, |to| {
+            write_bytes(to, 1, &self.trace_id);
+            write_bytes(to, 2, &self.span_id);
             if !self.trace_state.is_empty() {
-                bytes(to, 3, self.trace_state.as_bytes());
+                write_bytes(to, 3, self.trace_state.as_bytes());
             }
             if let Some(parent) = &self.parent {
-                bytes(to, 4, parent);
+                write_bytes(to, 4, parent);
             }
             write_words(to, 5, self.name);
             to.extend_from_slice(&[tag(6, VARINT), self.kind as u8]);
@@ -96,13 +96,13 @@ impl Span<'_> {
             write_fixed64(to, 8, self.end_ns);
             attributes(&mut Attributes { to, field: 9 });
             if let Some((trace, span)) = &self.link {
-                message(to, 13, |to| {
-                    bytes(to, 1, trace);
-                    bytes(to, 2, span);
+                write_message(to, 13, |to| {
+                    write_bytes(to, 1, trace);
+                    write_bytes(to, 2, span);
                 });
             }
             if self.is_error {
-                bytes(to, 15, &STATUS_ERROR);
+                write_bytes(to, 15, &STATUS_ERROR);
             }
         });
     }
@@ -113,17 +113,17 @@ impl LogRecord<'_> {
     pub fn write(&self, to: &mut Vec<u8>, attributes: impl FnOnce(&mut Attributes<'_>)) {
         const INFO: u8 = 9;
         const ERROR: u8 = 17;
-        message(to, ITEM, |to| {
+        write_message(to, ITEM, |to| {
             write_fixed64(to, 1, self.time_ns);
             to.extend_from_slice(&[tag(2, VARINT), if self.is_error { ERROR } else { INFO }]);
-            message(to, 5, |to| write_words(to, 1, self.body));
+            write_message(to, 5, |to| write_words(to, 1, self.body));
             attributes(&mut Attributes { to, field: 6 });
             if let Some((trace, span)) = &self.span {
-                bytes(to, 9, trace);
-                bytes(to, 10, span);
+                write_bytes(to, 9, trace);
+                write_bytes(to, 10, span);
             }
             if !self.event.is_empty() {
-                bytes(to, 12, self.event.as_bytes());
+                write_bytes(to, 12, self.event.as_bytes());
             }
         });
     }
@@ -134,7 +134,7 @@ impl Attributes<'_> {
     #[inline]
     pub fn text(&mut self, key: &str, value: &str) {
         self.begin(key, delimited_size(value.len()));
-        bytes(self.to, 1, value.as_bytes());
+        write_bytes(self.to, 1, value.as_bytes());
     }
 
     /// Adds a string attribute if `value` is `Some`.
@@ -156,7 +156,7 @@ impl Attributes<'_> {
     pub fn whole(&mut self, key: &str, value: u64) {
         self.begin(key, 1 + prost::encoding::encoded_len_varint(value));
         self.to.push(tag(3, VARINT));
-        varint(self.to, value);
+        write_varint(self.to, value);
     }
 
     /// Adds a floating-point attribute.
@@ -168,9 +168,9 @@ impl Attributes<'_> {
     /// Writes a `KeyValue` up to the content of its `AnyValue`, which has this size.
     #[inline]
     fn begin(&mut self, key: &str, value_size: usize) {
-        head(self.to, self.field, delimited_size(key.len()) + delimited_size(value_size));
-        bytes(self.to, 1, key.as_bytes());
-        head(self.to, 2, value_size);
+        write_field_header(self.to, self.field, delimited_size(key.len()) + delimited_size(value_size));
+        write_bytes(self.to, 1, key.as_bytes());
+        write_field_header(self.to, 2, value_size);
     }
 }
 
@@ -178,19 +178,19 @@ impl Attributes<'_> {
 /// resource attributes, and `scope` the name and version of the instrumentation scope.
 pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) -> Vec<u8> {
     let (mut resource, mut scope_bytes) = (Vec::new(), Vec::new());
-    message(&mut resource, 1, |to| {
+    write_message(&mut resource, 1, |to| {
         service.iter().for_each(|(key, value)| Attributes { to, field: 1 }.text(key, value));
     });
-    message(&mut scope_bytes, 1, |to| {
-        bytes(to, 1, scope.0.as_bytes());
-        bytes(to, 2, scope.1.as_bytes());
+    write_message(&mut scope_bytes, 1, |to| {
+        write_bytes(to, 1, scope.0.as_bytes());
+        write_bytes(to, 2, scope.1.as_bytes());
     });
     let scope_size = scope_bytes.len() + buffers.iter().map(|buffer| buffer.len()).sum::<usize>();
     let resource_size = resource.len() + delimited_size(scope_size);
     let mut body = Vec::with_capacity(delimited_size(resource_size));
-    head(&mut body, 1, resource_size);
+    write_field_header(&mut body, 1, resource_size);
     body.extend_from_slice(&resource);
-    head(&mut body, 2, scope_size);
+    write_field_header(&mut body, 2, scope_size);
     body.extend_from_slice(&scope_bytes);
     buffers.iter().for_each(|buffer| body.extend_from_slice(buffer));
     body
@@ -198,7 +198,7 @@ pub fn export(service: &[(&str, &str)], scope: (&str, &str), buffers: &[&[u8]]) 
 
 /// `ExportTraceServiceResponse` or `ExportLogsServiceResponse`. Both have the same structure.
 #[derive(Clone, PartialEq, Message)]
-struct Exported {
+struct ExportResponse {
     #[prost(message, optional, tag = "1")]
     partial_success: Option<Rejected>,
 }
@@ -217,7 +217,7 @@ pub struct Rejected {
 impl Rejected {
     /// Parses the body of a successful response. Returns `None` if nothing was rejected.
     pub fn from_response(body: &[u8]) -> Option<Self> {
-        Exported::decode(body).ok()?.partial_success.filter(|rejected| rejected.count > 0)
+        ExportResponse::decode(body).ok()?.partial_success.filter(|rejected| rejected.count > 0)
     }
 }
 
@@ -227,7 +227,7 @@ const fn tag(field: u8, wire_type: u8) -> u8 {
 }
 
 #[inline]
-fn varint(to: &mut Vec<u8>, number: u64) {
+fn write_varint(to: &mut Vec<u8>, number: u64) {
     match u8::try_from(number) {
         Ok(small @ ..0x80) => to.push(small),
         _ => encode_varint(number, to),
@@ -242,20 +242,20 @@ fn delimited_size(size: usize) -> usize {
 
 /// Writes the tag and length of a length-delimited field.
 #[inline]
-fn head(to: &mut Vec<u8>, field: u8, size: usize) {
+fn write_field_header(to: &mut Vec<u8>, field: u8, size: usize) {
     to.push(tag(field, DELIMITED));
-    varint(to, size as u64);
+    write_varint(to, size as u64);
 }
 
 #[inline]
-fn bytes(to: &mut Vec<u8>, field: u8, content: &[u8]) {
-    head(to, field, content.len());
+fn write_bytes(to: &mut Vec<u8>, field: u8, content: &[u8]) {
+    write_field_header(to, field, content.len());
     to.extend_from_slice(content);
 }
 
 /// Writes a string field that consists of `words` joined with spaces.
 fn write_words(to: &mut Vec<u8>, field: u8, words: &[&str]) {
-    head(to, field, words.iter().map(|word| word.len() + 1).sum::<usize>().saturating_sub(1));
+    write_field_header(to, field, words.iter().map(|word| word.len() + 1).sum::<usize>().saturating_sub(1));
     for (at, word) in words.iter().enumerate() {
         if at > 0 {
             to.push(b' ');
@@ -272,7 +272,7 @@ fn write_fixed64(to: &mut Vec<u8>, field: u8, number: u64) {
 
 /// Writes a nested message and fills in its length afterwards. For most spans, that takes two
 /// bytes.
-fn message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)) {
+fn write_message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)) {
     to.extend_from_slice(&[tag(field, DELIMITED), 0, 0]);
     let start = to.len();
     content(to);
@@ -284,7 +284,7 @@ fn message(to: &mut Vec<u8>, field: u8, content: impl FnOnce(&mut Vec<u8>)) {
         to.remove(start - 1);
     } else {
         let mut length = Vec::new();
-        varint(&mut length, size as u64);
+        write_varint(&mut length, size as u64);
         to.splice(start - 2..start, length);
     }
 }

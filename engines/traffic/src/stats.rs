@@ -10,7 +10,7 @@ const KEYS_MAX: usize = 64;
 const INSTALLS_MAX: usize = 64;
 
 /// Statistics that can be merged.
-pub(crate) trait Sums: Clone + Default {
+pub(crate) trait Mergeable: Clone + Default {
     fn requests(&self) -> u64;
     fn merge(&mut self, other: &Self);
 }
@@ -42,7 +42,7 @@ impl From<&Record> for Tally {
     }
 }
 
-impl Sums for Tally {
+impl Mergeable for Tally {
     fn requests(&self) -> u64 {
         self.requests
     }
@@ -111,7 +111,7 @@ impl RequestStats {
     }
 }
 
-impl Sums for RequestStats {
+impl Mergeable for RequestStats {
     fn requests(&self) -> u64 {
         self.tally.requests
     }
@@ -129,7 +129,7 @@ pub(crate) struct Caller {
     pub(crate) last_s: u64,
 }
 
-impl Sums for Caller {
+impl Mergeable for Caller {
     fn requests(&self) -> u64 {
         self.tally.requests
     }
@@ -160,7 +160,7 @@ impl Target {
     }
 }
 
-impl Sums for Target {
+impl Mergeable for Target {
     fn requests(&self) -> u64 {
         self.requests
     }

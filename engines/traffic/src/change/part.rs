@@ -4,19 +4,19 @@ use std::ops::{AddAssign, SubAssign};
 
 /// The number of bad requests and of all requests in an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct Proportion {
     pub(super) bad: u64,
     pub(super) all: u64,
 }
 
-impl AddAssign for Part {
+impl AddAssign for Proportion {
     fn add_assign(&mut self, other: Self) {
         self.bad = self.bad.saturating_add(other.bad);
         self.all = self.all.saturating_add(other.all);
     }
 }
 
-impl SubAssign for Part {
+impl SubAssign for Proportion {
     fn sub_assign(&mut self, other: Self) {
         self.bad = self.bad.saturating_sub(other.bad);
         self.all = self.all.saturating_sub(other.all);
@@ -28,7 +28,7 @@ fn g_test_term(seen: f64, expected: f64) -> f64 {
     if seen > 0.0 { seen * (seen / expected).ln() } else { 0.0 }
 }
 
-impl Part {
+impl Proportion {
     /// Returns the fraction of bad requests, or 0 if there were no requests.
     pub(super) fn share(self) -> f64 {
         if self.all == 0 { 0.0 } else { self.bad as f64 / self.all as f64 }
@@ -40,7 +40,7 @@ impl Part {
     /// This is the square root of the G statistic, with a continuity correction. For many errors,
     /// it equals the usual z-score. Unlike the z-score, it is also accurate for a handful of
     /// errors, and if `earlier` has none.
-    pub(super) fn deviations_above(self, earlier: Self) -> f64 {
+    pub(super) fn z_score_above(self, earlier: Self) -> f64 {
         if self.all == 0 || earlier.all == 0 {
             return 0.0;
         }
@@ -62,19 +62,19 @@ mod tests {
 
     #[test]
     fn many_errors_give_the_usual_number_of_standard_deviations() {
-        let earlier = Part { bad: 100_000_000, all: 1_000_000_000 };
+        let earlier = Proportion { bad: 100_000_000, all: 1_000_000_000 };
         // The standard deviation of 10 % of 10,000 requests is 30 requests.
         for (bad, expected) in [(1_060, 2.0), (1_150, 5.0), (1_000, 0.0), (900, 0.0)] {
-            let found = Part { bad, all: 10_000 }.deviations_above(earlier);
+            let found = Proportion { bad, all: 10_000 }.z_score_above(earlier);
             assert!((found - expected).abs() < 0.15, "{bad}: {found} instead of {expected}");
         }
     }
 
     #[test]
     fn a_few_errors_after_none_can_be_chance() {
-        let hour = Part { bad: 0, all: 3_600 };
-        assert!(Part { bad: 5, all: 300 }.deviations_above(hour) < 5.0);
-        assert!(Part { bad: 6, all: 300 }.deviations_above(hour) > 5.0);
-        assert_eq!(Part { bad: 6, all: 300 }.deviations_above(Part::default()), 0.0);
+        let hour = Proportion { bad: 0, all: 3_600 };
+        assert!(Proportion { bad: 5, all: 300 }.z_score_above(hour) < 5.0);
+        assert!(Proportion { bad: 6, all: 300 }.z_score_above(hour) > 5.0);
+        assert_eq!(Proportion { bad: 6, all: 300 }.z_score_above(Proportion::default()), 0.0);
     }
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::{histogram, stats::Sums};
+use crate::{histogram, stats::Mergeable};
 
 /// The number of times that 5 minutes fit into a day.
 const DAY: usize = 288;
@@ -46,7 +46,7 @@ impl SteadyRoute {
     /// Durations have a median of 10 ms and a log-logistic distribution. The lower `shape`, the more
     /// requests take much longer than the median.
     fn new(requests_per_s: f64, errors: f64, shape: f64) -> Self {
-        let up_to = |bucket: usize| 1.0 / (1.0 + (10_000.0 / histogram::middle(bucket)).powf(shape));
+        let up_to = |bucket: usize| 1.0 / (1.0 + (10_000.0 / histogram::bucket_midpoint(bucket)).powf(shape));
         let buckets = (1..histogram::BUCKETS).map(|bucket| up_to(bucket) - up_to(bucket - 1)).collect();
         Self { requests_per_s, errors, buckets }
     }

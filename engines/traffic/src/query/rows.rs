@@ -8,7 +8,7 @@ use super::{Busiest, By, Columns, Quantiles, Query, Row};
 use crate::{
     Counts, Frequent, Histogram, NONE, OTHERS, RequestStats, TARGET_ERROR, Tally, Totals,
     names::{NONE_ID, OTHERS_ID, Table},
-    stats::{Caller, Sums},
+    stats::{Caller, Mergeable},
 };
 
 impl Quantiles {

@@ -1,7 +1,7 @@
 //! Adds a summary to counts.
 
 use super::Summary;
-use crate::{Counts, stats::Sums};
+use crate::{Counts, stats::Mergeable};
 
 impl Counts {
     /// Adds the statistics of these routes, and nothing else.

@@ -4,18 +4,18 @@ use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 use super::{
     Parts, Summary,
-    columns::{Callers, Routes, StatsColumns, Targets, Texts, TotalsPart, leave_out_zeros},
+    columns::{Callers, Routes, StatsColumns, Targets, StringColumn, TotalsPart, clear_if_all_zero},
     sampled::SampledPart,
 };
 use crate::{
     Counts, RequestStats, SUMMARY_ROWS_MAX,
     names::{Names, OTHERS},
-    stats::Sums,
+    stats::Mergeable,
 };
 
 /// Returns the busiest rows, at most [`SUMMARY_ROWS_MAX`], sorted by key. Each remaining row is
 /// merged into the row whose key `others` returns.
-fn busiest<'a, K: Ord + Copy, T: Sums>(
+fn busiest<'a, K: Ord + Copy, T: Mergeable>(
     rows: impl Iterator<Item = (K, &'a T)>,
     others: impl Fn(K) -> K,
 ) -> Vec<(K, Cow<'a, T>)> {
@@ -107,7 +107,7 @@ impl Counts {
     }
 
     fn routes_part(&self) -> Routes {
-        let (mut names, mut stats) = (Texts::default(), StatsWriter::new(&self.codes));
+        let (mut names, mut stats) = (StringColumn::default(), StatsWriter::new(&self.codes));
         for (name, row) in busiest(self.routes.iter(), |_| OTHERS) {
             names.push(name);
             stats.push(&row);
@@ -140,7 +140,7 @@ impl Counts {
             part.idle_s.push(to_s.saturating_sub(caller.last_s));
         }
         part.tallies.finish();
-        leave_out_zeros(&mut part.idle_s);
+        clear_if_all_zero(&mut part.idle_s);
         part
     }
 
@@ -152,7 +152,7 @@ impl Counts {
             part.errors.push(target.errors);
             part.response_times.push(&target.response_times);
         }
-        leave_out_zeros(&mut part.errors);
+        clear_if_all_zero(&mut part.errors);
         part
     }
 }

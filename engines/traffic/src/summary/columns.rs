@@ -11,7 +11,7 @@ use crate::{
     Histogram, RequestStats, Tally, Totals,
     histogram::BUCKETS,
     names::Names,
-    stats::{Caller, Sums, Target},
+    stats::{Caller, Mergeable, Target},
 };
 
 /// The maximum length of a name in a summary, in bytes. Sums keep the names of many summaries.
@@ -40,14 +40,14 @@ fn value(column: &[u64], row: usize) -> u64 {
 
 /// A column of strings.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(crate) struct Texts {
+pub(crate) struct StringColumn {
     #[prost(string, tag = "1")]
     text: String,
     #[prost(uint32, repeated, tag = "2")]
     lengths: Vec<u32>,
 }
 
-impl Texts {
+impl StringColumn {
     pub(super) fn push(&mut self, text: &str) {
         self.text.push_str(text);
         self.lengths.push(length(text.len()));
@@ -109,7 +109,7 @@ impl Tallies {
             &mut self.bytes,
             &mut self.durations_us,
         ] {
-            leave_out_zeros(column);
+            clear_if_all_zero(column);
         }
     }
 
@@ -124,7 +124,7 @@ impl Tallies {
     }
 }
 
-pub(super) fn leave_out_zeros(column: &mut Vec<u64>) {
+pub(super) fn clear_if_all_zero(column: &mut Vec<u64>) {
     if column.iter().all(|value| *value == 0) {
         column.clear();
     }
@@ -206,7 +206,7 @@ pub(crate) struct StatsColumns {
     #[prost(message, required, tag = "4")]
     pub(super) codes: Breakdowns,
     #[prost(message, required, tag = "5")]
-    pub(super) code_names: Texts,
+    pub(super) code_names: StringColumn,
 }
 
 /// A row of [`StatsColumns`].
@@ -294,7 +294,7 @@ impl TotalsPart {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Routes {
     #[prost(message, required, tag = "1")]
-    pub(super) names: Texts,
+    pub(super) names: StringColumn,
     #[prost(message, required, tag = "2")]
     pub(crate) stats: StatsColumns,
 }
@@ -313,9 +313,9 @@ impl Routes {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Callers {
     #[prost(message, required, tag = "1")]
-    pub(crate) routes: Texts,
+    pub(crate) routes: StringColumn,
     #[prost(message, required, tag = "2")]
-    pub(crate) consumers: Texts,
+    pub(crate) consumers: StringColumn,
     /// The number of consumers of each route.
     #[prost(uint32, repeated, tag = "3")]
     pub(super) lengths: Vec<u32>,
@@ -353,7 +353,7 @@ impl Callers {
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Targets {
     #[prost(message, required, tag = "1")]
-    pub(super) names: Texts,
+    pub(super) names: StringColumn,
     #[prost(uint64, repeated, tag = "2")]
     pub(super) requests: Vec<u64>,
     #[prost(uint64, repeated, tag = "3")]

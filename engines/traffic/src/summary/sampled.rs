@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::columns::Texts;
+use super::columns::StringColumn;
 use crate::{Frequent, Sampled};
 
 /// The maximum number of addresses in a summary, and also of paths.
@@ -20,7 +20,7 @@ pub(crate) struct SampledPart {
 #[derive(Clone, PartialEq, Eq, Message)]
 struct FrequentColumns {
     #[prost(message, required, tag = "1")]
-    names: Texts,
+    names: StringColumn,
     #[prost(uint64, repeated, tag = "2")]
     requests: Vec<u64>,
     #[prost(uint64, tag = "3")]
@@ -30,7 +30,7 @@ struct FrequentColumns {
 impl FrequentColumns {
     fn new(frequent: &Frequent) -> Self {
         let (rows, others) = frequent.top(NAMES_MAX);
-        let mut names = Texts::default();
+        let mut names = StringColumn::default();
         rows.iter().for_each(|(name, _)| names.push(name));
         Self { names, requests: rows.iter().map(|(_, requests)| *requests).collect(), others }
     }
