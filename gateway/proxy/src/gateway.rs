@@ -95,7 +95,7 @@ impl Gateway {
         let context = CompileContext::new(names.clone(), settings.options.zone.clone());
         let tls = settings.listen_tls.map(|_| PROXY_TLS.to_owned());
         let listeners = settings.listen_tcp.iter().map(|(name, _)| name.to_string()).chain(tls);
-        let mut initial = Plan::beginning(catalog, Tickets::new(settings.options.tls_tickets), context);
+        let mut initial = Plan::with_context(catalog, Tickets::new(settings.options.tls_tickets), context);
         initial.listeners = Some(Arc::new(listeners.collect()));
         initial.route_counts = Arc::new(RouteCounts::new(settings.worker_count()));
         initial.limits = Arc::new(settings.limits.clone());
@@ -235,7 +235,7 @@ fn start_policy_types(
         state: &mut state,
     };
     started.catalog.iter().try_for_each(|kind| (kind.start)(&mut node))?;
-    started.around.tokens = node.token_source;
+    started.compile_context.tokens = node.token_source;
     started.policy_state = Arc::new(state);
     plan.store(Arc::new(started));
     Ok(())

@@ -93,7 +93,7 @@ pub struct Plan {
     pub(crate) tcp: tcp::TcpRoutes,
     pub(crate) sinks: sinks::Sinks,
     /// The context that upstreams are compiled in, apart from the config.
-    pub(crate) around: CompileContext,
+    pub(crate) compile_context: CompileContext,
     /// The names of this node's listeners, or `None` if they are unknown.
     pub(crate) listeners: Option<Arc<BTreeSet<String>>>,
     /// The limits that apply when a request is explained.
@@ -117,7 +117,7 @@ impl Plan {
     /// Creates the Plan of an empty config. Plans created from it never look up host names of
     /// targets.
     pub fn new(catalog: Catalog) -> Self {
-        Self::beginning(catalog, Tickets::off(), CompileContext::new(Names::new().0, None))
+        Self::with_context(catalog, Tickets::off(), CompileContext::new(Names::new().0, None))
     }
 
     /// Creates the Plan of an empty config, with the standard policy types.
@@ -127,7 +127,7 @@ impl Plan {
     }
 
     /// Creates the Plan of an empty config with these session tickets and this compile context.
-    pub(crate) fn beginning(catalog: Catalog, tickets: Arc<Tickets>, around: CompileContext) -> Self {
+    pub(crate) fn with_context(catalog: Catalog, tickets: Arc<Tickets>, compile_context: CompileContext) -> Self {
         let hasher = RandomState::new();
         Self {
             config: Config::default(),
@@ -151,7 +151,7 @@ impl Plan {
             certificates: Certificates::new(tickets, hasher.clone()),
             tcp: tcp::TcpRoutes::new(hasher),
             sinks: sinks::Sinks::default(),
-            around,
+            compile_context,
             listeners: None,
             limits: Arc::default(),
             route_counts: Arc::new(RouteCounts::new(1)),

@@ -59,14 +59,14 @@ use self::{
     client_body::{ClientBody, Ending},
     compose::ComposedRequest,
     forward::Forwarding,
-    redirect::redirected,
+    redirect::build_redirect,
     services::{PinnedPlan, Services},
     stream::OpenStream,
     upgrade::Tunnel,
 };
 use crate::plan::{
     Action, CompiledRoute, Matched,
-    new_path::PathText,
+    new_path::NewPathTemplate,
     paths::Unrouted,
     route::{SplitChanges, Weighted},
 };
@@ -227,8 +227,8 @@ impl<'a> Flow<'a> {
         }
         if route.https_redirect && self.connection.arrival().scheme(&head.headers) == Scheme::Http {
             let to_https = &CompiledRedirect::TO_HTTPS;
-            let response = redirected(self.connection, matched, to_https, &head, &target, None)?;
-            return Ok(self.finished(route, response));
+            let response = build_redirect(self.connection, matched, to_https, &head, &target, None)?;
+            return Ok(self.finish_route_response(route, response));
         }
         self.serve(head, matched, &target, Start { hop: found, ..Start::default() }).await
     }
@@ -261,27 +261,27 @@ impl<'a> Flow<'a> {
             Action::Redirect(redirect) => {
                 let new = route.redirect_path().map(|text| self.render_path(text, matched, target));
                 let new = new.transpose()?;
-                let mut response = redirected(self.connection, matched, redirect, &head, target, new)?;
+                let mut response = build_redirect(self.connection, matched, redirect, &head, target, new)?;
                 if query.as_deref() != target.query {
                     // `Location` contains the client's query, parts of which may be missing from
                     // the cache key.
                     response.extensions_mut().insert(NotShared);
                 }
-                return Ok(self.finished(route, response));
+                return Ok(self.finish_route_response(route, response));
             }
             Action::Respond(fixed) => {
                 let mut response = Response::new(ResponseBody::full(fixed.body.clone()));
                 *response.status_mut() = fixed.status;
                 *response.headers_mut() = fixed.headers.clone();
-                return Ok(self.finished(route, response));
+                return Ok(self.finish_route_response(route, response));
             }
             Action::Compose(composition) => {
                 let request = ComposedRequest { matched, target, query: query.as_deref(), caller };
                 return Box::pin(self.compose(&head, composition, request)).await;
             }
         };
-        if !may_go_further(&head.method, &mut head.headers) {
-            return Ok(self.finished(route, Response::new(ResponseBody::empty())));
+        if !decrement_max_forwards(&head.method, &mut head.headers) {
+            return Ok(self.finish_route_response(route, Response::new(ResponseBody::empty())));
         }
         let (upstream, split) = self.upstream(route, weighted).await?;
         if let Some(rules) = &upstream.affinity {
@@ -347,7 +347,7 @@ impl<'a> Flow<'a> {
         let wanted = Head { method, host, path: sent, query, headers, arrival };
         let mut reading = Reading::new(self.upload.is_some());
         let (matched, path) =
-            self.plan.find(&wanted, sent, &mut reading).map_err(|why| self.unrouted(&wanted, why))?;
+            self.plan.find(&wanted, sent, &mut reading).map_err(|why| self.unrouted_error(&wanted, why))?;
         if let Some(upload) = &self.upload {
             upload.withhold_trailers(&reading.take_headers());
         }
@@ -378,7 +378,7 @@ impl<'a> Flow<'a> {
     }
 
     /// Returns the error response for a request that could not be routed.
-    fn unrouted(&self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
+    fn unrouted_error(&self, head: &Head<'_>, why: Unrouted) -> ErrorResponse {
         if self.services.sampler.unrouted.is_due() {
             self.sample(head, None);
         }
@@ -423,7 +423,7 @@ impl<'a> Flow<'a> {
     }
 
     /// Applies the route's configured changes to a response.
-    fn finished(
+    fn finish_route_response(
         &self,
         route: &CompiledRoute,
         mut response: Response<ResponseBody>,
@@ -446,7 +446,7 @@ impl<'a> Flow<'a> {
     /// Renders the new path and query of a request from a template.
     fn render_path(
         &self,
-        text: &PathText,
+        text: &NewPathTemplate,
         Matched { route, index }: Matched<'_>,
         target: &Target<'_>,
     ) -> Result<(String, Option<String>), Rejection> {
@@ -483,7 +483,7 @@ impl<'a> Flow<'a> {
         outcome: Result<Response<ResponseBody>, Rejection>,
         form: &ResponseForm,
     ) -> Response<ResponseBody> {
-        let (mut response, mut reason, mut problem) = self.response_of(outcome, form);
+        let (mut response, mut reason, mut problem) = self.outcome_to_response(outcome, form);
         self.ending.guards = self.hooks.take_guards();
         while let Some(hook) = self.hooks.next(&mut response) {
             let facts = ResponseFacts {
@@ -498,7 +498,7 @@ impl<'a> Flow<'a> {
             let changed =
                 caught.unwrap_or_else(|panic| Err(self.ending.fail(panic.label("hook", name), self.id)));
             if let Err(error) = changed {
-                (response, reason, problem) = self.response_of(Err(error.into()), form);
+                (response, reason, problem) = self.outcome_to_response(Err(error.into()), form);
                 self.hooks.add_headers_again(&mut response);
             } else if facts.has_recovered.get() {
                 (reason, problem) = (None, None);
@@ -539,7 +539,7 @@ impl<'a> Flow<'a> {
 
     /// Converts an outcome to a response. If the gateway itself refused or failed the request, also
     /// returns the reason and the code of the problem document.
-    fn response_of(
+    fn outcome_to_response(
         &self,
         outcome: Result<Response<ResponseBody>, Rejection>,
         form: &ResponseForm,
@@ -571,7 +571,7 @@ type UpstreamRef<'p> = Cow<'p, Arc<CompiledUpstream>>;
 
 /// Decrements `Max-Forwards` of an OPTIONS or TRACE request (RFC 9110, section 7.6.2). Returns
 /// `false` if the gateway must answer the request itself.
-fn may_go_further(method: &Method, headers: &mut HeaderMap) -> bool {
+fn decrement_max_forwards(method: &Method, headers: &mut HeaderMap) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;
     }

@@ -57,7 +57,7 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
             explanation.dropped_headers = dropped.iter().map(ToString::to_string).collect();
         }
         if !explanation.policies.is_empty() {
-            let checks = Checks::new(plan, settings);
+            let checks = PolicyDryRun::new(plan, settings);
             Handle::current().block_on(checks.run(&parsed, &path, matched, &mut explanation.policies));
         }
     }
@@ -69,7 +69,7 @@ pub(super) fn explain(plan: &Plan, settings: &Settings, request: &ExplainRequest
 }
 
 /// Runs the policies of one request.
-struct Checks<'p> {
+struct PolicyDryRun<'p> {
     plan: &'p Plan,
     settings: &'p Settings,
     /// The config with shadow mode turned off, so that policies refuse instead of only counting.
@@ -81,13 +81,13 @@ struct Checks<'p> {
 type Decision = Option<Result<Verdict, Refusal>>;
 
 /// The parts of a request that policies change.
-struct Changeable<'a> {
+struct RequestSnapshot<'a> {
     headers: HeaderMap,
     query: Option<Cow<'a, str>>,
     caller: Option<Caller<'a>>,
 }
 
-impl<'a> Changeable<'a> {
+impl<'a> RequestSnapshot<'a> {
     fn copy(exchange: &Exchange<'a>) -> Self {
         Self {
             headers: exchange.headers.clone(),
@@ -104,15 +104,15 @@ impl<'a> Changeable<'a> {
 }
 
 /// An `Outbound` that never sends a request.
-struct Nowhere;
+struct NullOutbound;
 
-impl Outbound for Nowhere {
+impl Outbound for NullOutbound {
     fn send(&self, _: &Name, _: Request<Bytes>) -> Pin<Box<dyn Future<Output = Outcome>>> {
         Box::pin(async { Err(Reason::NoTarget) })
     }
 }
 
-impl<'p> Checks<'p> {
+impl<'p> PolicyDryRun<'p> {
     fn new(plan: &'p Plan, settings: &'p Settings) -> Self {
         let mut strict = plan.config().clone();
         for (name, entry) in &plan.config().policies {
@@ -156,7 +156,7 @@ impl<'p> Checks<'p> {
         };
         let environment = Environment {
             directory: self.plan,
-            outbound: &Nowhere,
+            outbound: &NullOutbound,
             lease: &self.settings.lease,
             rates: &self.settings.rate_limits,
             memory: &memory,
@@ -192,7 +192,7 @@ impl<'p> Checks<'p> {
     /// Runs one policy, and records its decision.
     async fn check<'e>(&'e self, explained: &mut ExplainedPolicy, exchange: &mut Exchange<'e>) {
         let Some(policy) = self.compile(&explained.name, &self.strict) else { return };
-        let mut other = Changeable::copy(exchange);
+        let mut other = RequestSnapshot::copy(exchange);
         let decision = self.decide(&*policy, exchange).await;
         // After the swap, `exchange` holds the state before the decision, and `other` the state
         // after.

@@ -101,11 +101,11 @@ async fn run_untimed(
         });
         compiling.await.map_err(failed)??
     };
-    let mut config = only(&config, route.as_ref());
+    let mut config = config_with_only_route(&config, route.as_ref());
     let (log, mut recorders) = (Log::default(), JoinSet::new());
     let start_relay = |config: Config| start(&settings, &catalog, config, true);
     let relay = match &route {
-        Some(route) => divert(start_relay, &mut config, route, request, &log, &mut recorders).await?,
+        Some(route) => divert_to_recorders(start_relay, &mut config, route, request, &log, &mut recorders).await?,
         None => None,
     };
     let problems = Problems::default();
@@ -151,7 +151,7 @@ fn read(request: &TrialRequest, headers_max: usize) -> Result<(Request<Full<Byte
 }
 
 /// Returns a copy of the config that contains only this route.
-fn only(config: &Config, route: Option<&Name>) -> Config {
+fn config_with_only_route(config: &Config, route: Option<&Name>) -> Config {
     let entry = route.and_then(|name| Some((name.clone(), config.routes.get(name)?.clone())));
     let mut config = config.clone();
     (config.routes, config.tcp_routes) = Default::default();
@@ -193,7 +193,7 @@ fn start(
 
 /// Redirects the route's upstream requests to recorders. Returns the relay gateway if the recorders
 /// forward requests.
-async fn divert(
+async fn divert_to_recorders(
     start_relay: impl FnOnce(Config) -> Result<Gateway, TrialError>,
     config: &mut Config,
     route: &Name,
@@ -252,16 +252,16 @@ async fn divert(
 }
 
 /// The value of [`RELAY_HEADER`] for an upstream. The secret keeps other local processes out.
-fn relayed(secret: &str, upstream: &Name) -> String {
+fn relay_header_value(secret: &str, upstream: &Name) -> String {
     format!("{secret} {upstream}")
 }
 
 /// The config of the relay gateway: a route for each upstream, which a header selects.
 fn relay_config(config: &Config, route: &Route, secret: &str) -> Result<Config, TrialError> {
-    let mut relay = only(config, None);
+    let mut relay = config_with_only_route(config, None);
     for (_, upstream) in route.calls() {
         let spec = json!({
-            "match": [{"headers": {RELAY_HEADER.as_str(): {"exact": relayed(secret, upstream)}}}],
+            "match": [{"headers": {RELAY_HEADER.as_str(): {"exact": relay_header_value(secret, upstream)}}}],
             "request": {"headers": {"remove": [RELAY_HEADER.as_str()]}},
             "timeout": route.timeout,
             "upstream": upstream,

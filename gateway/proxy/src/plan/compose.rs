@@ -23,7 +23,7 @@ use model::{
 
 use self::{
     counts::Counts,
-    graph::{NoOrder, StepFacts, StepSet},
+    graph::{OrderError, StepConstraints, StepSet},
     names::{Names, Source, Variables},
     read::Reader,
 };
@@ -109,7 +109,7 @@ impl Composition {
             steps.extend(PlannedStep::compile(name, step, &format!("{path}.steps.{name}"), &mut reader));
             let after = spec.steps.keys().enumerate().filter(|(_, other)| step.after.contains(other));
             let needs = after.fold(reader.needs, |needs, (other, _)| needs.with(StepSet::of(other)));
-            facts.push(StepFacts { needs, writes: !step.is_safe(), optional: step.optional });
+            facts.push(StepConstraints { needs, writes: !step.is_safe(), optional: step.optional });
         }
         reader.begin(None);
         let respond = spec
@@ -175,21 +175,21 @@ impl Respond {
 /// Returns the execution order of the steps. Adds a violation if no valid order exists.
 fn order(
     spec: &Compose,
-    facts: &[StepFacts],
+    facts: &[StepConstraints],
     path: &str,
     violations: &mut Violations,
 ) -> Option<Vec<StepSet>> {
     let names: Vec<&str> = spec.steps.keys().map(String::as_str).collect();
     match graph::order(facts) {
         Ok(waits) => Some(waits),
-        Err(NoOrder::Cycle(steps)) => {
+        Err(OrderError::Cycle(steps)) => {
             let cycle: Vec<&str> = steps.iter().chain(steps.first()).map(|step| names[*step]).collect();
             let first = cycle.first().copied().unwrap_or_default();
             let message = format!("needs itself: {}. Remove one of these references", cycle.join(" → "));
             violations.add(format!("{path}.steps.{first}"), message);
             None
         }
-        Err(NoOrder::Writes(first, second)) => {
+        Err(OrderError::Writes(first, second)) => {
             let (first, second) = (names[first], names[second]);
             let message = format!(
                 "writes, as {first} does, but nothing says which is first: write after: [{first}], or safe: true if it \

@@ -58,9 +58,9 @@ impl Plan {
                 |of: &[u8]| next.peppers.first().map(|pepper| derive_secret(pepper, of)).unwrap_or_default();
             let (rates, choice) =
                 (derived(b"phalanx rate limits 1"), derived(b"phalanx choice of targets 1"));
-            (next.rate_secret, next.around.secret) = (rates, choice);
+            (next.rate_secret, next.compile_context.secret) = (rates, choice);
         }
-        let old_secrets = std::mem::replace(&mut next.around.secrets, config.secrets.clone());
+        let old_secrets = std::mem::replace(&mut next.compile_context.secrets, config.secrets.clone());
         let renewed = next.install_certificates(config, &mut violations);
         let has_removed_upstream = next.install_upstreams(config, &mut violations);
         if !renewed.is_empty() {
@@ -171,7 +171,7 @@ impl Plan {
         spec: &Arc<model::Upstream>,
         old: Option<&CompiledUpstream>,
     ) -> Result<CompiledUpstream, Vec<Violation>> {
-        CompiledUpstream::compile(name, spec, old, &self.around, |name| self.certificates.key(name))
+        CompiledUpstream::compile(name, spec, old, &self.compile_context, |name| self.certificates.key(name))
     }
 
     fn put_upstream(&mut self, name: &Name, upstream: Option<Arc<CompiledUpstream>>) {

@@ -15,14 +15,14 @@ use model::{route::PathRewrite, template};
 
 /// A path template for a rewrite or redirect that has expressions or a query.
 #[derive(Debug)]
-pub(crate) struct PathText {
+pub(crate) struct NewPathTemplate {
     path: Template,
     query: Option<Template>,
     /// True if the path may have encoded and double slashes.
     is_raw: bool,
 }
 
-impl PathText {
+impl NewPathTemplate {
     /// Compiles a new path. Returns `None` if it is invalid, or has neither expressions nor a query.
     pub(crate) fn compile(
         spec: &PathRewrite,
@@ -114,7 +114,7 @@ mod tests {
                 .unwrap();
         assert!(pattern.matches(path), "{path}");
         let spec = PathRewrite::Full(text.to_owned());
-        let new = PathText::compile(&spec, false, head_scope(), "p", &mut violations).unwrap();
+        let new = NewPathTemplate::compile(&spec, false, head_scope(), "p", &mut violations).unwrap();
         let request = RequestView {
             method: &Method::GET,
             scheme: "http",

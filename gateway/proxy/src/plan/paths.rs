@@ -103,7 +103,7 @@ impl Plan {
         let path = normal.map_err(|why| refusal.take().unwrap_or(why.into()))?;
         let head = Head { path: &path, ..*head };
         let Some(matched) = self.route_in(&head, reading) else { return Err(Unrouted::NoRoute) };
-        if self.gets_around_loosely(&head, matched, reading) {
+        if self.bypasses_route_loosely(&head, matched, reading) {
             return Err(Unrouted::Guarded);
         }
         if is_changed {
@@ -134,7 +134,7 @@ impl Plan {
         let matched = self.route_in(&Head { path: &path::equivalent(sent), ..*head }, reading);
         let Some(matched) = matched.filter(|matched| matched.route.raw_path) else { return Ok(None) };
         let raw = RawPath::read(sent)?;
-        if raw.readings().any(|path| self.gets_around(&Head { path, ..*head }, matched, reading)) {
+        if raw.readings().any(|path| self.bypasses_route(&Head { path, ..*head }, matched, reading)) {
             return Err(Unrouted::Guarded);
         }
         Ok(Some(matched))
@@ -150,14 +150,14 @@ impl Plan {
             if !other.is_some_and(|other| Arc::ptr_eq(other.route, matched.route)) {
                 return Err(Unrouted::Parameters);
             }
-            if self.gets_around_loosely(&Head { path: &path, ..*head }, matched, reading) {
+            if self.bypasses_route_loosely(&Head { path: &path, ..*head }, matched, reading) {
                 return Err(Unrouted::Guarded);
             }
         }
         if path::has_other_spelling(head.path) {
             let raw = RawPath::read(head.path)?;
             let mut paths = raw.readings().filter(|path| !is_exempt(pattern, path));
-            if paths.any(|path| self.gets_around(&Head { path, ..*head }, matched, reading)) {
+            if paths.any(|path| self.bypasses_route(&Head { path, ..*head }, matched, reading)) {
                 return Err(Unrouted::Guarded);
             }
         }
@@ -183,10 +183,10 @@ impl Plan {
                 self.route_in(&other, reading)
                     .is_some_and(|other| has_more_policies(other.route, matched.route))
             } else if path == head.path {
-                self.route_in(&other, reading).is_none() || self.gets_around(&other, matched, reading)
+                self.route_in(&other, reading).is_none() || self.bypasses_route(&other, matched, reading)
             } else {
                 (matched.route.raw_path || !is_exempt(pattern, &path))
-                    && self.gets_around(&other, matched, reading)
+                    && self.bypasses_route(&other, matched, reading)
             };
             if is_refused {
                 return Err(reading.ambiguous().into());
@@ -198,7 +198,7 @@ impl Plan {
     /// True if another route guards this reading of a path, as it is or with its brackets
     /// percent-encoded. The encoded form is ignored if the matched pattern itself contains a
     /// bracket.
-    fn gets_around(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
+    fn bypasses_route(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
         let pattern = &matched.route.matches[matched.index].path;
         let is_guarded = |path: &str| {
             let other = self.route_in(&Head { path, ..*head }, reading);
@@ -206,14 +206,14 @@ impl Plan {
         };
         is_guarded(head.path)
             || path::encode_signs(head.path).is_some_and(|path| pattern.matches(&path) && is_guarded(&path))
-            || self.gets_around_loosely(head, matched, reading)
+            || self.bypasses_route_loosely(head, matched, reading)
     }
 
     /// True if a target that ignores case and trailing slashes could confuse the path with that of
     /// a route that has an additional policy or a fixed error. A pattern that itself contains the
     /// uppercase letter or the slash is exempt.
     #[inline]
-    fn gets_around_loosely(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
+    fn bypasses_route_loosely(&self, head: &Head<'_>, matched: Matched<'_>, reading: &Reading) -> bool {
         let is_guarded = |path: &String| {
             let other = self.route_in(&Head { path, ..*head }, reading);
             matched.route.matches[matched.index].path.matches(path)

@@ -33,7 +33,7 @@ use smallvec::SmallVec;
 use crate::plan::{
     compose::{Composition, PlannedStep},
     metrics::CounterIndex,
-    new_path::PathText,
+    new_path::NewPathTemplate,
 };
 use rare::RareParts;
 pub(crate) use rare::{NewPath, NewTarget, SplitChanges};
@@ -73,11 +73,11 @@ pub struct CompiledRoute {
 }
 
 /// The size of a CPU cache line in bytes.
-const LINE: usize = 64;
+const CACHE_LINE_BYTES: usize = 64;
 /// The size of the reference counts in an [`Arc`], in bytes.
-const COUNTS: usize = 2 * size_of::<usize>();
+const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
 const _: () =
-    assert!(COUNTS + size_of::<CompiledRoute>() <= 3 * LINE, "a route must fit into three cache lines");
+    assert!(ARC_HEADER_BYTES + size_of::<CompiledRoute>() <= 3 * CACHE_LINE_BYTES, "a route must fit into three cache lines");
 
 /// The destination of a route.
 #[derive(Debug)]
@@ -188,7 +188,7 @@ impl CompiledRoute {
     }
 
     /// Returns the path of the redirect, if it has expressions or a query.
-    pub(crate) fn redirect_path(&self) -> Option<&PathText> {
+    pub(crate) fn redirect_path(&self) -> Option<&NewPathTemplate> {
         self.rare.as_ref()?.redirect_path.as_ref()
     }
 

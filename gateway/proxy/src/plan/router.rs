@@ -39,7 +39,7 @@ pub(crate) struct Router {
     /// The number of wildcard hosts for each label count, to skip useless look-ups.
     wildcards: Arc<[u32; LABELS_MAX + 1]>,
     /// The total number of wildcard hosts. If it is 0, suffixes need no look-up.
-    wildcards_in_all: u32,
+    wildcard_count: u32,
     /// The candidates by the hash of their host, shape and literals.
     buckets: Table<Bucket>,
     hasher: RandomState,
@@ -155,7 +155,7 @@ impl Router {
         Self {
             hosts: Table::new(),
             wildcards: Arc::new([0; LABELS_MAX + 1]),
-            wildcards_in_all: 0,
+            wildcard_count: 0,
             buckets: Table::new(),
             hasher,
             next_host: 0,
@@ -175,7 +175,7 @@ impl Router {
 
     /// Returns the suffixes of a host, longest first. Skips label counts that no wildcard has.
     fn suffixes<'h>(&self, host: &'h str) -> impl Iterator<Item = &'h str> {
-        let any = self.wildcards_in_all > 0;
+        let any = self.wildcard_count > 0;
         let dots = if any { host.bytes().filter(|byte| *byte == b'.').count() } else { 0 };
         let positions = host.bytes().enumerate().filter(|(position, byte)| *byte == b'.' && *position > 0);
         // A dot at the beginning of the host is not in `positions`.
@@ -312,7 +312,7 @@ impl Router {
         if host.starts_with('.') && labels <= LABELS_MAX {
             let count = &mut Arc::make_mut(&mut self.wildcards)[labels];
             *count = count.saturating_add_signed(change);
-            self.wildcards_in_all = self.wildcards_in_all.saturating_add_signed(change);
+            self.wildcard_count = self.wildcard_count.saturating_add_signed(change);
         }
     }
 }

@@ -38,7 +38,7 @@ const LOGGED_NAME_BYTES_MAX: usize = 64;
 const SIZE_MIN: u64 = 1 << 20;
 const BUFFER_BYTES_MAX: u64 = 4 << 30;
 /// The maximum number of bytes in flight to a sink.
-const ROUND_BYTES_MAX: usize = 2 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
 
 /// All sinks of a Plan.
 #[derive(Debug, Clone, Default)]
@@ -67,7 +67,7 @@ pub(crate) struct CompiledSink {
     /// The memory budget for queued data. The rest of the buffer is for request bodies to the sink.
     pub(crate) memory: Arc<Memory>,
     /// The maximum number of bytes in flight.
-    pub(crate) round_bytes: usize,
+    pub(crate) in_flight_bytes_max: usize,
     /// The size of the spool, or 0.
     pub(crate) spool_bytes: u64,
 }
@@ -132,7 +132,7 @@ fn compile(
         return None;
     };
     let buffer_bytes = usize::try_from(spec.buffer).unwrap_or(usize::MAX);
-    let round_bytes = (buffer_bytes / 8).min(ROUND_BYTES_MAX);
+    let in_flight_bytes_max = (buffer_bytes / 8).min(IN_FLIGHT_BYTES_MAX);
     let old_memory = old.filter(|old| old.buffer_bytes == buffer_bytes).map(|old| old.memory.clone());
     (violations.len() == before).then(|| CompiledSink {
         name: name.clone(),
@@ -144,8 +144,8 @@ fn compile(
         headers,
         queue: old.map(|old| old.queue.clone()).unwrap_or_default(),
         buffer_bytes,
-        memory: old_memory.unwrap_or_else(|| Memory::new(buffer_bytes - round_bytes)),
-        round_bytes,
+        memory: old_memory.unwrap_or_else(|| Memory::new(buffer_bytes - in_flight_bytes_max)),
+        in_flight_bytes_max,
         spool_bytes: spec.spool,
     })
 }

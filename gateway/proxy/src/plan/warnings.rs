@@ -48,7 +48,7 @@ impl Plan {
                 let host = entry.spec.hosts.first().map_or("", String::as_str);
                 warnings.extend(routed.find_guarded_grpc_route(&*policy, host, route, &is_new));
                 for (operation, addresses) in policy.operations().filter(|(_, all)| all.len() > 1) {
-                    let found = routed.find_weaker(&*policy, host, addresses, &is_new);
+                    let found = routed.find_less_protected_address(&*policy, host, addresses, &is_new);
                     warnings.extend(found.map(|sentence| format!("{operation} {sentence}")));
                 }
             }
@@ -58,7 +58,7 @@ impl Plan {
 
     /// Describes an address of an operation whose route lacks a policy that guards another address.
     /// `is_new` selects the routes that are worth a warning.
-    fn find_weaker(
+    fn find_less_protected_address(
         &self,
         policy: &dyn Policy,
         host: &str,

@@ -189,7 +189,7 @@ impl ClientBody {
 
     /// Records that the response was truncated. Unless the body itself failed, the cause is that
     /// the client has gone away.
-    pub(crate) fn was_cut(&mut self) {
+    pub(crate) fn record_truncation(&mut self) {
         self.exchange.reason.get_or_insert(Reason::ClientGone);
     }
 }

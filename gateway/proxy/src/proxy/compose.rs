@@ -128,10 +128,10 @@ impl Flow<'_> {
         self.record(composition, &composed);
         let response = match composed.response {
             Ok(response) => response,
-            Err(failed) => passed_or_refused(composition, failed)?,
+            Err(failed) => respond_to_failed_step(composition, failed)?,
         };
         self.hooks.hold(reservation);
-        let mut response = self.finished(route, response.map(ResponseBody::full));
+        let mut response = self.finish_route_response(route, response.map(ResponseBody::full));
         if composition.is_private || response.headers().contains_key(INCOMPLETE_PARTS) {
             response.extensions_mut().insert(NotShared);
         }
@@ -158,11 +158,11 @@ impl Flow<'_> {
             self.ending.record.steps(lines.collect());
         }
         // As for other routes, the time measures the targets only if the client has sent no body.
-        let shows_response_time = match response {
+        let is_latency_sample = match response {
             Ok(_) => self.upload.is_none(),
             Err(failed) => failed.failure.code() == Code::Timeout,
         };
-        if shows_response_time {
+        if is_latency_sample {
             self.hooks.responded(clock::unix_us);
         }
     }
@@ -258,7 +258,7 @@ async fn read_json(
 
 /// Returns the client's response after a required step has failed: with `pass_errors`, the response
 /// of the target, and otherwise an error that names the step.
-fn passed_or_refused(composition: &Composition, failed: FailedStep) -> Result<Response<Bytes>, Rejection> {
+fn respond_to_failed_step(composition: &Composition, failed: FailedStep) -> Result<Response<Bytes>, Rejection> {
     let FailedStep { step, failure, response } = failed;
     if let Some(target) = response {
         let (head, body) = target.into_parts();

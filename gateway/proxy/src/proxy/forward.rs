@@ -198,7 +198,7 @@ impl Flow<'_> {
         if let Some(copies) = copies {
             copies.send(client, self.connection);
         }
-        if shows_response_time(&forwarded, has_body) {
+        if is_latency_sample(&forwarded, has_body) {
             self.hooks.responded(clock::unix_us);
         }
         let TargetResponse { response, lease, target: answered_by, .. } = forwarded?;
@@ -208,9 +208,9 @@ impl Flow<'_> {
         }
         let (mut head, body) = response.into_parts();
         clean_head(&mut head, version);
-        if public_urls::are_in(head.status, public_urls) {
+        if public_urls::may_need_rewrite(head.status, public_urls) {
             let is_complete = public_urls == Some(true);
-            self.publish_urls(&mut head.headers, (&to, answered_by), target, reported_host, is_complete);
+            self.rewrite_public_urls(&mut head.headers, (&to, answered_by), target, reported_host, is_complete);
         }
         let timeout = BodyTimeout::new(client.deadlines.clone(), upstream.spec.timeout.idle, times.end_ms);
         let mut body = ResponseBody::stream(TargetBody::new(body, timeout, (lease, None)));
@@ -226,7 +226,7 @@ impl Flow<'_> {
         if let Some(split) = split {
             self.change_response_headers(&split.response, &mut response);
         }
-        Ok(self.finished(route, response))
+        Ok(self.finish_route_response(route, response))
     }
 
     /// Opens the tunnel after a target has answered with 101, if the client has requested this upgrade.
@@ -265,7 +265,7 @@ impl Flow<'_> {
 
     /// Replaces URLs of the target in the headers of its response. `reported_host` is the host that a
     /// trusted proxy reports.
-    fn publish_urls(
+    fn rewrite_public_urls(
         &self,
         headers: &mut HeaderMap,
         (to, answered_by): (&Forwarding<'_>, u64),
@@ -323,7 +323,7 @@ fn requested_upgrade(
 
 /// True if the response time is a valid latency sample for the target. Uploads, 5xx responses and
 /// failures don't count, except for timeouts.
-fn shows_response_time(forwarded: &Result<TargetResponse, ErrorResponse>, has_body: bool) -> bool {
+fn is_latency_sample(forwarded: &Result<TargetResponse, ErrorResponse>, has_body: bool) -> bool {
     match forwarded {
         Ok(answer) => !has_body && !answer.response.status().is_server_error(),
         Err(error) => error.code == Code::Timeout,

@@ -26,7 +26,7 @@ pub(super) struct PublicUrls<'a> {
 }
 
 /// True if a response with this status needs URL rewriting, given the route's `public_urls`.
-pub(super) fn are_in(status: StatusCode, public_urls: Option<bool>) -> bool {
+pub(super) fn may_need_rewrite(status: StatusCode, public_urls: Option<bool>) -> bool {
     public_urls.unwrap_or_else(|| status.is_redirection() || status == StatusCode::CREATED)
 }
 

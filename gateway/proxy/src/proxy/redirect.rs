@@ -15,7 +15,7 @@ use crate::plan::{Matched, new_path::join_queries};
 
 /// The response that redirects a request. `new` is the new path with its query, if it depends on the
 /// request.
-pub(super) fn redirected(
+pub(super) fn build_redirect(
     connection: &Connection,
     Matched { route, index }: Matched<'_>,
     redirect: &CompiledRedirect,

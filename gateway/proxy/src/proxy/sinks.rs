@@ -77,7 +77,7 @@ impl Buffers {
     }
 
     /// Replaces the buffers if the sinks have changed.
-    fn follow(&mut self, sinks: &Sinks) {
+    fn sync_with(&mut self, sinks: &Sinks) {
         if !Arc::ptr_eq(&self.sinks, &sinks.all) {
             self.flush();
             let new = |sink: &Arc<CompiledSink>| {
@@ -98,7 +98,7 @@ impl SinkBuffers {
     /// Writes a finished request of this node for the sinks that want it.
     pub(super) fn record(&self, sinks: &Sinks, node: &str, line: &Line<'_>) {
         let own = &mut *self.0.borrow_mut();
-        own.follow(sinks);
+        own.sync_with(sinks);
         for (sink, [spans, lines]) in own.sinks.iter().zip(&mut own.buffers) {
             let count = sink.rules.write_spans(line, &mut spans.bytes);
             spans.add(count, sink);
@@ -111,6 +111,6 @@ impl SinkBuffers {
     pub(crate) fn flush(&self, sinks: &Sinks) {
         let own = &mut *self.0.borrow_mut();
         own.flush();
-        own.follow(sinks);
+        own.sync_with(sinks);
     }
 }

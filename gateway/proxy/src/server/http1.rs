@@ -239,7 +239,7 @@ async fn respond(
     drop(head);
     let sent = send(wire, connection, &mut outbox, &mut body, request.trailers).await;
     if !sent {
-        body.was_cut();
+        body.record_truncation();
         if framing == Framing::Close {
             // A reset shows the client that the response is incomplete (RFC 9112, section 8).
             wire.io.borrow().reset_on_close();

@@ -36,7 +36,7 @@ pub(super) async fn exchange(
 
 /// Removes the forwarding header entries that the relay gateway will add again. Both gateways see a
 /// local client, so the target gets the same headers as from a single gateway.
-pub(super) fn leave_no_trace(headers: &mut HeaderMap) {
+pub(super) fn strip_forwarding_entries(headers: &mut HeaderMap) {
     for (name, own) in [(X_FORWARDED_FOR, "127.0.0.1"), (header::VIA, "1.1 phalanx")] {
         let lines = headers.get_all(&name).iter().filter_map(|line| line.to_str().ok());
         let mut entries: Vec<&str> = lines.flat_map(|line| line.split(',')).map(str::trim).collect();

@@ -20,7 +20,7 @@ use model::{
 };
 use tokio::{net::TcpListener, task::JoinSet};
 
-use super::{RELAY_HEADER, message, relayed};
+use super::{RELAY_HEADER, message, relay_header_value};
 
 /// The requests to targets, in the order in which they were sent.
 #[derive(Debug, Clone, Default)]
@@ -115,9 +115,9 @@ impl Recorder {
             duration_ms: 0.0,
         });
         let response = match (&self.response, source) {
-            (Some(response), _) => Some(canned(response)),
+            (Some(response), _) => Some(canned_response(response)),
             (None, TrialSource::NotSent) => None,
-            (None, _) => Some(self.pass_on(head, body).await),
+            (None, _) => Some(self.forward_to_relay(head, body).await),
         };
         self.log.end(index, |call| {
             call.duration_ms = began.elapsed().as_micros() as f64 / 1e3;
@@ -131,12 +131,12 @@ impl Recorder {
     }
 
     /// Sends the request to the real upstream.
-    async fn pass_on(&self, mut head: Parts, body: Bytes) -> Response<Bytes> {
+    async fn forward_to_relay(&self, mut head: Parts, body: Bytes) -> Response<Bytes> {
         let Some(relay) = self.relay else { return error("There is no upstream.") };
-        if let Ok(upstream) = HeaderValue::from_str(&relayed(&self.secret, &self.upstream)) {
+        if let Ok(upstream) = HeaderValue::from_str(&relay_header_value(&self.secret, &self.upstream)) {
             head.headers.insert(RELAY_HEADER, upstream);
         }
-        message::leave_no_trace(&mut head.headers);
+        message::strip_forwarding_entries(&mut head.headers);
         let passing = async {
             let request = Request::from_parts(head, Full::new(body));
             let (mut head, body) = message::exchange(relay, request, false).await?.into_parts();
@@ -159,7 +159,7 @@ fn error(text: &str) -> Response<Bytes> {
 }
 
 /// Builds the canned response that the user specified.
-fn canned(spec: &TrialResponse) -> Response<Bytes> {
+fn canned_response(spec: &TrialResponse) -> Response<Bytes> {
     let mut response = Response::new(Bytes::copy_from_slice(spec.body.as_bytes()));
     *response.status_mut() = StatusCode::from_u16(spec.status).unwrap_or_default();
     let headers = response.headers_mut();

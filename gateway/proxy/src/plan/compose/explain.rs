@@ -20,7 +20,7 @@ impl Composition {
         let mut explained = Vec::with_capacity(self.steps.len());
         let mut done = StepSet::EMPTY;
         while let Some(at) =
-            (0..self.steps.len()).find(|at| !done.contains(*at) && self.waits[*at].is_within(done))
+            (0..self.steps.len()).find(|at| !done.contains(*at) && self.waits[*at].is_subset(done))
         {
             done.insert(at);
             let step = &self.steps[at];

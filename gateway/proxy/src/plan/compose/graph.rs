@@ -21,7 +21,7 @@ impl StepSet {
     }
 
     /// True if this set is a subset of `other`.
-    pub(crate) const fn is_within(self, other: Self) -> bool {
+    pub(crate) const fn is_subset(self, other: Self) -> bool {
         self.0 & !other.0 == 0
     }
 
@@ -54,7 +54,7 @@ impl fmt::Debug for StepSet {
 
 /// The properties of a step that determine the execution order.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct StepFacts {
+pub(crate) struct StepConstraints {
     /// The steps that this step references in an expression or in `after`.
     pub(crate) needs: StepSet,
     /// True if the step's requests have side effects.
@@ -64,7 +64,7 @@ pub(crate) struct StepFacts {
 
 /// Why the steps have no valid execution order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum NoOrder {
+pub(crate) enum OrderError {
     /// Each of these steps needs the next one, and the last needs the first.
     Cycle(Vec<usize>),
     /// Two steps that write could run in any order.
@@ -74,12 +74,12 @@ pub(crate) enum NoOrder {
 /// Returns, for each step, the steps that must finish before it starts. These are the steps that it
 /// needs. A step that writes also waits for all required steps that only read, unless they need
 /// this step.
-pub(crate) fn order(steps: &[StepFacts]) -> Result<Vec<StepSet>, NoOrder> {
+pub(crate) fn order(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
     let ancestors = ancestors(steps)?;
     let writing = || (0..steps.len()).filter(|step| steps[*step].writes);
     for (first, second) in writing().flat_map(|first| writing().map(move |second| (first, second))) {
         if first < second && !ancestors[first].contains(second) && !ancestors[second].contains(first) {
-            return Err(NoOrder::Writes(first, second));
+            return Err(OrderError::Writes(first, second));
         }
     }
     // This adds no cycle: the writing steps have an order, and a writing step waits only for
@@ -95,7 +95,7 @@ pub(crate) fn order(steps: &[StepFacts]) -> Result<Vec<StepSet>, NoOrder> {
 }
 
 /// Returns the transitive dependencies of each step.
-fn ancestors(steps: &[StepFacts]) -> Result<Vec<StepSet>, NoOrder> {
+fn ancestors(steps: &[StepConstraints]) -> Result<Vec<StepSet>, OrderError> {
     let mut ancestors: Vec<StepSet> = steps.iter().map(|facts| facts.needs).collect();
     // Each round reaches ancestors at least one step further away.
     for _ in 0..steps.len() {
@@ -105,13 +105,13 @@ fn ancestors(steps: &[StepFacts]) -> Result<Vec<StepSet>, NoOrder> {
         }
     }
     match (0..steps.len()).find(|step| ancestors[*step].contains(*step)) {
-        Some(step) => Err(NoOrder::Cycle(cycle(steps, step))),
+        Some(step) => Err(OrderError::Cycle(cycle(steps, step))),
         None => Ok(ancestors),
     }
 }
 
 /// Returns the shortest cycle through `first`, which must be part of a cycle.
-fn cycle(steps: &[StepFacts], first: usize) -> Vec<usize> {
+fn cycle(steps: &[StepConstraints], first: usize) -> Vec<usize> {
     // Paths from the first step, shortest ones first.
     let mut paths = std::collections::VecDeque::from([vec![first]]);
     let mut seen = StepSet::of(first);
@@ -136,12 +136,12 @@ mod tests {
 
     use super::*;
 
-    fn step(needs: &[usize], writes: bool, optional: bool) -> StepFacts {
+    fn step(needs: &[usize], writes: bool, optional: bool) -> StepConstraints {
         let needs = needs.iter().fold(StepSet::EMPTY, |all, step| all.with(StepSet::of(*step)));
-        StepFacts { needs, writes, optional }
+        StepConstraints { needs, writes, optional }
     }
 
-    fn reads(needs: &[usize]) -> StepFacts {
+    fn reads(needs: &[usize]) -> StepConstraints {
         step(needs, false, false)
     }
 
@@ -170,10 +170,10 @@ mod tests {
     #[test]
     fn cycles_and_unordered_writes_are_found() {
         let cycle = order(&[reads(&[]), reads(&[3]), reads(&[1, 0]), reads(&[0, 2])]);
-        assert_eq!(cycle, Err(NoOrder::Cycle(vec![1, 3, 2])));
-        assert_eq!(order(&[reads(&[0])]), Err(NoOrder::Cycle(vec![0])));
+        assert_eq!(cycle, Err(OrderError::Cycle(vec![1, 3, 2])));
+        assert_eq!(order(&[reads(&[0])]), Err(OrderError::Cycle(vec![0])));
         let writes = [step(&[], true, false), reads(&[0]), step(&[], true, false)];
-        assert_eq!(order(&writes), Err(NoOrder::Writes(0, 2)));
+        assert_eq!(order(&writes), Err(OrderError::Writes(0, 2)));
     }
 
     proptest! {
@@ -185,7 +185,7 @@ mod tests {
             let facts: Vec<_> = random
                 .iter()
                 .enumerate()
-                .map(|(step, (one, other, writes, optional))| StepFacts {
+                .map(|(step, (one, other, writes, optional))| StepConstraints {
                     needs: StepSet(one & other & earlier(step)),
                     writes: *writes,
                     optional: *optional,
@@ -194,7 +194,7 @@ mod tests {
             let Ok(order) = order(&facts) else { return Ok(()) };
             let (mut done, mut rounds) = (StepSet::EMPTY, 0);
             while done.iter().count() < facts.len() {
-                let ready = (0..facts.len()).filter(|step| !done.contains(*step) && order[*step].is_within(done));
+                let ready = (0..facts.len()).filter(|step| !done.contains(*step) && order[*step].is_subset(done));
                 let ready: Vec<_> = ready.collect();
                 prop_assert!(!ready.is_empty(), "stuck after {done:?}");
                 prop_assert!(ready.iter().filter(|step| facts[**step].writes).count() <= 1);

@@ -60,11 +60,11 @@ pub(crate) fn source(sources: &[Source], name: &Name) -> Source {
 
 impl Source {
     /// True if the value is entirely client-controlled, so an invalid value is a client error.
-    /// `item_is_of_client` says whether the current `each` item is.
-    pub(crate) fn is_of_client(self, item_is_of_client: bool) -> bool {
+    /// `is_item_client_controlled` says whether the current `each` item is.
+    pub(crate) fn is_client_controlled(self, is_item_client_controlled: bool) -> bool {
         match self {
             Self::Variable(_) => true,
-            Self::Item => item_is_of_client,
+            Self::Item => is_item_client_controlled,
             Self::Request(fact) => !matches!(fact, Fact::Caller(_) | Fact::Now),
             Self::Step(_) | Self::StepStatus(_) | Self::StepHeaders(_) => false,
         }
@@ -72,8 +72,8 @@ impl Source {
 }
 
 /// True if all of these variables are client-controlled.
-pub(crate) fn are_of_client(sources: &[Source], names: &[Name], item_is_of_client: bool) -> bool {
-    !names.is_empty() && names.iter().all(|name| source(sources, name).is_of_client(item_is_of_client))
+pub(crate) fn are_client_controlled(sources: &[Source], names: &[Name], is_item_client_controlled: bool) -> bool {
+    !names.is_empty() && names.iter().all(|name| source(sources, name).is_client_controlled(is_item_client_controlled))
 }
 
 /// The variables of the path templates of a route.

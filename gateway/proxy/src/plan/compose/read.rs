@@ -12,7 +12,7 @@ use super::{
     ClientBodyUse,
     absent::Absences,
     graph::StepSet,
-    names::{Names, Source, Variables, are_of_client, source},
+    names::{Names, Source, Variables, are_client_controlled, source},
 };
 use crate::plan::route::{self, PolicyKinds};
 
@@ -65,8 +65,8 @@ impl<'r, 'k> Reader<'r, 'k> {
     }
 
     /// True if an expression outside of `each` reads only client-controlled values.
-    pub(super) fn is_of_client(&self, program: &Program) -> bool {
-        are_of_client(&self.names.sources, program.names(), false)
+    pub(super) fn is_client_controlled(&self, program: &Program) -> bool {
+        are_client_controlled(&self.names.sources, program.names(), false)
     }
 
     pub(super) fn add(&mut self, path: String, message: impl Into<String>) {

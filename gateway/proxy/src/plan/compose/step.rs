@@ -56,7 +56,7 @@ pub(crate) enum Target {
 pub(crate) enum RequestBody {
     None,
     /// The client's body, unchanged.
-    OfClient,
+    FromClient,
     /// The value of this expression, as JSON.
     Expression(Program),
 }
@@ -66,7 +66,7 @@ pub(crate) enum RequestBody {
 pub(crate) struct Each {
     pub(crate) list: Program,
     /// True if the elements are entirely client-controlled.
-    pub(crate) is_of_client: bool,
+    pub(crate) is_client_controlled: bool,
     /// The member under which the response is added to each element.
     pub(crate) add: Option<Box<str>>,
     pub(crate) calls_max: usize,
@@ -98,7 +98,7 @@ impl PlannedStep {
             let (list, add) = (list?, each.add.as_deref().map(Into::into));
             let limit = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
             let (calls_max, parallel) = (limit(each.max_calls), limit(each.parallel));
-            Some(Box::new(Each { is_of_client: reader.is_of_client(&list), list, add, calls_max, parallel }))
+            Some(Box::new(Each { is_client_controlled: reader.is_client_controlled(&list), list, add, calls_max, parallel }))
         });
         let target = compile_target(spec, path, reader);
         let headers = reader.headers(path, &spec.headers);
@@ -106,7 +106,7 @@ impl PlannedStep {
             None => RequestBody::None,
             Some(text) if text.trim() == "body" => {
                 reader.uses.client_body.is_forwarded = true;
-                RequestBody::OfClient
+                RequestBody::FromClient
             }
             Some(text) => RequestBody::Expression(reader.program(&format!("{path}.body"), text)?),
         };
@@ -153,7 +153,7 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
         query.push((path::encode(name).into(), value));
     }
     let template = template?;
-    if let Some(message) = wrong_literal(&spec.path) {
+    if let Some(message) = find_literal_error(&spec.path) {
         reader.add(location, message);
         return None;
     }
@@ -176,7 +176,7 @@ fn compile_target(spec: &Step, path: &str, reader: &mut Reader<'_, '_>) -> Optio
 }
 
 /// Returns the error in the literal parts of a path, or `None`.
-fn wrong_literal(text: &str) -> Option<String> {
+fn find_literal_error(text: &str) -> Option<String> {
     let literal = template::without_expressions(text);
     if literal.contains('?') {
         return Some("must not contain a query: write the parameters in `query`".to_owned());
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn errors_in_literal_parts_of_a_path_are_found() {
         for good in ["/", "/a/{id}", "/a/{x ? '/a?}' : \"{\"}.json", "/a/{m['b']}-{c}"] {
-            assert_eq!(wrong_literal(good), None, "{good}");
+            assert_eq!(find_literal_error(good), None, "{good}");
         }
         for (bad, want) in [
             ("/a?b={c}", "write the parameters in `query`"),
@@ -204,7 +204,7 @@ mod tests {
             ("/a/../{b}", "write /x"),
             ("a", "does not begin with /"),
         ] {
-            assert!(wrong_literal(bad).is_some_and(|message| message.contains(want)), "{bad}");
+            assert!(find_literal_error(bad).is_some_and(|message| message.contains(want)), "{bad}");
         }
     }
 }

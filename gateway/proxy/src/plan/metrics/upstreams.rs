@@ -70,7 +70,7 @@ const COUNTERS: [(&str, &str, Read); 13] = [
 
 /// Returns the upstreams with traffic or health checks, in the order of their names. The first
 /// [`UPSTREAMS_MAX`] have their own entries, and all others share one.
-fn used(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
+fn group_active_upstreams(plan: &Plan) -> Vec<(&str, Vec<&CompiledUpstream>)> {
     let all = plan.config().upstreams.keys().filter_map(|name| plan.upstream(name));
     let is_used = |one: &&CompiledUpstream| one.state.stats.is_used() || one.spec.health.active.is_some();
     let mut used = all.map(|upstream| &**upstream).filter(is_used);
@@ -106,7 +106,7 @@ pub(super) fn collect(plan: &Plan) -> Vec<Family> {
     let mut counters = COUNTERS.map(|(name, help, _)| Family::counter(name, &["upstream"], help));
     let mut responses = Vec::new();
     timer::refresh();
-    for (name, upstreams) in used(plan) {
+    for (name, upstreams) in group_active_upstreams(plan) {
         for (counter, (_, _, read)) in counters.iter_mut().zip(COUNTERS) {
             counter.add(&[name], sum(&upstreams, |stats| read(stats).get()));
         }

@@ -18,7 +18,7 @@ use model::{
 };
 use policy::facts::{self, FactSet};
 
-use crate::plan::new_path::PathText;
+use crate::plan::new_path::NewPathTemplate;
 
 /// The rarely used parts of a route, boxed to keep the route small.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(super) struct RareParts {
     /// The new path and host of forwarded requests.
     pub(super) target: NewTarget,
     /// The path of the redirect, if it has expressions or a query.
-    pub(super) redirect_path: Option<PathText>,
+    pub(super) redirect_path: Option<NewPathTemplate>,
     /// The condition for the access log.
     pub(super) log_condition: Option<Arc<access::Condition>>,
     /// The request facts that the path and header expressions read. `None` if there are none.
@@ -52,7 +52,7 @@ pub(crate) enum NewPath {
     /// A fixed path or prefix.
     Rewrite(CompiledRewrite),
     /// A path with expressions or a query.
-    Text(PathText),
+    Text(NewPathTemplate),
 }
 
 /// The changes specific to one upstream of a traffic split.
@@ -95,9 +95,9 @@ impl RareParts {
         let target = NewTarget::compile(&spec.request, spec.raw_path, &format!("{path}.request"), violations);
         let redirect_path = redirected.and_then(|to| {
             let location = format!("{path}.redirect.path");
-            PathText::compile(to, spec.raw_path, facts::head_scope(), &location, violations)
+            NewPathTemplate::compile(to, spec.raw_path, facts::head_scope(), &location, violations)
         });
-        let has_splits = spec.upstreams.iter().any(SplitChanges::are_in);
+        let has_splits = spec.upstreams.iter().any(SplitChanges::is_needed_for);
         let splits = spec.upstreams.iter().enumerate().filter(|_| has_splits).map(|(at, split)| {
             SplitChanges::compile(split, spec.raw_path, &format!("{path}.upstreams[{at}]"), violations)
         });
@@ -107,7 +107,7 @@ impl RareParts {
         let headers: Vec<&CompiledHeaders> = headers.into_iter().chain(of_splits).collect();
         if parts.texts().next().is_some() || headers.iter().any(|changes| changes.has_expressions()) {
             let of_headers = headers.iter().flat_map(|changes| changes.names());
-            let facts = FactSet::of(parts.texts().flat_map(PathText::names).chain(of_headers));
+            let facts = FactSet::of(parts.texts().flat_map(NewPathTemplate::names).chain(of_headers));
             parts.facts = Some(facts);
         }
         let has_parts = parts.target.path.is_some()
@@ -120,14 +120,14 @@ impl RareParts {
     }
 
     /// Returns all new paths that have expressions or a query.
-    fn texts(&self) -> impl Iterator<Item = &PathText> {
+    fn texts(&self) -> impl Iterator<Item = &NewPathTemplate> {
         let targets = self.splits.iter().map(|split| &split.target).chain([&self.target]);
         targets.filter_map(NewTarget::text).chain(&self.redirect_path)
     }
 
     /// True if these parts put caller-specific data into upstream requests or redirects.
     pub(super) fn has_personal_requests(&self) -> bool {
-        self.texts().flat_map(PathText::names).any(changes::is_personal)
+        self.texts().flat_map(NewPathTemplate::names).any(changes::is_personal)
             || self.splits.iter().any(|split| split.request.is_personal())
     }
 }
@@ -139,7 +139,7 @@ impl NewTarget {
             if CompiledRedirect::is_fixed(to) {
                 CompiledRewrite::compile(to, is_raw, &location, violations).map(NewPath::Rewrite)
             } else {
-                PathText::compile(to, is_raw, facts::head_scope(), &location, violations).map(NewPath::Text)
+                NewPathTemplate::compile(to, is_raw, facts::head_scope(), &location, violations).map(NewPath::Text)
             }
         });
         let host = spec.host.as_deref().and_then(|host| {
@@ -153,14 +153,14 @@ impl NewTarget {
         Self { path, host }
     }
 
-    fn text(&self) -> Option<&PathText> {
+    fn text(&self) -> Option<&NewPathTemplate> {
         if let Some(NewPath::Text(text)) = &self.path { Some(text) } else { None }
     }
 }
 
 impl SplitChanges {
     /// True if this upstream has changes of its own.
-    fn are_in(spec: &SplitUpstream) -> bool {
+    fn is_needed_for(spec: &SplitUpstream) -> bool {
         *spec.request != RequestChanges::default() || *spec.response != Default::default()
     }
 

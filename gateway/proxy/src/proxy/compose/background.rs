@@ -15,7 +15,7 @@ use policy::remaining_chain::{BackgroundRequest, Effect, RemainingChain};
 use super::{
     budget::Budget,
     policies::Start,
-    send::{Sending, Upstreams},
+    send::{StepRequestState, Upstreams},
 };
 use crate::{
     plan::{Action, CompiledRoute},
@@ -113,7 +113,7 @@ impl Detached {
         // Nobody waits for the response, so only the time limits of the route and the upstream apply.
         let limit = route.timeout().request.filter(|limit| !limit.is_zero());
         let end_ms = limit.map(|limit| timer::now_ms().saturating_add(timer::millis(limit)));
-        let mut sending = Sending { step, end_ms, record: ExchangeRecord::default(), span: None };
+        let mut sending = StepRequestState { step, end_ms, record: ExchangeRecord::default(), span: None };
         let Ok(upstream) = upstreams.upstream(step).await else { return };
         // Ignore the result: the hook has already seen the response or the failure.
         let _ = Box::pin(upstreams.pass_policies(&upstream, request, start, &mut sending)).await;

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderValue, header};
 
 /// The strictest directives of all parts of a response (RFC 9111, section 5.2.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Strictest {
+pub(super) struct MergedCacheControl {
     is_private: bool,
     /// The response must be revalidated before reuse.
     no_cache: bool,
@@ -13,7 +13,7 @@ pub(super) struct Strictest {
     max_age_s: Option<u64>,
 }
 
-impl Strictest {
+impl MergedCacheControl {
     /// Returns the initial directives, before any part is added. `is_private` is true if the parts
     /// may depend on the client's credentials.
     pub(super) fn new(is_private: bool) -> Self {
@@ -87,7 +87,7 @@ mod tests {
             (&[&["public"]], None),
             (&[], None),
         ] {
-            let mut strictest = Strictest::new(false);
+            let mut strictest = MergedCacheControl::new(false);
             for lines in parts {
                 let line = |line: &&'static str| (header::CACHE_CONTROL, HeaderValue::from_static(line));
                 strictest.add(&lines.iter().map(line).collect());
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn the_age_of_a_part_is_subtracted() {
         let headers = [(header::CACHE_CONTROL, "max-age=60"), (header::AGE, "50")];
-        let mut strictest = Strictest::new(true);
+        let mut strictest = MergedCacheControl::new(true);
         strictest
             .add(&headers.map(|(name, value)| (name, HeaderValue::from_static(value))).into_iter().collect());
         assert_eq!(strictest.header().unwrap(), "private, max-age=10");

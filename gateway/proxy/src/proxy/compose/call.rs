@@ -5,7 +5,7 @@ use expression::{Name, Program, Template, Value};
 use gateway_core::message::{changes::HeaderText, path};
 use http::{HeaderName, HeaderValue, Method, Uri};
 
-use super::{effort::Effort, facts::StepFacts, failure::StepFailure, large};
+use super::{effort::CpuBudget, facts::StepFacts, failure::StepFailure, large};
 use crate::plan::compose::{PlannedStep, RequestBody, Target};
 
 /// The step-specific part of a request. Headers common to all steps are added when it is sent.
@@ -22,7 +22,7 @@ pub(crate) struct Call {
 pub(crate) enum CallBody {
     None,
     /// The client's body, unchanged.
-    OfClient,
+    FromClient,
     Json(Bytes),
 }
 
@@ -38,15 +38,15 @@ impl Call {
     pub(super) async fn build(
         step: &PlannedStep,
         facts: &StepFacts<'_>,
-        effort: &Effort,
+        effort: &CpuBudget,
     ) -> Result<Self, StepFailure> {
         let target = match &step.target {
             Target::Fixed(uri) => uri.clone(),
             Target::Expressions { path, query } => {
-                let mut target = render_path(path, facts, effort.next_text().await)?;
+                let mut target = render_path(path, facts, effort.next_string_cost_max().await)?;
                 let mut mark = "?";
                 for (name, template) in query {
-                    let values = template.render_all(facts, effort.next_text().await);
+                    let values = template.render_all(facts, effort.next_string_cost_max().await);
                     for value in values.map_err(|failure| facts.explain(&failure))? {
                         target.extend([mark, name, "=", &path::encode(&value)]);
                         mark = "&";
@@ -55,13 +55,13 @@ impl Call {
                 Uri::from_maybe_shared(Bytes::from(target)).map_err(|_| {
                     let templates = query.iter().map(|(_, template)| template).chain([path]);
                     let names: Vec<Name> = templates.flat_map(Template::names).cloned().collect();
-                    facts.wrong_value(&names, "the path and query are too long")
+                    facts.invalid_value(&names, "the path and query are too long")
                 })?
             }
         };
         let body = match &step.body {
             RequestBody::None => CallBody::None,
-            RequestBody::OfClient => CallBody::OfClient,
+            RequestBody::FromClient => CallBody::FromClient,
             RequestBody::Expression(program) => {
                 CallBody::Json(large::run_json(program, facts, effort).await?.into())
             }
@@ -95,14 +95,14 @@ fn render_path(template: &Template, facts: &StepFacts<'_>, cost_max: u64) -> Res
         segment.is_none_or(|path| !matches!(path::normalise(&path), Ok(normal) if normal == path))
     };
     let names = template.programs().find(is_wrong).map_or(template.names(), Program::names);
-    Err(facts.wrong_value(names, wrong))
+    Err(facts.invalid_value(names, wrong))
 }
 
 /// Appends the values of headers.
 pub(super) async fn write_headers(
     planned: &[(HeaderName, HeaderText)],
     facts: &StepFacts<'_>,
-    effort: &Effort,
+    effort: &CpuBudget,
     to: &mut Vec<(HeaderName, HeaderValue)>,
 ) -> Result<(), StepFailure> {
     for (name, text) in planned {
@@ -110,7 +110,7 @@ pub(super) async fn write_headers(
             to.push((name.clone(), value.clone()));
             continue;
         }
-        let values = text.values(name, facts, effort.next_text().await);
+        let values = text.values(name, facts, effort.next_string_cost_max().await);
         let values = values.map_err(|failure| facts.explain(&failure))?;
         to.extend(values.into_iter().map(|value| (name.clone(), value)));
     }

@@ -7,7 +7,7 @@ use futures::{StreamExt, stream::FuturesUnordered};
 
 use super::{
     call::Call,
-    effort::Effort,
+    effort::CpuBudget,
     facts::Item,
     failure::{Cause, StepFailure},
     large,
@@ -19,7 +19,7 @@ use crate::plan::compose::Each;
 struct Calls {
     unique: Vec<Call>,
     /// For each element, the index in `unique`, or why its expressions have failed.
-    of_elements: Vec<Result<usize, StepFailure>>,
+    by_element: Vec<Result<usize, StepFailure>>,
 }
 
 /// Sends the requests for all elements, and returns the list of responses, or of elements with their
@@ -31,14 +31,14 @@ pub(super) async fn run<T: Targets>(
     end_ms: Option<u64>,
 ) -> Result<Option<Finished>, StepFailure> {
     let step = &run.composition.steps[at];
-    let list = large::run(&each.list, &run.facts(None), &Effort::new(1, 0)).await?;
+    let list = large::run(&each.list, &run.facts(None), &CpuBudget::new(1, 0)).await?;
     if list.is_null() && step.optional {
         // The list comes from an optional step that has no value.
         return Ok(None);
     }
     let elements = list.elements_up_to(each.calls_max).ok_or_else(|| {
         let why = format!("`in` is not a list of at most {} elements: see max_calls", each.calls_max);
-        run.facts(None).wrong_value(each.list.names(), why)
+        run.facts(None).invalid_value(each.list.names(), why)
     })?;
     // All requests are built before the first is sent: nothing is sent if a required value is
     // missing.
@@ -71,15 +71,15 @@ pub(super) async fn run<T: Targets>(
     drop(running);
     // A deduplicated response occurs several times in the value.
     let bytes =
-        calls.of_elements.iter().flatten().fold(0_usize, |sum, index| sum.saturating_add(sizes[*index]));
+        calls.by_element.iter().flatten().fold(0_usize, |sum, index| sum.saturating_add(sizes[*index]));
     if bytes > run.composition.bytes_max {
         return Err(Cause::TooLarge.into());
     }
     let mut failure = None;
-    let values = calls.of_elements.into_iter().map(|call| {
+    let values = calls.by_element.into_iter().map(|call| {
         let response = call.and_then(|index| responses[index].clone().unwrap_or_else(|| Ok(Value::null())));
         response.unwrap_or_else(|failed| {
-            if !failed.is_absence() {
+            if !failed.is_not_found() {
                 failure = Some(failed);
             }
             Value::null()
@@ -108,16 +108,16 @@ async fn build<T: Targets>(
     elements: &[Value],
 ) -> Result<Calls, StepFailure> {
     let step = &run.composition.steps[at];
-    let mut calls = Calls { unique: Vec::new(), of_elements: Vec::with_capacity(elements.len()) };
+    let mut calls = Calls { unique: Vec::new(), by_element: Vec::with_capacity(elements.len()) };
     let mut known: HashMap<Call, usize, ahash::RandomState> = HashMap::default();
     let mut bytes = 0_usize;
-    let effort = Effort::of_step(step, elements.len());
+    let effort = CpuBudget::for_step(step, elements.len());
     for value in elements {
-        let item = Item { value, is_of_client: each.is_of_client };
+        let item = Item { value, is_client_controlled: each.is_client_controlled };
         let call = match Call::build(step, &run.facts(Some(item)), &effort).await {
             Ok(call) => call,
             Err(failure) if step.optional => {
-                calls.of_elements.push(Err(failure));
+                calls.by_element.push(Err(failure));
                 continue;
             }
             Err(failure) => return Err(failure),
@@ -133,7 +133,7 @@ async fn build<T: Targets>(
         if index == next {
             calls.unique.push(call);
         }
-        calls.of_elements.push(Ok(index));
+        calls.by_element.push(Ok(index));
     }
     Ok(calls)
 }

@@ -12,12 +12,12 @@ use gateway_core::support::timer;
 use crate::plan::compose::PlannedStep;
 
 /// The time slice for one request before it yields to other requests.
-const TURN: Duration = Duration::from_millis(1);
+const TIME_SLICE: Duration = Duration::from_millis(1);
 /// The minimum cost limit for an expression. Simple expressions need less.
 const COST_MIN: u64 = 50;
 
 /// The CPU budget for all expressions of a step.
-pub(super) struct Effort {
+pub(super) struct CpuBudget {
     /// The cost limit for each string expression, such as a header value.
     text_max: u64,
     /// The cost limit for each body expression.
@@ -25,7 +25,7 @@ pub(super) struct Effort {
     turn_began: Cell<Instant>,
 }
 
-impl Effort {
+impl CpuBudget {
     /// Divides the budget among `messages` messages, each with `texts` strings and a body.
     pub(super) fn new(messages: usize, texts: usize) -> Self {
         let share = |count: usize| COST_ON_HELPER / u64::try_from(count.max(1)).unwrap_or(u64::MAX);
@@ -37,19 +37,19 @@ impl Effort {
     }
 
     /// Divides the budget among `requests` requests of a step.
-    pub(super) fn of_step(step: &PlannedStep, requests: usize) -> Self {
+    pub(super) fn for_step(step: &PlannedStep, requests: usize) -> Self {
         Self::new(requests, step.texts())
     }
 
     /// Yields if the time slice is used up, then returns the `cost_max` for the next string.
-    pub(super) async fn next_text(&self) -> u64 {
+    pub(super) async fn next_string_cost_max(&self) -> u64 {
         self.pass().await;
         self.text_max
     }
 
     /// Yields to other requests if the time slice is used up.
     pub(super) async fn pass(&self) {
-        if timer::refresh().saturating_duration_since(self.turn_began.get()) >= TURN {
+        if timer::refresh().saturating_duration_since(self.turn_began.get()) >= TIME_SLICE {
             tokio::task::yield_now().await;
             self.turn_began.set(timer::refresh());
         }
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn more_expressions_get_smaller_shares() {
         let shares = |messages, texts| {
-            let effort = Effort::new(messages, texts);
+            let effort = CpuBudget::new(messages, texts);
             (effort.text_max, effort.body_max)
         };
         assert_eq!(shares(1, 1), (COST_ON_WORKER, COST_ON_HELPER));

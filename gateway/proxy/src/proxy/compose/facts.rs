@@ -12,7 +12,7 @@ use super::{
 };
 use crate::plan::compose::{
     Composition,
-    names::{Source, are_of_client, source},
+    names::{Source, are_client_controlled, source},
 };
 
 /// The client's request.
@@ -38,7 +38,7 @@ pub(super) struct StepFacts<'r> {
 pub(super) struct Item<'r> {
     pub(super) value: &'r Value,
     /// True if the element is entirely client-controlled.
-    pub(super) is_of_client: bool,
+    pub(super) is_client_controlled: bool,
 }
 
 impl StepFacts<'_> {
@@ -49,14 +49,14 @@ impl StepFacts<'_> {
     }
 
     /// Returns the step failure for an invalid result of an expression that reads these variables.
-    pub(super) fn wrong_value(&self, names: &[Name], why: impl Into<String>) -> StepFailure {
+    pub(super) fn invalid_value(&self, names: &[Name], why: impl Into<String>) -> StepFailure {
         self.failure(names, why.into(), false)
     }
 
     /// If the expression reads only values from the client, its failure is a client error.
     fn failure(&self, names: &[Name], why: String, is_missing: bool) -> StepFailure {
-        let item_is_of_client = self.item.is_some_and(|item| item.is_of_client);
-        if are_of_client(&self.composition.sources, names, item_is_of_client) {
+        let is_item_client_controlled = self.item.is_some_and(|item| item.is_client_controlled);
+        if are_client_controlled(&self.composition.sources, names, is_item_client_controlled) {
             Cause::Request { why: why.into(), is_missing }.into()
         } else {
             StepFailure::expression(why)

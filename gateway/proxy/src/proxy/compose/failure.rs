@@ -17,7 +17,7 @@ pub(crate) struct StepFailure {
 /// Returns the headers of a target's error response that tell the client how to proceed. A 401
 /// response needs `WWW-Authenticate` (RFC 9110, section 15.5.2). `Proxy-Authenticate` is for the
 /// gateway alone.
-pub(super) fn advice(status: StatusCode, headers: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
+pub(super) fn error_headers_for_client(status: StatusCode, headers: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
     let challenges = headers.get_all(header::WWW_AUTHENTICATE).iter();
     let challenges = challenges.filter(|_| status == StatusCode::UNAUTHORIZED);
     let retry_after = headers.get(header::RETRY_AFTER).map(|value| (header::RETRY_AFTER, value.clone()));
@@ -67,7 +67,7 @@ impl StepFailure {
 
     /// True if the target responded with 404 or 410. An optional step then has its default value,
     /// and the response counts as complete.
-    pub(super) fn is_absence(&self) -> bool {
+    pub(super) fn is_not_found(&self) -> bool {
         matches!(self.cause, Cause::Status(StatusCode::NOT_FOUND | StatusCode::GONE))
     }
 
@@ -202,7 +202,7 @@ mod tests {
             headers.try_append(name, HeaderValue::from_static(value)).unwrap();
         }
         let names = |status| {
-            let advice = advice(status, &headers);
+            let advice = error_headers_for_client(status, &headers);
             advice.iter().map(|(_, value)| value.to_str().unwrap().to_owned()).collect::<Vec<_>>()
         };
         assert_eq!(names(StatusCode::UNAUTHORIZED), ["Basic", "Bearer", "7"]);

@@ -22,7 +22,7 @@ use http::HeaderMap;
 use policy::facts::{FactSet, MessageFacts, RequestCopy, header};
 
 use super::{
-    effort::Effort,
+    effort::CpuBudget,
     facts::StepFacts,
     failure::{Cause, StepFailure},
 };
@@ -35,7 +35,7 @@ const MEMORY_PER_BYTE: usize = 10;
 /// The maximum memory for the index of a document, for each byte of `max`. It is enough for `[0,0,…]`.
 const INDEX_PER_BYTE: usize = 4;
 /// The lower bound on `max` when memory budgets are computed.
-const MAX_MIN: usize = 1 << 20;
+const BUDGET_BYTES_MIN: usize = 1 << 20;
 
 /// A body to be parsed into a value.
 #[derive(Debug, Default)]
@@ -87,7 +87,7 @@ impl Document {
 /// Returns the value of a document, unless it has too many values for this `max`.
 fn parse(json: Bytes, bytes_max: usize) -> Result<Value, Unreadable> {
     let is_short = json.len() <= helper::DOCUMENT_BYTES_MAX;
-    if !is_short && Value::json_memory(&json) > bytes_max.max(MAX_MIN) * INDEX_PER_BYTE {
+    if !is_short && Value::json_memory(&json) > bytes_max.max(BUDGET_BYTES_MIN) * INDEX_PER_BYTE {
         return Err(Unreadable::Encoding(DecodeError::Larger));
     }
     Value::from_json(json).map_err(Unreadable::Json)
@@ -107,7 +107,7 @@ fn stopped() -> StepFailure {
 pub(super) async fn run(
     program: &Program,
     facts: &StepFacts<'_>,
-    effort: &Effort,
+    effort: &CpuBudget,
 ) -> Result<Value, StepFailure> {
     run_with(program, facts, effort, |program, facts, cost_max| {
         let value = program.run(facts, cost_max)?;
@@ -127,7 +127,7 @@ pub(super) async fn run(
 pub(super) async fn run_json(
     program: &Program,
     facts: &StepFacts<'_>,
-    effort: &Effort,
+    effort: &CpuBudget,
 ) -> Result<Vec<u8>, StepFailure> {
     run_with(program, facts, effort, |program, facts, cost_max| program.run_json(facts, cost_max)).await
 }
@@ -135,7 +135,7 @@ pub(super) async fn run_json(
 async fn run_with<T: Send + 'static>(
     program: &Program,
     facts: &StepFacts<'_>,
-    effort: &Effort,
+    effort: &CpuBudget,
     run: fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
 ) -> Result<T, StepFailure> {
     effort.pass().await;
@@ -145,7 +145,7 @@ async fn run_with<T: Send + 'static>(
         None => {
             let (program, copy) = (program.clone(), Snapshot::new(program, facts));
             let memory = facts.memory.clone();
-            let bytes_max = facts.composition.bytes_max.max(MAX_MIN) * MEMORY_PER_BYTE;
+            let bytes_max = facts.composition.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE;
             let running = helper::run_for(move |waiter| {
                 let budget = Budget::new(memory, bytes_max, waiter);
                 let ended = run(&program, &HelperFacts { facts: &copy, budget: &budget }, cost_max);
@@ -268,7 +268,7 @@ mod tests {
     fn a_document_has_a_limit_of_values() {
         let read = |element: &str| {
             let body = format!("[{}0]", element.repeat(1_000_000 / element.len())).into();
-            Document { body, ..Document::default() }.value(MAX_MIN).map(drop)
+            Document { body, ..Document::default() }.value(BUDGET_BYTES_MIN).map(drop)
         };
         assert_eq!((read("0,"), read("[[]],")), (Ok(()), Err(Unreadable::Encoding(DecodeError::Larger))));
     }

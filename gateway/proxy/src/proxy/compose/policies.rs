@@ -24,7 +24,7 @@ use upstream::compiled::CompiledUpstream;
 use super::{
     background::StepChain,
     failure::{Cause, StepFailure},
-    send::{Sending, Upstreams},
+    send::{StepRequestState, Upstreams},
 };
 use crate::proxy::{authorize::changed_query, forward::origin_form};
 
@@ -38,7 +38,7 @@ pub(super) struct Start {
 }
 
 /// The result of running the policies of a step on a request.
-enum Passed {
+enum PolicyOutcome {
     /// The target gets this request.
     Request(Box<Request<RequestBody>>),
     /// A policy has answered the request.
@@ -55,33 +55,33 @@ impl Upstreams<'_> {
         upstream: &CompiledUpstream,
         request: Box<Request<RequestBody>>,
         mut start: Start,
-        sending: &mut Sending,
+        sending: &mut StepRequestState,
     ) -> Result<Response<Bytes>, StepFailure> {
         let end_ms = sending.end_ms;
         // A cache can wait for another request's response, which has a different deadline.
-        let passed = self.until(end_ms, self.run_policies(sending.step, request, &mut start)).await;
-        let is_from_policy = matches!(passed, Ok(Passed::Response(_)));
+        let passed = self.with_deadline(end_ms, self.run_policies(sending.step, request, &mut start)).await;
+        let is_from_policy = matches!(passed, Ok(PolicyOutcome::Response(_)));
         let (outcome, received) = match passed {
-            Ok(Passed::Response(response)) => (Ok(*response), 0),
-            Ok(Passed::Request(request)) => {
+            Ok(PolicyOutcome::Response(response)) => (Ok(*response), 0),
+            Ok(PolicyOutcome::Request(request)) => {
                 let response = self.receive(upstream, request, sending).await;
                 let received = response.as_ref().map_or(0, |response| response.body().len());
                 (response.map(|response| response.map(ResponseBody::full)), received)
             }
             Err(failure) => (Err(failure), 0),
         };
-        let response = self.until(end_ms, self.change_response(outcome, start.hooks, is_from_policy)).await;
+        let response = self.with_deadline(end_ms, self.change_response(outcome, start.hooks, is_from_policy)).await;
         self.budget.release(received);
         let (head, body) = response?.into_parts();
         let body = match body.content().ok().cloned() {
             Some(content) => self.budget.spend(content.len()).map(|()| content)?,
-            None => self.until(end_ms, self.budget.read(body)).await?,
+            None => self.with_deadline(end_ms, self.budget.read(body)).await?,
         };
         Ok(Response::from_parts(head, body))
     }
 
     /// Runs `work`, and fails with a timeout if it is not complete at `end_ms`.
-    async fn until<T>(
+    async fn with_deadline<T>(
         &self,
         end_ms: Option<u64>,
         work: impl Future<Output = Result<T, StepFailure>>,
@@ -96,7 +96,7 @@ impl Upstreams<'_> {
         &self,
         upstream: &CompiledUpstream,
         request: Box<Request<RequestBody>>,
-        sending: &mut Sending,
+        sending: &mut StepRequestState,
     ) -> Result<Response<Bytes>, StepFailure> {
         let (mut head, mut body) = self.forward(upstream, request, sending).await?.into_parts();
         if body.ends_with_connection() {
@@ -113,7 +113,7 @@ impl Upstreams<'_> {
         step: usize,
         request: Box<Request<RequestBody>>,
         start: &mut Start,
-    ) -> Result<Passed, StepFailure> {
+    ) -> Result<PolicyOutcome, StepFailure> {
         let (mut head, body) = request.into_parts();
         let mut upload = match body {
             RequestBody::Full(Some(bytes)) => Some(Upload::from_bytes(bytes)),
@@ -143,7 +143,7 @@ impl Upstreams<'_> {
         let policies = names.iter().map(|name| self.plan.policies.get(name).map(|policy| &**policy));
         let answered = self.services.run_policies(policies, &mut exchange).await;
         if let Some(response) = answered.map_err(|refused| Cause::Policy(refused.refusal.reason))? {
-            return Ok(Passed::Response(response));
+            return Ok(PolicyOutcome::Response(response));
         }
         let changed_query = changed_query(exchange.query.take(), head.uri.query());
         let (new_method, new_path) = (exchange.new_method.take(), exchange.new_path.take());
@@ -155,7 +155,7 @@ impl Upstreams<'_> {
             head.uri = origin_form(new_path.as_deref().unwrap_or(head.uri.path()), query.as_deref())?;
         }
         let body = upload.as_mut().map_or(RequestBody::Empty, Upload::take);
-        Ok(Passed::Request(Box::new(Request::from_parts(head, body))))
+        Ok(PolicyOutcome::Request(Box::new(Request::from_parts(head, body))))
     }
 
     /// Lets the policies of a step change a response. They see a failure as a response with the status

@@ -9,7 +9,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 use super::{
     call::write_headers,
-    effort::Effort,
+    effort::CpuBudget,
     failure::StepFailure,
     large,
     run::{Run, Targets},
@@ -24,18 +24,18 @@ impl<T: Targets> Run<'_, T> {
     /// Returns the response after all steps have finished.
     pub(super) async fn respond(&self) -> Result<Response<Bytes>, StepFailure> {
         let (respond, facts) = (&self.composition.respond, self.facts(None));
-        let effort = Effort::new(1, respond.headers.len() + 1);
+        let effort = CpuBudget::new(1, respond.headers.len() + 1);
         let status = match &respond.status {
             RespondStatus::Fixed(status) => *status,
             RespondStatus::Expression(program) => {
                 let value = program
-                    .run(&facts, effort.next_text().await)
+                    .run(&facts, effort.next_string_cost_max().await)
                     .map_err(|failure| facts.explain(&failure))?;
                 let status =
                     value.as_int().and_then(|status| StatusCode::from_u16(u16::try_from(status).ok()?).ok());
                 let is_final = |status: &StatusCode| (200..600).contains(&status.as_u16());
                 let why = "respond.status is not a number from 200 to 599";
-                let wrong = || facts.wrong_value(program.names(), why);
+                let wrong = || facts.invalid_value(program.names(), why);
                 status.filter(is_final).ok_or_else(wrong)?
             }
         };

@@ -19,10 +19,10 @@ use http::{Response, StatusCode};
 use policy::facts::Decision;
 
 use super::{
-    cache_control::Strictest,
+    cache_control::MergedCacheControl,
     call::Call,
     each,
-    effort::Effort,
+    effort::CpuBudget,
     facts::{ClientRequest, Item, StepFacts},
     failure::{Cause, StepFailure},
     schedule::Schedule,
@@ -110,7 +110,7 @@ pub(crate) async fn run<T: Targets>(
         values: (0..steps).map(|_| OnceCell::new()).collect(),
         reports: RefCell::new(vec![StepReport::default(); steps]),
         // The response is private if there is a caller, because every target sees its identity.
-        cache_control: Cell::new(Strictest::new(composition.is_private || request.view.caller.is_some())),
+        cache_control: Cell::new(MergedCacheControl::new(composition.is_private || request.view.caller.is_some())),
     };
     let response = match run.steps().await {
         Ok(()) => run.respond().await.map_err(|failure| FailedStep { step: None, failure, response: None }),
@@ -130,7 +130,7 @@ pub(super) struct Run<'r, T> {
     pub(super) values: Vec<OnceCell<StepValue>>,
     /// The report of each step.
     pub(super) reports: RefCell<Vec<StepReport>>,
-    pub(super) cache_control: Cell<Strictest>,
+    pub(super) cache_control: Cell<MergedCacheControl>,
 }
 
 /// The value of a step. A failure means that at least a part of the value is missing.
@@ -185,7 +185,7 @@ impl<T: Targets> Run<'_, T> {
                 report.failure = failure;
                 Ok(value)
             }
-            Err(failure) if step.optional && failure.is_absence() => {
+            Err(failure) if step.optional && failure.is_not_found() => {
                 report.outcome = Some(StepOutcome::Absent);
                 Ok(default())
             }
@@ -236,7 +236,7 @@ impl<T: Targets> Run<'_, T> {
         if let Some(each) = &step.each {
             return each::run(self, at, each, end_ms).await;
         }
-        let call = Call::build(step, &facts, &Effort::of_step(step, 1)).await?;
+        let call = Call::build(step, &facts, &CpuBudget::for_step(step, 1)).await?;
         self.targets.reserve(call.body.len())?;
         let response = self.send(at, call, end_ms).await?;
         // A 407 response is addressed to the gateway, not to the client.

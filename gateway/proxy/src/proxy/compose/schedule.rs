@@ -19,7 +19,7 @@ impl<'p> Schedule<'p> {
     /// Starts the next ready step. Returns `None` if no step is ready until another one finishes.
     pub(super) fn start_next(&mut self) -> Option<usize> {
         let can_start =
-            |step: &usize| !self.started.contains(*step) && self.waits[*step].is_within(self.finished);
+            |step: &usize| !self.started.contains(*step) && self.waits[*step].is_subset(self.finished);
         let step = (0..self.waits.len()).find(can_start)?;
         self.started.insert(step);
         Some(step)

@@ -61,7 +61,7 @@ pub(super) struct Upstreams<'f> {
 }
 
 /// One request of a step.
-pub(super) struct Sending {
+pub(super) struct StepRequestState {
     /// The index of the step.
     pub(super) step: usize,
     /// When the response must be complete, on the clock of [`timer::now_ms`].
@@ -74,9 +74,9 @@ pub(super) struct Sending {
 
 impl Targets for Upstreams<'_> {
     async fn send(&self, step: usize, call: Call, end_ms: Option<u64>) -> Received {
-        let mut sending = Sending { step, end_ms, record: self.record.for_step(), span: None };
+        let mut sending = StepRequestState { step, end_ms, record: self.record.for_step(), span: None };
         let response = Box::pin(self.exchange(call, &mut sending)).await;
-        let Sending { record, span, .. } = sending;
+        let StepRequestState { record, span, .. } = sending;
         if let Some(span) = span {
             let status = response.as_ref().map(|response| response.status().as_u16());
             self.record.end_step_request(span, &record, status.map_err(StepFailure::logged_reason));
@@ -99,7 +99,7 @@ impl Targets for Upstreams<'_> {
 
 impl Upstreams<'_> {
     /// Sends a request, and reads its response.
-    async fn exchange(&self, call: Call, sending: &mut Sending) -> Result<Response<Bytes>, StepFailure> {
+    async fn exchange(&self, call: Call, sending: &mut StepRequestState) -> Result<Response<Bytes>, StepFailure> {
         let step = &self.composition.steps[sending.step];
         let upstream = self.upstream(sending.step).await?;
         let host = upstream.endpoints.all().first().map(|endpoint| &*endpoint.authority);
@@ -133,7 +133,7 @@ impl Upstreams<'_> {
         &self,
         upstream: &CompiledUpstream,
         mut request: Box<Request<upload::RequestBody>>,
-        sending: &mut Sending,
+        sending: &mut StepRequestState,
     ) -> Result<Response<TargetBody>, StepFailure> {
         if let Some(rules) = &upstream.affinity {
             let affinity = rules.read(request.headers(), request.uri().query(), || self.client.nearest());
@@ -174,7 +174,7 @@ impl Upstreams<'_> {
                 length = Some(json.len());
                 upload::RequestBody::Full(Some(json))
             }
-            CallBody::OfClient => {
+            CallBody::FromClient => {
                 for name in [header::CONTENT_TYPE, header::CONTENT_ENCODING, header::CONTENT_LANGUAGE] {
                     headers.extend(self.client_headers.get(&name).map(|value| (name, value.clone())));
                 }

@@ -9,7 +9,7 @@ use gateway_core::message::{
 use http::{HeaderMap, Method, Response, StatusCode};
 
 use super::{
-    failure::{Cause, StepFailure, advice},
+    failure::{Cause, StepFailure, error_headers_for_client},
     large::{Document, Unreadable},
 };
 use crate::plan::compose::PlannedStep;
@@ -39,7 +39,7 @@ impl StepValue {
     ) -> Result<(Self, usize), StepFailure> {
         let (head, body) = response.into_parts();
         if !head.status.is_success() {
-            let headers = advice(head.status, &head.headers);
+            let headers = error_headers_for_client(head.status, &head.headers);
             return Err(StepFailure { cause: Cause::Status(head.status), headers });
         }
         let (value, decoded) = if body.is_empty() || step.method == Method::HEAD {

@@ -15,7 +15,7 @@ use crate::plan::sinks::CompiledSink;
 
 /// The spool of a sink, which is opened when it is first needed.
 pub(super) struct Disk {
-    folder: PathBuf,
+    directory: PathBuf,
     spool: Arc<Mutex<Option<Spool>>>,
     /// False if the spool is known to be empty.
     may_have_data: Cell<bool>,
@@ -23,9 +23,9 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn new(folder: PathBuf) -> Self {
-        let may_have_data = Cell::new(folder.exists());
-        Self { folder, spool: Arc::default(), may_have_data, is_failing: Cell::new(false) }
+    pub(super) fn new(directory: PathBuf) -> Self {
+        let may_have_data = Cell::new(directory.exists());
+        Self { directory, spool: Arc::default(), may_have_data, is_failing: Cell::new(false) }
     }
 
     /// Spools chunks. Returns the chunks that did not fit or could not be written.
@@ -82,11 +82,11 @@ impl Disk {
     }
 
     async fn remove_if_empty(&self, sink: &CompiledSink) {
-        let (spool, folder, queue) = (self.spool.clone(), self.folder.clone(), sink.queue.clone());
+        let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
         let removing = panics::spawn_blocking(move || {
             let mut spool = spool.lock().unwrap_or_else(PoisonError::into_inner);
             if spool.take_if(|spool| spool.is_empty()).is_some() {
-                remove(&folder);
+                remove(&directory);
                 queue.set_spool_bytes(0);
             }
         });
@@ -99,10 +99,10 @@ impl Disk {
         sink: &CompiledSink,
         work: impl FnOnce(&mut Spool) -> Result<T, Error> + Send + 'static,
     ) -> Option<T> {
-        let (spool, folder, queue) = (self.spool.clone(), self.folder.clone(), sink.queue.clone());
+        let (spool, directory, queue) = (self.spool.clone(), self.directory.clone(), sink.queue.clone());
         let working = panics::spawn_blocking(move || -> Result<T, Error> {
             let mut slot = spool.lock().unwrap_or_else(PoisonError::into_inner);
-            let opened = slot.take().map_or_else(|| Spool::open(Arc::new(SystemFiles), &folder), Ok)?;
+            let opened = slot.take().map_or_else(|| Spool::open(Arc::new(SystemFiles), &directory), Ok)?;
             let spool = slot.insert(opened);
             let result = work(spool);
             queue.set_spool_bytes(spool.bytes());
@@ -119,7 +119,7 @@ impl Disk {
 }
 
 /// Deletes the spools in this directory that belong to none of these sinks.
-pub(super) fn remove_others(spools: &Path, sinks: &[Name]) {
+pub(super) fn remove_orphaned_spools(spools: &Path, sinks: &[Name]) {
     for spool in std::fs::read_dir(spools).into_iter().flatten().flatten() {
         if !sinks.iter().any(|sink| spool.file_name() == sink.as_str()) {
             remove(&spool.path());
@@ -127,8 +127,8 @@ pub(super) fn remove_others(spools: &Path, sinks: &[Name]) {
     }
 }
 
-fn remove(folder: &Path) {
-    if let Err(error) = std::fs::remove_dir_all(folder) {
-        tracing::warn!(folder = %folder.display(), %error, "can't delete a spool that no sink needs any more");
+fn remove(directory: &Path) {
+    if let Err(error) = std::fs::remove_dir_all(directory) {
+        tracing::warn!(folder = %directory.display(), %error, "can't delete a spool that no sink needs any more");
     }
 }

@@ -38,7 +38,7 @@ const BACKOFF: Backoff = Backoff { base: Duration::from_secs(1), max: Duration::
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// How many recent audit records a new leader resends, in case the previous leader did not send
 /// them.
-const AUDIT_RESENT: u64 = 100;
+const AUDIT_RESEND_COUNT: u64 = 100;
 /// A separate memory budget for audit records, so that log lines can't crowd them out.
 const AUDIT_BYTES: usize = 1 << 20;
 
@@ -86,7 +86,7 @@ impl Sender {
 
     /// Switches to this version of the sink, also for queued data. A change cancels the backoff,
     /// because it may have fixed the sink.
-    pub(super) fn follow(&self, sink: &Arc<CompiledSink>) {
+    pub(super) fn sync_with(&self, sink: &Arc<CompiledSink>) {
         if !Arc::ptr_eq(&self.sink(), sink) {
             self.sink.replace(sink.clone());
             self.changed.notify_waiters();
@@ -107,7 +107,7 @@ impl Sender {
         loop {
             let (is_last, sink) = (self.ending.is_cancelled(), self.sink());
             let bytes = sink.memory.used_bytes();
-            let is_much = bytes >= sink.round_bytes.min(BATCH_BYTES);
+            let is_much = bytes >= sink.in_flight_bytes_max.min(BATCH_BYTES);
             if is_last || is_much || collected_at.elapsed() >= INTERVAL {
                 collected_at = Instant::now();
                 self.collect(&sink).await;
@@ -140,7 +140,7 @@ impl Sender {
             self.audit_number.set(None);
             return;
         };
-        let mut number = self.audit_number.get().unwrap_or(newest.number.saturating_sub(AUDIT_RESENT));
+        let mut number = self.audit_number.get().unwrap_or(newest.number.saturating_sub(AUDIT_RESEND_COUNT));
         for event in &events[events.partition_point(|event| event.number <= number)..] {
             let mut bytes = Vec::new();
             sink.rules.write_event(&self.services.settings.name, event, &mut bytes);
@@ -158,11 +158,11 @@ impl Sender {
         loop {
             let (is_complete, sink) = (self.is_complete.get(), self.sink());
             let stored = match &self.disk {
-                Some(disk) => disk.read(&sink, sink.round_bytes).await,
+                Some(disk) => disk.read(&sink, sink.in_flight_bytes_max).await,
                 None => Vec::new(),
             };
             let disk = self.disk.as_ref().filter(|_| !stored.is_empty());
-            let chunks = if disk.is_some() { stored } else { self.take_waiting(sink.round_bytes) };
+            let chunks = if disk.is_some() { stored } else { self.take_waiting(sink.in_flight_bytes_max) };
             sink.queue.set_oldest(&chunks);
             if chunks.is_empty() {
                 if is_complete {

@@ -16,7 +16,7 @@ use crate::{
 /// The polling interval while no sink is configured.
 const IDLE_TICK: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for its sinks to flush.
-const LAST_TIMEOUT: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the thread looks for the spools of sinks that were deleted while the node was down.
 const CLEANING_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -60,13 +60,13 @@ impl Senders {
             self.services.client.pools.sweep(timer::now_ms());
             self.services.client.traffic.flush();
             let plan = self.services.plan();
-            if self.follow(&plan) || cleaned_at.elapsed() >= CLEANING_INTERVAL {
+            if self.sync_with(&plan) || cleaned_at.elapsed() >= CLEANING_INTERVAL {
                 self.clean(&plan);
                 cleaned_at = Instant::now();
             }
             drop(plan);
             if is_ending {
-                let end = *last_end.get_or_insert_with(|| Instant::now() + LAST_TIMEOUT);
+                let end = *last_end.get_or_insert_with(|| Instant::now() + SHUTDOWN_TIMEOUT);
                 if Instant::now() >= end || self.all.values().all(|(_, task)| task.is_finished()) {
                     return;
                 }
@@ -83,15 +83,15 @@ impl Senders {
     }
 
     /// Starts, updates and stops senders to match the Plan. Returns true if a sink was deleted.
-    fn follow(&mut self, plan: &Plan) -> bool {
+    fn sync_with(&mut self, plan: &Plan) -> bool {
         for sink in &*plan.sinks.all {
             if let Some((sender, _)) = self.all.get(&sink.name) {
-                sender.follow(sink);
+                sender.sync_with(sink);
                 continue;
             }
-            let folder = self.spools.as_ref().map(|spools| spools.join(sink.name.as_str()));
+            let directory = self.spools.as_ref().map(|spools| spools.join(sink.name.as_str()));
             let sender =
-                Rc::new(Sender::new(self.services.clone(), Arc::clone(sink), folder, self.ending.clone()));
+                Rc::new(Sender::new(self.services.clone(), Arc::clone(sink), directory, self.ending.clone()));
             let sending = sender.clone();
             let task = tokio::task::spawn_local(panics::restart(move || sending.clone().run()));
             self.all.insert(sink.name.clone(), (sender, task));
@@ -112,7 +112,7 @@ impl Senders {
         // Without a revision, the node has no config that it can use, and does not know its sinks.
         if let Some(spools) = self.spools.clone().filter(|_| plan.revision() > Revision::default()) {
             let sinks: Vec<Name> = self.all.keys().cloned().collect();
-            tokio::task::spawn_blocking(move || disk::remove_others(&spools, &sinks));
+            tokio::task::spawn_blocking(move || disk::remove_orphaned_spools(&spools, &sinks));
         }
     }
 }
