@@ -109,7 +109,8 @@ pub fn find_changes(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trace
         let Some(before) = hour.route(route) else { continue };
         let earlier = earlier.route(route).unwrap_or(&none);
         if let Some((worse, criterion, z_score)) = find_change(before, earlier, now) {
-            found.push((z_score, Trace { route: route.to_owned(), worse, criterion, steps: BTreeMap::new() }));
+            found
+                .push((z_score, Trace { route: route.to_owned(), worse, criterion, steps: BTreeMap::new() }));
         }
     }
     found.sort_by(|(one, _), (other, _)| other.total_cmp(one));
@@ -132,7 +133,10 @@ pub fn find_suspects(hour: &Counts, earlier: &Counts, last: &Counts) -> Vec<Trac
         all += now;
         if before.all < now.all && now.bad > 0 && all.bad < all.all {
             let (route, worse) = (route.to_owned(), Worse::Errors { from: 0.0, to: now.share() });
-            found.push((now.bad, Trace { route, worse, criterion: BadRequestCriterion::Error, steps: BTreeMap::new() }));
+            found.push((
+                now.bad,
+                Trace { route, worse, criterion: BadRequestCriterion::Error, steps: BTreeMap::new() },
+            ));
         }
     }
     found.sort_by_key(|(errors, _)| Reverse(*errors));
@@ -225,7 +229,8 @@ impl Trace {
     #[must_use]
     pub fn start(&self, installs: &BTreeMap<u64, u64>) -> Option<Start> {
         let (from_s, to_s) = self.find_change_point()?.step_s;
-        let near = installs.iter().filter(|(_, at_s)| (from_s.saturating_sub(CAUSE_WINDOW_S)..to_s).contains(at_s));
+        let near =
+            installs.iter().filter(|(_, at_s)| (from_s.saturating_sub(CAUSE_WINDOW_S)..to_s).contains(at_s));
         let Some((revision, installed_s)) = near.max_by_key(|(revision, at_s)| (**at_s, **revision)) else {
             return Some(Start { at_s: from_s, cause: None });
         };

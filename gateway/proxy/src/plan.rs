@@ -127,7 +127,11 @@ impl Plan {
     }
 
     /// Creates the Plan of an empty config with these session tickets and this compile context.
-    pub(crate) fn with_context(catalog: Catalog, tickets: Arc<Tickets>, compile_context: CompileContext) -> Self {
+    pub(crate) fn with_context(
+        catalog: Catalog,
+        tickets: Arc<Tickets>,
+        compile_context: CompileContext,
+    ) -> Self {
         let hasher = RandomState::new();
         Self {
             config: Config::default(),

@@ -76,7 +76,7 @@ impl Policy for BodyDigest {
         if let Some(body) = &*exchange.body {
             body.limit(self.bytes_max as u64).map_err(Refusal::body_too_large)?;
         }
-        match expected(exchange.headers) {
+        match parse_content_digest(exchange.headers) {
             Some((algorithm, expected)) => match exchange.body_content(self.bytes_max) {
                 Content::Unread => return Ok(Verdict::ReadBody(self.bytes_max)),
                 Content::TooLarge(_) => return Err(Refusal::body_too_large(self.bytes_max as u64)),
@@ -111,7 +111,7 @@ impl Policy for BodyDigest {
 
 /// The strongest digest in `Content-Digest`. A value that can't be decoded counts as a wrong
 /// digest.
-fn expected(headers: &HeaderMap) -> Option<(&'static Algorithm, Vec<u8>)> {
+fn parse_content_digest(headers: &HeaderMap) -> Option<(&'static Algorithm, Vec<u8>)> {
     let lines = headers.get_all(CONTENT_DIGEST).iter().filter_map(|line| line.to_str().ok());
     let members: Vec<(&str, &str)> =
         lines.flat_map(|line| line.split(',')).filter_map(|member| member.trim().split_once('=')).collect();
@@ -163,7 +163,7 @@ mod tests {
             for line in lines {
                 headers.try_append(CONTENT_DIGEST, HeaderValue::from_static(line)).unwrap();
             }
-            expected(&headers).map(|(algorithm, value)| (algorithm.output_len(), value))
+            parse_content_digest(&headers).map(|(algorithm, value)| (algorithm.output_len(), value))
         };
         assert_eq!(of(&[]), None);
         assert_eq!(of(&["md5=:AAAA:"]), None);

@@ -161,7 +161,7 @@ struct CompressResponse {
 impl ResponseHook for CompressResponse {
     fn respond(self: Box<Self>, response: &mut Response<ResponseBody>, facts: &ResponseFacts<'_>) {
         if response.status() == StatusCode::NOT_MODIFIED && self.has_weak_etag {
-            return weaken(response.headers_mut());
+            return weaken_etag(response.headers_mut());
         }
         if !self.settings.should_compress(response) {
             return;
@@ -178,7 +178,7 @@ impl ResponseHook for CompressResponse {
         // Ranges would refer to the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
         DIGEST_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
-        weaken(headers);
+        weaken_etag(headers);
     }
 }
 
@@ -210,7 +210,7 @@ impl CompressResponse {
 
 /// Makes a strong ETag weak, because the compressed response has other bytes with the same meaning
 /// (RFC 9110, section 8.8.1).
-fn weaken(headers: &mut HeaderMap) {
+fn weaken_etag(headers: &mut HeaderMap) {
     let Some(tag) = headers.get(header::ETAG).filter(|tag| tag.as_bytes().starts_with(b"\"")) else { return };
     let weak = [b"W/", tag.as_bytes()].concat();
     match HeaderValue::from_maybe_shared(bytes::Bytes::from(weak)) {
@@ -227,7 +227,7 @@ impl Settings {
         has_whole_body(&Method::GET, response.status())
             && !headers.contains_key(header::CONTENT_ENCODING)
             && !headers.contains_key(header::CONTENT_RANGE)
-            && headers.get(header::CONTENT_TYPE).is_some_and(|kind| self.types.contain(kind))
+            && headers.get(header::CONTENT_TYPE).is_some_and(|kind| self.types.matches(kind))
             && length(response).is_none_or(|length| length >= self.min_size)
             && !forbids_transformation(headers)
     }

@@ -297,7 +297,7 @@ impl CorsSettings {
             }
         }
         if !matches!(self.headers, Allowed::Requested) {
-            allow_read(&preflight.read, response);
+            allow_policy_headers(&preflight.read, response);
         }
         response.insert(header::ACCESS_CONTROL_MAX_AGE, self.max_age.clone());
     }
@@ -305,7 +305,7 @@ impl CorsSettings {
 
 /// Permits additional headers. `*` does not include `Authorization` (Fetch standard, section
 /// 3.2.3).
-fn allow_read(read: &[HeaderName], response: &mut HeaderMap) {
+fn allow_policy_headers(read: &[HeaderName], response: &mut HeaderMap) {
     let allowed = response.get(header::ACCESS_CONTROL_ALLOW_HEADERS).and_then(|value| value.to_str().ok());
     let mut names: Vec<&str> = allowed.into_iter().flat_map(|names| names.split(", ")).collect();
     for name in read {

@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use smallvec::SmallVec;
 
-use self::page::{Facts, Page, PageSpec};
+use self::page::{Page, PageSpec, PlaceholderValues};
 
 /// The maximum number of pages in a policy.
 const PAGES_MAX: usize = 64;
@@ -147,7 +147,7 @@ impl ResponseHook for ReplaceError {
         // The gateway's own problem document counts as a JSON page.
         let have = |format| page.has(format) || (format == page::Format::Json && facts.problem.is_some());
         let Some(format) = accept::choose(&self.accept, have) else { return };
-        let facts = Facts {
+        let facts = PlaceholderValues {
             status: response.status(),
             code: facts.problem.unwrap_or(UPSTREAM_CODE),
             request_id: facts.id.to_str().unwrap_or_default(),

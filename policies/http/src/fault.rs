@@ -153,7 +153,7 @@ impl PolicyType for FaultInjection {
     type Spec = Spec;
 
     fn build(name: &Name, spec: Spec, context: BuildContext<'_>) -> BuildResult {
-        panic::while_compiling(name, context.purpose == Purpose::Check);
+        panic::trigger_while_compiling(name, context.purpose == Purpose::Check);
         let path = format!("policies.{name}");
         let mut violations = Violations::default();
         let Conditions { methods, headers, query } = spec.conditions;
@@ -280,7 +280,7 @@ impl Abort {
     fn response(self) -> Result<Verdict, Refusal> {
         match self {
             Self::Http(status) => {
-                let mut refusal = Refusal::new(code(status), Reason::Fault, MESSAGE);
+                let mut refusal = Refusal::new(closest_error_code(status), Reason::Fault, MESSAGE);
                 let form = refusal.form.insert(Box::default());
                 form.status = Some(status);
                 form.title = Some("Injected fault");
@@ -300,7 +300,7 @@ impl Abort {
 }
 
 /// Returns the error code that is closest to a status.
-fn code(status: StatusCode) -> Code {
+fn closest_error_code(status: StatusCode) -> Code {
     match status.as_u16() {
         401 => Code::Unauthenticated,
         403 => Code::Denied,

@@ -316,15 +316,15 @@ pub(super) fn describe(by: &[Property], exchange: &Exchange<'_>) -> String {
         Value::Header(name, _) if model::credential::is_credential(name.as_str()) => {
             format!("{name} (hidden)")
         }
-        Value::Header(name, value) => format!("{name} {}", quoted(&String::from_utf8_lossy(&value))),
-        Value::Computed(expression, value) => format!("{expression} {}", quoted(&value)),
+        Value::Header(name, value) => format!("{name} {}", quote_value(&String::from_utf8_lossy(&value))),
+        Value::Computed(expression, value) => format!("{expression} {}", quote_value(&value)),
     });
     words.collect::<Vec<_>>().join(", ")
 }
 
 /// Truncates a value, and quotes it unless it is a simple word, so that a client can't spoof
 /// another property.
-fn quoted(value: &str) -> String {
+fn quote_value(value: &str) -> String {
     let shown: String = value.chars().take(VALUE_CHARS_MAX).collect();
     let is_word = shown.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte));
     if is_word { shown } else { format!("{shown:?}") }

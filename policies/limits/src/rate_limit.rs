@@ -285,14 +285,14 @@ impl RateLimit {
     }
 }
 
-/// Returns `true` once every `many` calls on this thread.
-fn is_sampled(many: u32) -> bool {
+/// Returns `true` once every `interval` calls on this thread.
+fn is_sampled(interval: u32) -> bool {
     thread_local! {
         static CALLS: Cell<u32> = const { Cell::new(0) };
     }
     let calls = CALLS.get().wrapping_add(1);
     CALLS.set(calls);
-    calls.is_multiple_of(many)
+    calls.is_multiple_of(interval)
 }
 
 #[cfg(test)]

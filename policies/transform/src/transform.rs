@@ -32,12 +32,13 @@ use self::{
     error::MappingError,
     format::Format,
     hook::TransformResponse,
-    mapping::{Changes, Mapping, Work},
+    mapping::{Changes, InputBody, Mapping},
     soap::SoapRequest,
 };
 
 /// The `Accept` header for targets whose responses are converted to another format.
-const READABLE: HeaderValue = HeaderValue::from_static("application/json, application/xml;q=0.9, */*;q=0.8");
+const ACCEPT_CONVERTIBLE: HeaderValue =
+    HeaderValue::from_static("application/json, application/xml;q=0.9, */*;q=0.8");
 
 #[derive(Debug, Clone)]
 pub(crate) struct Transform {
@@ -141,10 +142,10 @@ impl Policy for Transform {
             Some(Content::TooLarge(_)) if mapping.passes_larger => None,
             Some(Content::TooLarge(_)) => return Err(Refusal::body_too_large(mapping.bytes_max as u64)),
         };
-        let work = Work::new(exchange.headers, format, mapping.formats.choose(exchange.headers), body);
-        if !work.is_long() {
+        let input = InputBody::new(exchange.headers, format, mapping.formats.choose(exchange.headers), body);
+        if !input.is_long() {
             let facts = MessageFacts::head(exchange.view());
-            let outcome = helper::try_here(COST_ON_HELPER, |cost_max| mapping.run(&work, facts, cost_max));
+            let outcome = helper::try_here(COST_ON_HELPER, |cost_max| mapping.run(&input, facts, cost_max));
             if let Some(outcome) = outcome {
                 return self.finish(exchange, outcome);
             }
@@ -152,7 +153,7 @@ impl Policy for Transform {
         let (mapping, copy) = (mapping.clone(), RequestCopy::new(&exchange.view(), mapping.facts));
         let memory = exchange.memory.clone();
         let running = helper::run_for(move |waiter| {
-            mapping.run_long(&work, MessageFacts::head(copy.view()), memory, waiter)
+            mapping.run_on_helper(&input, MessageFacts::head(copy.view()), memory, waiter)
         });
         // Clone the policy, because the future may outlive the Plan.
         let rest = self.clone();
@@ -231,7 +232,7 @@ impl Transform {
         }
         if to.is_some() {
             // The client gets another format than the target sends.
-            exchange.headers.insert(header::ACCEPT, READABLE);
+            exchange.headers.insert(header::ACCEPT, ACCEPT_CONVERTIBLE);
         }
         exchange.hooks.on_response(TransformResponse::new(self, mapping, request, version, to));
     }

@@ -142,13 +142,13 @@ impl Policy for Validate {
             remove_lookalikes(exchange, &operation);
         }
         let (query, headers) = (exchange.query.as_deref(), &*exchange.headers);
-        let check = |budget: &Budget<'_>| judge(&operation.check_head(query, headers, budget));
+        let check = |budget: &Budget<'_>| reject_if_violated(&operation.check_head(query, headers, budget));
         if let Some(outcome) = budget::try_here(exchange.memory, check) {
             return self.after_head(exchange, operation, outcome);
         }
         let (checked, query, headers) = (operation.clone(), query.map(str::to_owned), headers.clone());
         let checking = budget::run_on_helper(exchange.memory.clone(), move |budget| {
-            judge(&checked.check_head(query.as_deref(), &headers, budget))
+            reject_if_violated(&checked.check_head(query.as_deref(), &headers, budget))
         });
         // Clone the policy, because the check may outlive the Plan.
         let policy = self.clone();
@@ -227,7 +227,7 @@ impl Validate {
         let (content_type, bytes_max) = (content_type(exchange.headers).map(str::to_owned), self.bytes_max);
         let (checked, is_long) = (operation.clone(), encoding.is_long(body.len()));
         let check = move |budget: &Budget<'_>| match decode(&encoding, &body, bytes_max, budget) {
-            Ok(body) => judge(&checked.check_body(content_type.as_deref(), &body, budget)),
+            Ok(body) => reject_if_violated(&checked.check_body(content_type.as_deref(), &body, budget)),
             Err(DecodeError::Larger) => Err(Refusal::body_too_large(bytes_max as u64)),
             Err(DecodeError::Invalid) => Err(Refusal::new(
                 Code::Invalid,
@@ -278,7 +278,7 @@ fn overloaded(_: Overloaded) -> Result<(), Refusal> {
     Err(Refusal::new(Code::Unavailable, Reason::Overloaded, text))
 }
 
-fn judge(violations: &[contract::Violation]) -> Result<(), Refusal> {
+fn reject_if_violated(violations: &[contract::Violation]) -> Result<(), Refusal> {
     if violations.is_empty() { Ok(()) } else { Err(refusal(violations)) }
 }
 

@@ -4,7 +4,7 @@ use std::{borrow::Cow, cmp::Reverse, collections::BTreeMap};
 
 use super::{
     Parts, Summary,
-    columns::{Callers, Routes, StatsColumns, Targets, StringColumn, TotalsPart, clear_if_all_zero},
+    columns::{Callers, Routes, StatsColumns, StringColumn, Targets, TotalsPart, clear_if_all_zero},
     sampled::SampledPart,
 };
 use crate::{

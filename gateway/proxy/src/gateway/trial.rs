@@ -105,7 +105,9 @@ async fn run_untimed(
     let (log, mut recorders) = (Log::default(), JoinSet::new());
     let start_relay = |config: Config| start(&settings, &catalog, config, true);
     let relay = match &route {
-        Some(route) => divert_to_recorders(start_relay, &mut config, route, request, &log, &mut recorders).await?,
+        Some(route) => {
+            divert_to_recorders(start_relay, &mut config, route, request, &log, &mut recorders).await?
+        }
         None => None,
     };
     let problems = Problems::default();

@@ -76,8 +76,10 @@ pub struct CompiledRoute {
 const CACHE_LINE_BYTES: usize = 64;
 /// The size of the reference counts in an [`Arc`], in bytes.
 const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
-const _: () =
-    assert!(ARC_HEADER_BYTES + size_of::<CompiledRoute>() <= 3 * CACHE_LINE_BYTES, "a route must fit into three cache lines");
+const _: () = assert!(
+    ARC_HEADER_BYTES + size_of::<CompiledRoute>() <= 3 * CACHE_LINE_BYTES,
+    "a route must fit into three cache lines"
+);
 
 /// The destination of a route.
 #[derive(Debug)]

@@ -258,7 +258,10 @@ async fn read_json(
 
 /// Returns the client's response after a required step has failed: with `pass_errors`, the response
 /// of the target, and otherwise an error that names the step.
-fn respond_to_failed_step(composition: &Composition, failed: FailedStep) -> Result<Response<Bytes>, Rejection> {
+fn respond_to_failed_step(
+    composition: &Composition,
+    failed: FailedStep,
+) -> Result<Response<Bytes>, Rejection> {
     let FailedStep { step, failure, response } = failed;
     if let Some(target) = response {
         let (head, body) = target.into_parts();

@@ -64,7 +64,7 @@ impl Types {
     }
 
     /// True if a body with this `Content-Type` should be compressed.
-    pub(super) fn contain(&self, kind: &HeaderValue) -> bool {
+    pub(super) fn matches(&self, kind: &HeaderValue) -> bool {
         let essence = media_type::essence(kind.as_bytes());
         !starts_with_ignoring_case(essence, GRPC) && self.0.iter().any(|one| one.matches(essence))
     }
@@ -130,7 +130,7 @@ mod tests {
             ("json", false),
             ("", false),
         ] {
-            assert_eq!(types.contain(&HeaderValue::from_static(kind)), takes, "{kind}");
+            assert_eq!(types.matches(&HeaderValue::from_static(kind)), takes, "{kind}");
         }
     }
 
@@ -145,11 +145,11 @@ mod tests {
         for (kind, takes) in
             [("application/x-own", true), ("model/gltf+json", true), ("a/b+CBOR", true), ("text/html", false)]
         {
-            assert_eq!(own.contain(&HeaderValue::from_static(kind)), takes, "{kind}");
+            assert_eq!(own.matches(&HeaderValue::from_static(kind)), takes, "{kind}");
         }
         let all = types(&["*/*"], &mut violations);
-        assert!(all.contain(&HeaderValue::from_static("image/png")));
-        assert!(!all.contain(&HeaderValue::from_static("application/grpc+proto")));
+        assert!(all.matches(&HeaderValue::from_static("image/png")));
+        assert!(!all.matches(&HeaderValue::from_static("application/grpc+proto")));
         assert_eq!(violations.len(), 0);
         types(&["text", "*/html", "a/b c", "+"], &mut violations);
         types(&[], &mut violations);

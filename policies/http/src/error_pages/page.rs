@@ -65,7 +65,7 @@ enum Piece {
 }
 
 /// The values for a page's placeholders.
-pub(super) struct Facts<'a> {
+pub(super) struct PlaceholderValues<'a> {
     pub(super) status: StatusCode,
     pub(super) code: &'a str,
     pub(super) request_id: &'a str,
@@ -84,14 +84,14 @@ impl PageSpec {
                 violations.add(path, "is longer than 16,384 bytes".to_owned());
                 return None;
             }
-            pieces(&text).map_err(|error| violations.add(path, error)).ok()
+            parse_template(&text).map_err(|error| violations.add(path, error)).ok()
         };
         Some(Page([compile("json", self.json), compile("text", self.text), compile("html", self.html)]))
     }
 }
 
 /// Splits the text at its placeholders, which are names in double braces.
-fn pieces(text: &str) -> Result<Box<[Piece]>, String> {
+fn parse_template(text: &str) -> Result<Box<[Piece]>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {
@@ -128,7 +128,7 @@ impl Page {
     }
 
     /// Renders the page in this format, and escapes the placeholder values accordingly.
-    pub(super) fn text(&self, format: Format, facts: &Facts<'_>) -> Option<String> {
+    pub(super) fn text(&self, format: Format, facts: &PlaceholderValues<'_>) -> Option<String> {
         let pieces = self.0[format as usize].as_deref()?;
         let mut text = String::new();
         for piece in pieces {
@@ -174,8 +174,8 @@ mod tests {
         page.filter(|_| wrong.is_empty()).ok_or(wrong)
     }
 
-    const EVIL: Facts<'_> =
-        Facts { status: StatusCode::NOT_FOUND, code: "no_route", request_id: "<a href='\\\"'>&" };
+    const EVIL: PlaceholderValues<'_> =
+        PlaceholderValues { status: StatusCode::NOT_FOUND, code: "no_route", request_id: "<a href='\\\"'>&" };
 
     #[test]
     fn facts_are_inserted_and_escaped() {

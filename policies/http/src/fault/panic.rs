@@ -110,7 +110,7 @@ impl Body for PanicBody {
 
 /// Lets cluster tests trigger a panic while a config is checked or installed, selected by policy
 /// name. Requires a debug build and the environment variable `PHALANX_TEST_PANIC`.
-pub(super) fn while_compiling(name: &Name, is_check: bool) {
+pub(super) fn trigger_while_compiling(name: &Name, is_check: bool) {
     if !cfg!(debug_assertions) || std::env::var_os("PHALANX_TEST_PANIC").is_none() {
         return;
     }

@@ -10,7 +10,7 @@ const WORK_ON_WORKER: usize = 256 << 10;
 /// The work budget on a helper thread, per byte of `max`.
 const WORK_PER_BYTE: usize = 64;
 /// The lower bound on `max` for budgets, because `max` does not cover queries and default values.
-const MAX_MIN: usize = 256 << 10;
+const BUDGET_BYTES_MIN: usize = 256 << 10;
 
 /// The limits for converting the request or the response of one call.
 #[derive(Debug, Clone)]
@@ -33,7 +33,7 @@ impl Limits {
     }
 
     fn new(max: usize, growth: usize, memory: &Arc<Memory>) -> Self {
-        let max = max.max(MAX_MIN);
+        let max = max.max(BUDGET_BYTES_MIN);
         Self { work: max * WORK_PER_BYTE, bytes: max * growth, memory: memory.clone() }
     }
 

@@ -92,7 +92,7 @@ impl ToJson {
     }
 
     /// Stores the result of converting a complete response.
-    fn keep(&mut self, reply: Reply, json: Result<Vec<u8>, InvalidReply>) {
+    fn store_result(&mut self, reply: Reply, json: Result<Vec<u8>, InvalidReply>) {
         match json.and_then(|json| Ok((json, reply.finish()?))) {
             Ok((mut json, end)) => {
                 json.extend_from_slice(end);
@@ -192,13 +192,13 @@ impl ResponseHook for ToJson {
         if messages.len() <= helper::DOCUMENT_BYTES_MAX {
             reply.push(&mem::take(&mut messages));
             if let Some(json) = convert_here(&mut reply, &limits) {
-                self.keep(reply, json);
+                self.store_result(reply, json);
                 return None;
             }
         }
         Some(Box::pin(async move {
             match convert_on_helper(reply, messages, limits).await {
-                Some((reply, json)) => self.keep(reply, json),
+                Some((reply, json)) => self.store_result(reply, json),
                 None => self.error = Some(self.unreadable(&"the worker stops")),
             }
         }))
@@ -274,13 +274,13 @@ impl JsonStream {
             self.converting = None;
             let (reply, json) = converted.ok_or(BodyError::Service)?;
             self.reply = Some(reply);
-            return Poll::Ready(self.keep(json));
+            return Poll::Ready(self.store_result(json));
         }
         let Some(reply) = self.reply.as_mut().filter(|reply| reply.is_ready()) else {
             return self.receive(cx);
         };
         if let Some(json) = convert_here(reply, &self.limits) {
-            return Poll::Ready(self.keep(json));
+            return Poll::Ready(self.store_result(json));
         }
         self.converting =
             self.reply.take().map(|reply| convert_on_helper(reply, Bytes::new(), self.limits.clone()));
@@ -304,11 +304,11 @@ impl JsonStream {
                 reply.finish().map(<[u8]>::to_vec)
             }
         };
-        Poll::Ready(self.keep(json))
+        Poll::Ready(self.store_result(json))
     }
 
     /// Stores a conversion result, and reserves the memory that the stream now holds.
-    fn keep(&mut self, json: Result<Vec<u8>, InvalidReply>) -> Result<(), BodyError> {
+    fn store_result(&mut self, json: Result<Vec<u8>, InvalidReply>) -> Result<(), BodyError> {
         self.json = json.map_err(|problem| failed(&problem))?;
         self.reserve()
     }

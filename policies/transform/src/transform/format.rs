@@ -181,7 +181,7 @@ impl Converter {
     }
 
     /// True if the client chooses the format.
-    pub(super) fn is_chosen(&self) -> bool {
+    pub(super) fn is_negotiated(&self) -> bool {
         self.to.len() > 1
     }
 

@@ -25,7 +25,7 @@ use super::{
     Transform,
     error::MappingError,
     format::Format,
-    mapping::{Changes, Mapping, Work},
+    mapping::{Changes, InputBody, Mapping},
     soap,
 };
 
@@ -57,7 +57,7 @@ impl TransformResponse {
 
     /// True if the mapping may apply to the response. Evaluates its condition if that is already
     /// possible.
-    fn takes(&self, response: &Response<ResponseBody>) -> bool {
+    fn may_apply(&self, response: &Response<ResponseBody>) -> bool {
         let status = response.status();
         if !self.mapping.has_condition() {
             // SOAP faults have status 500.
@@ -72,11 +72,11 @@ impl TransformResponse {
         self.mapping.reads_body
             && changed_body::has_whole_body(self.request.view().method, response.status())
             && self.mapping.formats.readable(response.headers()).is_some()
-            && self.takes(response)
+            && self.may_apply(response)
     }
 
     /// Returns the body that the mapping reads, if the response has one.
-    fn work(&self, response: &Response<ResponseBody>) -> Result<Work, MappingError> {
+    fn input_body(&self, response: &Response<ResponseBody>) -> Result<InputBody, MappingError> {
         let body = match self.reads(response).then(|| response.body().content()) {
             None => None,
             Some(Ok(body)) => Some(body.clone()).filter(|body| !body.is_empty()),
@@ -91,7 +91,7 @@ impl TransformResponse {
         if has_body && !response.body().is_end_stream() && self.mapping.refuses(format) {
             return Err(MappingError::Type);
         }
-        Ok(Work::new(response.headers(), format, self.to, body))
+        Ok(InputBody::new(response.headers(), format, self.to, body))
     }
 }
 
@@ -110,19 +110,19 @@ impl ResponseHook for TransformResponse {
         response: &Response<ResponseBody>,
         facts: &ResponseFacts<'_>,
     ) -> Option<Pin<Box<dyn Future<Output = ()> + 'h>>> {
-        if facts.problem.is_some() || !self.takes(response) {
+        if facts.problem.is_some() || !self.may_apply(response) {
             return None;
         }
-        let (work, status) = match self.work(response) {
-            Ok(work) => (work, response.status()),
+        let (input, status) = match self.input_body(response) {
+            Ok(input) => (input, response.status()),
             Err(error) => {
                 self.outcome = Some(Err(error));
                 return None;
             }
         };
-        if !work.is_long() {
+        if !input.is_long() {
             let facts = head_facts(&self.request, (status, response.headers()));
-            let run = |cost_max| self.mapping.run(&work, facts, cost_max);
+            let run = |cost_max| self.mapping.run(&input, facts, cost_max);
             self.outcome = helper::try_here(COST_ON_HELPER, run);
             if self.outcome.is_some() {
                 return None;
@@ -132,7 +132,7 @@ impl ResponseHook for TransformResponse {
             (self.mapping.clone(), self.request.clone(), response.headers().clone());
         let memory = facts.memory.clone();
         let running = helper::run_for(move |waiter| {
-            mapping.run_long(&work, head_facts(&request, (status, &headers)), memory, waiter)
+            mapping.run_on_helper(&input, head_facts(&request, (status, &headers)), memory, waiter)
         });
         Some(Box::pin(async {
             self.outcome = Some(running.await.unwrap_or(Err(MappingError::TooMuchWork)));
@@ -160,7 +160,7 @@ impl ResponseHook for TransformResponse {
         if facts.problem.is_some() {
             return;
         }
-        let is_taken = self.takes(response);
+        let is_taken = self.may_apply(response);
         let changes = match self.outcome {
             Some(Ok(changes)) => changes,
             _ => Changes::default(),
@@ -185,7 +185,7 @@ impl ResponseHook for TransformResponse {
                 None => version.mark_unchanged(response.headers_mut()),
             }
         }
-        if self.mapping.formats.is_chosen() {
+        if self.mapping.formats.is_negotiated() {
             vary::add(response.headers_mut(), &header::ACCEPT);
         }
         if self.mapping.is_personal {

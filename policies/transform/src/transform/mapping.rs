@@ -36,7 +36,7 @@ const BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The memory budget of a mapping, per byte of `max`.
 const MEMORY_PER_BYTE: usize = 16;
 /// The lower bound on `max` when the memory budget is computed.
-const MAX_MIN: usize = 1 << 20;
+const BUDGET_BYTES_MIN: usize = 1 << 20;
 
 /// The compiled changes to a request or response.
 #[derive(Debug)]
@@ -96,7 +96,7 @@ enum BodyChange {
 
 /// The input body of a mapping.
 #[derive(Debug)]
-pub(super) struct Work {
+pub(super) struct InputBody {
     encoding: BodyEncoding,
     /// `None` if the message has no readable body, or if the mapping does not need it.
     body: Option<Bytes>,
@@ -104,9 +104,9 @@ pub(super) struct Work {
     /// The new format, or `None` if it does not change.
     to: Option<Format>,
     /// True if the body is only assumed to be JSON. If parsing fails, it counts as another type.
-    is_guess: bool,
+    is_assumed_json: bool,
     /// True if the `Content-Type` is ambiguous, so that receivers could assume different formats.
-    is_type_unclear: bool,
+    is_type_ambiguous: bool,
 }
 
 /// The changes that a mapping makes to one message.
@@ -122,7 +122,7 @@ pub(super) struct Changes {
     failures: Vec<Reason>,
 }
 
-impl Work {
+impl InputBody {
     /// Creates the input for a message with these headers. `format` is `None` if the body can't be
     /// read.
     pub(super) fn new(
@@ -131,12 +131,19 @@ impl Work {
         to: Option<Format>,
         body: Option<Bytes>,
     ) -> Self {
-        let is_guess = ContentKind::from_headers(headers) == ContentKind::Unknown;
+        let is_assumed_json = ContentKind::from_headers(headers) == ContentKind::Unknown;
         let mut types = headers.get_all(header::CONTENT_TYPE).iter();
-        let is_type_unclear =
+        let is_type_ambiguous =
             types.next().is_none_or(|kind| kind.as_bytes().contains(&b',')) || types.next().is_some();
         let format = format.unwrap_or(Format::Json);
-        Self { encoding: BodyEncoding::from_headers(headers), body, format, to, is_guess, is_type_unclear }
+        Self {
+            encoding: BodyEncoding::from_headers(headers),
+            body,
+            format,
+            to,
+            is_assumed_json,
+            is_type_ambiguous,
+        }
     }
 
     /// True if the mapping would take too long for a worker thread.
@@ -249,12 +256,12 @@ impl Mapping {
     /// parameter or status is left out, and a condition counts as false.
     pub(super) fn run(
         &self,
-        work: &Work,
+        input: &InputBody,
         facts: MessageFacts<'_>,
         cost_max: u64,
     ) -> Result<Changes, MappingError> {
         let began = Instant::now();
-        let outcome = self.changes(work, facts, cost_max);
+        let outcome = self.changes(input, facts, cost_max);
         let failures: &[Reason] = match &outcome {
             Ok(changes) => &changes.failures,
             // The mapping will be retried on a helper thread.
@@ -268,26 +275,31 @@ impl Mapping {
     }
 
     /// As [`run`](Self::run), on a helper thread. The mapping charges its memory to `memory`.
-    pub(super) fn run_long(
+    pub(super) fn run_on_helper(
         &self,
-        work: &Work,
+        input: &InputBody,
         facts: MessageFacts<'_>,
         memory: Arc<Memory>,
         waiter: &Waiter,
     ) -> Result<Changes, MappingError> {
-        let budget = Budget::new(memory, self.bytes_max.max(MAX_MIN) * MEMORY_PER_BYTE, waiter);
-        let outcome = self.run(work, MessageFacts { budget: Some(&budget), ..facts }, COST_ON_HELPER);
+        let budget = Budget::new(memory, self.bytes_max.max(BUDGET_BYTES_MIN) * MEMORY_PER_BYTE, waiter);
+        let outcome = self.run(input, MessageFacts { budget: Some(&budget), ..facts }, COST_ON_HELPER);
         // A condition that has failed for lack of memory must not let the body pass unchanged.
         budget.shortage().map_or(outcome, |shortage| Err(shortage.into()))
     }
 
-    fn changes(&self, work: &Work, facts: MessageFacts<'_>, cost_max: u64) -> Result<Changes, MappingError> {
-        let body = match self.read(work, facts.budget) {
+    fn changes(
+        &self,
+        input: &InputBody,
+        facts: MessageFacts<'_>,
+        cost_max: u64,
+    ) -> Result<Changes, MappingError> {
+        let body = match self.read(input, facts.budget) {
             Ok(body) => body,
             // Only the body passes unchanged: clients must not bypass the other changes.
             Err(MappingError::Larger(_)) if self.passes_larger => None,
             Err(MappingError::Encoding | MappingError::Json(_) | MappingError::Xml(_))
-                if self.passes_invalid || (work.is_guess && !self.refuses(None)) =>
+                if self.passes_invalid || (input.is_assumed_json && !self.refuses(None)) =>
             {
                 None
             }
@@ -310,26 +322,26 @@ impl Mapping {
         }
         let is_request = facts.response.is_none();
         // An envelope is sent even if the request has no body.
-        let is_new = work.to == Some(Format::Soap);
+        let is_new = input.to == Some(Format::Soap);
         let changed = match (&self.body, value) {
             (BodyChange::Replace(program), _) if value.is_some() || is_new => {
                 Some(program.run_json(&facts, cost_max)?)
             }
             (BodyChange::Edit(edit), Some(document)) if is_request => {
-                let spelling = work.to.unwrap_or(work.format).spelling();
+                let spelling = input.to.unwrap_or(input.format).spelling();
                 Some(edit.apply_untrusted(document, spelling, &facts, cost_max)?)
             }
             (BodyChange::Edit(edit), Some(document)) => Some(edit.apply(document, &facts, cost_max)?),
             _ => None,
         };
-        let format = work.to.filter(|to| *to != work.format && (body.is_some() || is_new));
+        let format = input.to.filter(|to| *to != input.format && (body.is_some() || is_new));
         let unchanged = || value.map_or_else(|| b"{}".to_vec(), Value::to_json);
         let changed = changed.or_else(|| format.map(|_| unchanged()));
-        let to = format.unwrap_or(work.format);
+        let to = format.unwrap_or(input.format);
         let write = |json| self.formats.write(to, json, body.as_ref(), self.bytes_max, facts.budget);
         let body = changed.map(write).transpose()?;
         // A JSON string can smuggle form fields.
-        let format = format.or((is_request && work.is_type_unclear).then_some(work.format));
+        let format = format.or((is_request && input.is_type_ambiguous).then_some(input.format));
         let status = self.status.as_ref().map(|status| run_status(status, &facts, cost_max));
         let (headers, query) = (self.headers.render(&facts, cost_max), self.query.render(&facts, cost_max));
         let mut failures = [&*headers.failures, &*query.failures].concat();
@@ -341,9 +353,9 @@ impl Mapping {
     }
 
     /// Returns the body as a value.
-    fn read(&self, work: &Work, budget: Option<&Budget>) -> Result<Option<ReadBody>, MappingError> {
-        let body = work.body.clone();
-        body.map(|body| self.formats.read(work.format, &work.encoding, body, self.bytes_max, budget))
+    fn read(&self, input: &InputBody, budget: Option<&Budget>) -> Result<Option<ReadBody>, MappingError> {
+        let body = input.body.clone();
+        body.map(|body| self.formats.read(input.format, &input.encoding, body, self.bytes_max, budget))
             .transpose()
     }
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     error::MappingError,
-    mapping::{Changes, Mapping, Work},
+    mapping::{Changes, InputBody, Mapping},
     spec::Spec,
 };
 use crate::KIT;
@@ -44,8 +44,8 @@ fn run_within(response: &Value, body: &str, cost_max: u64) -> Result<Changes, Ma
     let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(kind))]);
     let mapping = mapping.unwrap();
     let (format, to) = (mapping.formats.readable(&headers), mapping.formats.choose(&headers));
-    let work = Work::new(&headers, format, to, Some(Bytes::copy_from_slice(body.as_bytes())));
-    mapping.run(&work, facts, cost_max)
+    let input = InputBody::new(&headers, format, to, Some(Bytes::copy_from_slice(body.as_bytes())));
+    mapping.run(&input, facts, cost_max)
 }
 
 fn body(response: &Value, body: &str) -> String {

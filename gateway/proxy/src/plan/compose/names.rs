@@ -72,8 +72,13 @@ impl Source {
 }
 
 /// True if all of these variables are client-controlled.
-pub(crate) fn are_client_controlled(sources: &[Source], names: &[Name], is_item_client_controlled: bool) -> bool {
-    !names.is_empty() && names.iter().all(|name| source(sources, name).is_client_controlled(is_item_client_controlled))
+pub(crate) fn are_client_controlled(
+    sources: &[Source],
+    names: &[Name],
+    is_item_client_controlled: bool,
+) -> bool {
+    !names.is_empty()
+        && names.iter().all(|name| source(sources, name).is_client_controlled(is_item_client_controlled))
 }
 
 /// The variables of the path templates of a route.

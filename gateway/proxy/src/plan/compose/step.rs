@@ -98,7 +98,13 @@ impl PlannedStep {
             let (list, add) = (list?, each.add.as_deref().map(Into::into));
             let limit = |number: u32| usize::try_from(number).unwrap_or(usize::MAX).max(1);
             let (calls_max, parallel) = (limit(each.max_calls), limit(each.parallel));
-            Some(Box::new(Each { is_client_controlled: reader.is_client_controlled(&list), list, add, calls_max, parallel }))
+            Some(Box::new(Each {
+                is_client_controlled: reader.is_client_controlled(&list),
+                list,
+                add,
+                calls_max,
+                parallel,
+            }))
         });
         let target = compile_target(spec, path, reader);
         let headers = reader.headers(path, &spec.headers);

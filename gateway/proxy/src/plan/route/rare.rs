@@ -139,7 +139,8 @@ impl NewTarget {
             if CompiledRedirect::is_fixed(to) {
                 CompiledRewrite::compile(to, is_raw, &location, violations).map(NewPath::Rewrite)
             } else {
-                NewPathTemplate::compile(to, is_raw, facts::head_scope(), &location, violations).map(NewPath::Text)
+                NewPathTemplate::compile(to, is_raw, facts::head_scope(), &location, violations)
+                    .map(NewPath::Text)
             }
         });
         let host = spec.host.as_deref().and_then(|host| {

@@ -17,7 +17,10 @@ pub(crate) struct StepFailure {
 /// Returns the headers of a target's error response that tell the client how to proceed. A 401
 /// response needs `WWW-Authenticate` (RFC 9110, section 15.5.2). `Proxy-Authenticate` is for the
 /// gateway alone.
-pub(super) fn error_headers_for_client(status: StatusCode, headers: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
+pub(super) fn error_headers_for_client(
+    status: StatusCode,
+    headers: &HeaderMap,
+) -> Vec<(HeaderName, HeaderValue)> {
     let challenges = headers.get_all(header::WWW_AUTHENTICATE).iter();
     let challenges = challenges.filter(|_| status == StatusCode::UNAUTHORIZED);
     let retry_after = headers.get(header::RETRY_AFTER).map(|value| (header::RETRY_AFTER, value.clone()));

@@ -70,7 +70,8 @@ impl Upstreams<'_> {
             }
             Err(failure) => (Err(failure), 0),
         };
-        let response = self.with_deadline(end_ms, self.change_response(outcome, start.hooks, is_from_policy)).await;
+        let response =
+            self.with_deadline(end_ms, self.change_response(outcome, start.hooks, is_from_policy)).await;
         self.budget.release(received);
         let (head, body) = response?.into_parts();
         let body = match body.content().ok().cloned() {

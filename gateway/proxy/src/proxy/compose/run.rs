@@ -110,7 +110,9 @@ pub(crate) async fn run<T: Targets>(
         values: (0..steps).map(|_| OnceCell::new()).collect(),
         reports: RefCell::new(vec![StepReport::default(); steps]),
         // The response is private if there is a caller, because every target sees its identity.
-        cache_control: Cell::new(MergedCacheControl::new(composition.is_private || request.view.caller.is_some())),
+        cache_control: Cell::new(MergedCacheControl::new(
+            composition.is_private || request.view.caller.is_some(),
+        )),
     };
     let response = match run.steps().await {
         Ok(()) => run.respond().await.map_err(|failure| FailedStep { step: None, failure, response: None }),

@@ -99,7 +99,11 @@ impl Targets for Upstreams<'_> {
 
 impl Upstreams<'_> {
     /// Sends a request, and reads its response.
-    async fn exchange(&self, call: Call, sending: &mut StepRequestState) -> Result<Response<Bytes>, StepFailure> {
+    async fn exchange(
+        &self,
+        call: Call,
+        sending: &mut StepRequestState,
+    ) -> Result<Response<Bytes>, StepFailure> {
         let step = &self.composition.steps[sending.step];
         let upstream = self.upstream(sending.step).await?;
         let host = upstream.endpoints.all().first().map(|endpoint| &*endpoint.authority);
