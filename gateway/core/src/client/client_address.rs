@@ -6,8 +6,8 @@ use http::{HeaderMap, HeaderName, header};
 
 use crate::{message::forwarded::X_FORWARDED_FOR, support::cidr::Cidr};
 
-/// Headers that some proxies use for the client's address instead of `X-Forwarded-For`. They are
-/// not read: a proxy that sets one header may pass on the other headers unchanged from the client.
+/// Alternatives to `X-Forwarded-For` that some proxies use. The gateway ignores them, because a
+/// proxy that sets one of these headers may forward the others unchanged from the client.
 pub(crate) const UNREAD: [HeaderName; 16] = [
     header::FORWARDED,
     HeaderName::from_static("x-real-ip"),
@@ -32,7 +32,7 @@ pub(crate) const UNREAD: [HeaderName; 16] = [
 pub struct ClientAddress {
     nearest: IpAddr,
     is_exact: bool,
-    /// True for a trusted proxy, which stands for many clients.
+    /// True if the address is a trusted proxy, which is shared by many clients.
     is_proxy: bool,
 }
 
@@ -69,8 +69,8 @@ impl ClientAddress {
         self.is_exact.then_some(self.nearest)
     }
 
-    /// Returns the address if it stands for one client, or `None` for a trusted proxy that does not
-    /// report its clients.
+    /// Returns the address if it identifies a single client, or `None` for a trusted proxy that
+    /// does not report its clients.
     pub fn single(self) -> Option<IpAddr> {
         (!self.is_proxy).then_some(self.nearest)
     }
@@ -82,9 +82,8 @@ impl ClientAddress {
     }
 }
 
-/// Reads an address as proxies write it: `192.0.2.1`, `2001:db8::1` or `[2001:db8::1]`, with or
-/// without a port, a zone, spaces and quotes (RFC 7239, section 6). Returns `None` for `unknown`
-/// and for made-up identifiers.
+/// Parses `192.0.2.1`, `2001:db8::1` or `[2001:db8::1]`, with or without a port, a zone, spaces and
+/// quotes (RFC 7239, section 6). Returns `None` for `unknown` and for obfuscated identifiers.
 fn read(node: &[u8]) -> Option<IpAddr> {
     let node = std::str::from_utf8(node).ok()?.trim_matches([' ', '\t']);
     let node = node.strip_prefix('"').and_then(|node| node.strip_suffix('"')).unwrap_or(node);

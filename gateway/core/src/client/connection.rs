@@ -30,21 +30,20 @@ use crate::{
     tls::{ClientCertificate, Handshake, certificates::Certificates},
 };
 
-/// How long the gateway still reads from a client that sends a request body after it got its
-/// response.
+/// How long the gateway keeps reading a request body after it has sent the response.
 const LINGER_MS: u64 = 1_000;
 
 /// During a graceful shutdown, a new connection stays open for this long, because its first request
 /// may be on the way.
 const FRESH_MS: u64 = 500;
 
-/// The state from which the timeouts of a connection are detected. Only the connection's worker
-/// thread uses it. The fields are atomic because the socket type below TLS must be `Send`. Times
-/// come from [`timer::now_ms`]; 0 means that the gateway does not wait.
+/// Tracks a connection's activity to detect timeouts. Only the connection's worker thread uses it;
+/// the fields are atomic because the socket type below TLS must be `Send`. Times come from
+/// [`timer::now_ms`]; 0 means that the gateway is not waiting.
 #[derive(Debug, Default)]
 pub struct Watch {
     tunnel: AtomicBool,
-    /// True if the gateway reads from the client for a short time after it has closed its side.
+    /// True for a lingering close: the gateway briefly keeps reading after it shuts down writing.
     may_linger: AtomicBool,
     parse_error: OnceLock<h1::ParseError>,
     head_since_ms: AtomicU64,
@@ -58,7 +57,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// The connection was upgraded: from now on it carries other data than HTTP messages.
+    /// Marks the connection as upgraded: it no longer carries HTTP messages.
     pub fn become_tunnel(&self) {
         self.tunnel.store(true, Relaxed);
     }
@@ -67,7 +66,7 @@ impl Watch {
         self.tunnel.load(Relaxed)
     }
 
-    /// Makes the gateway read from the client for a short time after it has closed its side.
+    /// Enables a lingering close: the gateway briefly keeps reading after it shuts down writing.
     pub fn enable_lingering(&self) {
         self.may_linger.store(true, Relaxed);
     }
@@ -87,8 +86,8 @@ impl Watch {
         self.parse_error.get().copied()
     }
 
-    /// The gateway waits for data from the client. `in_message` is true if a part of a request has
-    /// arrived, and `in_head` if its head is incomplete.
+    /// Records that the gateway is waiting for the client. `in_message` is true if part of a
+    /// request has arrived, and `in_head` if the request head is incomplete.
     pub(crate) fn wait_for_data(&self, in_message: bool, in_head: bool) {
         if !in_message {
             self.head_since_ms.store(0, Relaxed);
@@ -99,13 +98,13 @@ impl Watch {
         }
     }
 
-    /// The client has sent this many bytes. The timeout of a head is not extended, so sending it
-    /// byte by byte does not help.
+    /// Records bytes read from the client. This does not extend the timeout for the request head,
+    /// so a client gains nothing by sending the head byte by byte.
     pub(crate) fn record_read(&self, bytes: usize) {
         self.sending.record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
-    /// Evaluates the result of a write to the client.
+    /// Records the result of a write to the client.
     pub(crate) fn record_write(&self, written: &Poll<io::Result<usize>>) {
         match written {
             Poll::Pending => self.reading.start_waiting(timer::now_ms()),
@@ -124,13 +123,13 @@ impl Watch {
         }
     }
 
-    /// Starts the time in which the gateway still reads after it has closed its side.
+    /// Starts the timer of the lingering close.
     pub fn begin_lingering(&self) {
         self.linger_since_ms.store(timer::now_ms(), Relaxed);
     }
 }
 
-/// Whether a connection must end.
+/// When a connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
     None,
@@ -152,15 +151,15 @@ pub struct Connection {
     pub local: Option<SocketAddr>,
     /// The IP address of `peer` as a header value.
     pub peer_value: HeaderValue,
-    /// True for a trusted proxy: it reports the client's address and connection.
+    /// True if the peer is a trusted proxy, whose forwarding headers are believed.
     pub trusted: bool,
-    /// True for a proxy whose headers about the client's identity are passed on.
+    /// True if the peer is a proxy whose identity headers are forwarded.
     pub is_identity_trusted: bool,
     /// True if the connection uses TLS.
     pub secure: bool,
     /// The port of the listener.
     pub port: u16,
-    /// The progress of the client, from which timeouts are detected.
+    /// The client's activity, tracked to detect timeouts.
     pub watch: Arc<Watch>,
     /// The cached `Host` of the last request.
     pub host: LastHost,
@@ -168,9 +167,9 @@ pub struct Connection {
     handshake: OnceCell<Box<Handshake>>,
     /// The requests in progress, if the connection uses HTTP/2.
     pub streams: Streams,
-    /// The targets at which the client has logged in for the whole connection.
+    /// The targets with which the client uses connection-based authentication.
     pub logins: Logins,
-    /// Interim responses of targets that wait to be sent, if the connection uses HTTP/1.1.
+    /// Queued interim responses from targets, if the connection uses HTTP/1.1.
     pub interims: Interims,
     /// The number of exchanges in progress.
     exchanges: Cell<u32>,
@@ -245,7 +244,7 @@ impl Connection {
         !self.used.get() && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < FRESH_MS
     }
 
-    /// Counts as an exchange until the returned guard is dropped. For work other than requests.
+    /// Marks the connection as busy until the guard is dropped. For work other than requests.
     pub fn keep_busy(self: &Rc<Self>) -> BusyGuard {
         self.begin_exchange();
         BusyGuard(self.clone())
@@ -261,7 +260,7 @@ impl Connection {
     pub fn end_soon(&self) {
         if self.ending.get() == Ending::None {
             self.ending.set(Ending::Soon);
-            // An HTTP/2 connection announces its end at once.
+            // Wake the task, because HTTP/2 announces the close immediately.
             if let Some(waker) = self.waker.borrow_mut().take() {
                 waker.wake();
             }
@@ -294,8 +293,8 @@ impl Connection {
         .await
     }
 
-    /// Ends the connection, or streams of it, if the client has exceeded a timeout. Returns the
-    /// limit if the client has exceeded it just now.
+    /// Closes the connection, or resets its streams, if the client has exceeded a timeout. Returns
+    /// the limit that was newly exceeded, if any.
     pub fn sweep(&self, limits: &Limits) -> Option<Limit> {
         let now = timer::now_ms();
         let over = |since: u64, limit_ms: u64| since != 0 && now.saturating_sub(since) > limit_ms;

@@ -1,9 +1,8 @@
-//! Logins that authenticate a connection instead of a request: NTLM, Negotiate and Kerberos (RFC
-//! 4559).
+//! Connection-based authentication: NTLM, Negotiate and Kerberos (RFC 4559).
 //!
-//! A target treats every request on such a connection as a request of the user who logged in. From
-//! the first message of a login on, the connection to the target therefore serves one client
-//! connection alone, and further requests of that client connection go to the same target.
+//! A target attributes every request on such a connection to the user who logged in. So once a
+//! login begins, the upstream connection is pinned to one client connection, and further requests
+//! on that client connection go to the same target.
 
 use std::{
     cell::{OnceCell, RefCell},
@@ -14,13 +13,13 @@ use std::{
 use http::{HeaderMap, HeaderName, header};
 use smallvec::SmallVec;
 
-/// The authentication schemes that log in a connection, in lower case.
+/// The connection-based authentication schemes, in lower case.
 const SCHEMES: [&[u8]; 4] = [b"negotiate", b"ntlm", b"kerberos", b"nego2"];
-/// The maximum number of targets that keep a login of one client connection. The oldest is removed
+/// The maximum number of targets to which one client connection is pinned. The oldest is evicted
 /// first.
 const TARGETS_MAX: usize = 8;
 
-/// True if the request carries a message of such a login.
+/// True if the request uses a connection-based authentication scheme.
 pub fn is_sent(request: &HeaderMap) -> bool {
     // One pass over all names is faster than a lookup for each header.
     request.keys().any(|name| {
@@ -28,16 +27,15 @@ pub fn is_sent(request: &HeaderMap) -> bool {
     })
 }
 
-/// True if the response asks for such a login, or continues one.
+/// True if the response starts or continues connection-based authentication.
 pub fn is_requested(response: &HeaderMap) -> bool {
     response.keys().any(|name| {
         matches!(*name, header::WWW_AUTHENTICATE | header::PROXY_AUTHENTICATE) && names_scheme(response, name)
     })
 }
 
-/// True if a value of this header, or a part after a comma, begins with a scheme in [`SCHEMES`].
-/// Commas in quotes are not recognised. At worst, a connection is then reserved for one client
-/// without need.
+/// True if any comma-separated element of this header begins with a scheme in [`SCHEMES`]. Quoted
+/// commas are treated as separators too; at worst, a connection is then pinned needlessly.
 fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers.get_all(name).iter().any(|value| {
         value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).any(|part| {
@@ -47,7 +45,7 @@ fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
     })
 }
 
-/// The client that a logged-in connection to a target serves.
+/// The client to which an authenticated upstream connection is pinned.
 #[derive(Debug, Clone, Default)]
 pub struct LoginOwner {
     /// The client connection.
@@ -71,7 +69,7 @@ impl PartialEq for LoginOwner {
     }
 }
 
-/// The targets that keep a login of one client connection.
+/// The targets at which one client connection has logged in.
 #[derive(Debug, Default)]
 pub struct Logins {
     /// The ids of the targets. The latest target is last.
@@ -81,14 +79,13 @@ pub struct Logins {
 }
 
 impl Logins {
-    /// Returns the mark for connections to targets that serve only the client with this address on
-    /// this client connection.
+    /// Returns the key that pins upstream connections to this client connection and client address.
     pub fn owner(&self, address: IpAddr) -> LoginOwner {
         let connection = Rc::downgrade(self.alive.get_or_init(Rc::default));
         LoginOwner { connection, address: Some(address) }
     }
 
-    /// Remembers a target as the latest at which the client logs in.
+    /// Records a login at this target, as the most recent one.
     pub fn add(&self, target: u64) {
         let mut targets = self.targets.borrow_mut();
         targets.retain(|known| *known != target);
@@ -98,18 +95,17 @@ impl Logins {
         targets.push(target);
     }
 
-    /// True if the client logs in at the target with this id.
+    /// True if the client has begun a login at the target with this id.
     pub fn has(&self, target: u64) -> bool {
         self.targets.borrow().contains(&target)
     }
 
-    /// True if the client logs in at no target.
+    /// True if the client has not begun any login.
     pub fn is_empty(&self) -> bool {
         self.targets.borrow().is_empty()
     }
 
-    /// The result of `find` for the latest target for which there is one. `find` gets the target's
-    /// id.
+    /// Calls `find` with each target id, most recent first, and returns the first `Some`.
     pub fn find_latest<T>(&self, find: impl FnMut(&u64) -> Option<T>) -> Option<T> {
         self.targets.borrow().iter().rev().find_map(find)
     }

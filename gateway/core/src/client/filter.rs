@@ -12,17 +12,18 @@ use http_body::{Body, Frame, SizeHint};
 use super::upload::{ChangedBody, RequestBody};
 use crate::message::body::{BodyError, FramePoll};
 
-/// Sees the parts of a request body on their way to the target. An error ends the request.
+/// Inspects or changes the chunks of a request body as they are forwarded. An error aborts the
+/// request.
 pub trait BodyFilter: Debug + Unpin {
-    /// False if the target gets another number of bytes than the client sends.
+    /// False if the filter can change the length of the body.
     const KEEPS_LENGTH: bool = true;
 
-    /// Returns the bytes that the target gets for this part. There may be none yet.
+    /// Returns the bytes to forward for this chunk. They may be empty.
     fn data(&mut self, data: Bytes) -> Result<Bytes, BodyError> {
         Ok(data)
     }
 
-    /// Checks that the body may end after the parts so far.
+    /// Checks that the body is valid if it ends here.
     fn check_end(&self) -> Result<(), BodyError> {
         Ok(())
     }

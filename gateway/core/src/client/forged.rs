@@ -1,4 +1,4 @@
-//! Removes the client's own values of the request headers that the gateway sets or removes.
+//! Strips client-supplied values from the request headers that the gateway sets or removes.
 
 use http::{HeaderMap, HeaderName};
 

@@ -1,8 +1,8 @@
-//! Clients that close their sending side before they have the response, as `nc -N` and simple scripts
-//! do.
+//! Clients that half-close the connection before they get the response, as `nc -N` and simple
+//! scripts do.
 //!
-//! For TCP, a client that has left looks the same, until it gets more data: then its system resets the
-//! connection. So the gateway sends the beginning of the response early, which is always the same.
+//! In TCP, a disconnected client looks like a half-closed one until it is sent data, which triggers
+//! a reset. To tell them apart, the gateway sends the constant prefix of the status line early.
 
 use std::{
     any::Any,
@@ -20,7 +20,7 @@ use tokio_rustls::server::TlsStream;
 use super::watched::Watched;
 use crate::{message::h1::io::Io, support::timer::TICK};
 
-/// The beginning of every response.
+/// The constant prefix of every status line.
 pub(super) const BEGINNING: &[u8] = b"HTTP/1.1 ";
 
 /// A client that has closed its sending side, and may still read.
@@ -34,7 +34,7 @@ impl HalfClosed {
         Self { next_check: Box::pin(tokio::time::sleep(TICK)) }
     }
 
-    /// Waits until the client's system has reset the connection.
+    /// Waits for a TCP reset from the client.
     pub(super) fn poll_reset(&mut self, io: &RefCell<Io>, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             if socket(&io.borrow()).is_none_or(|socket| !matches!(socket.take_error(), Ok(None))) {
@@ -46,7 +46,7 @@ impl HalfClosed {
     }
 }
 
-/// Returns the socket of a client, which shows a reset. A TLS stream reads nothing after its `close_notify`.
+/// Returns the raw socket, to detect a reset: a TLS stream stops reading after `close_notify`.
 pub(super) fn socket(io: &Io) -> Option<&TcpStream> {
     match io {
         Io::Tcp(socket) => Some(socket),
@@ -57,7 +57,7 @@ pub(super) fn socket(io: &Io) -> Option<&TcpStream> {
     }
 }
 
-/// Removes the beginning of a response that was already sent. The response starts at this position.
+/// Removes the status line prefix that was sent early. The response starts at `at`.
 pub(super) fn remove_beginning(out: &mut Vec<u8>, at: usize) {
     if out.get(at..).is_some_and(|head| head.starts_with(BEGINNING)) {
         out.drain(at..at + BEGINNING.len());

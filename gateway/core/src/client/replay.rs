@@ -1,4 +1,4 @@
-//! Keeps a copy of a request body while it is sent, so that a retry can send it again.
+//! Buffers a request body while it is sent, so that a retry can replay it.
 
 use std::{
     cell::{Cell, RefCell},
@@ -16,16 +16,15 @@ use crate::{
     message::body::{BodyError, FramePoll},
 };
 
-/// The maximum memory for the kept bodies of a worker, in bytes, including the overhead for each
-/// chunk.
+/// The maximum memory for a worker's replay buffers, in bytes, including per-chunk overhead.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 
-/// The memory that a worker uses for kept bodies, in bytes.
+/// The memory that a worker uses for replay buffers, in bytes.
 #[derive(Debug, Clone, Default)]
 pub struct KeptBytes(Rc<Cell<usize>>);
 
-/// A request body with a copy of all data read from it. If the body exceeds its limit, the copy is
-/// dropped.
+/// A request body that buffers all data read from it. If the body exceeds the size limit, the
+/// buffer is dropped.
 #[derive(Debug)]
 pub struct Replay {
     source: RefCell<Source>,
@@ -62,7 +61,7 @@ pub struct ReplayReader {
 }
 
 impl Replay {
-    /// Keeps up to `bytes_max` bytes of this body.
+    /// Buffers up to `bytes_max` bytes of this body.
     pub fn new(body: RequestBody, bytes_max: usize, memory: &KeptBytes) -> Rc<Self> {
         let source = Source { body, frames: Vec::new(), bytes: 0, is_kept: true, is_at_end: false };
         Rc::new(Self {
@@ -87,21 +86,20 @@ impl Replay {
         Some(RequestBody::Kept(ReplayReader { replay: self, number, next: 0 }))
     }
 
-    /// Returns the complete body for an additional reader, which does not affect the present one.
-    /// Returns `None` unless the body has arrived completely and is kept.
+    /// Returns a second reader of the body, which does not affect the current reader. Returns
+    /// `None` unless the whole body is buffered.
     pub fn additional_reader(self: Rc<Self>) -> Option<RequestBody> {
         let number = self.latest_reader.get();
         self.is_complete().then_some(RequestBody::Kept(ReplayReader { replay: self, number, next: 0 }))
     }
 
-    /// True if the body has arrived completely and is kept.
+    /// True if the whole body has arrived and is buffered.
     fn is_complete(&self) -> bool {
         let source = self.source.borrow();
         source.is_kept && (source.is_at_end || source.body.is_end_stream())
     }
 
-    /// Returns the body without its trailers, or `None` unless it has arrived completely and is
-    /// kept.
+    /// Returns the body without its trailers, or `None` unless the whole body is buffered.
     pub fn copy(&self) -> Option<Bytes> {
         if !self.is_complete() {
             return None;
@@ -120,14 +118,14 @@ impl Replay {
         })
     }
 
-    /// True if everything that has arrived is kept.
+    /// True if all data received so far is buffered.
     pub fn is_kept(&self) -> bool {
         self.source.borrow().is_kept
     }
 }
 
 impl Source {
-    /// Keeps a part, or drops the copy if it would become too large.
+    /// Buffers a frame, or drops the buffer if it would become too large.
     fn keep(&mut self, part: Part, bytes_max: usize, memory: &Cell<usize>) {
         let more = match &part {
             Part::Data(data) => data.len(),
@@ -159,7 +157,7 @@ impl Drop for Replay {
 }
 
 impl ReplayReader {
-    /// Returns the kept body if this is its only user.
+    /// Returns the replay buffer if this reader holds the only reference.
     pub fn sole_owner(&self) -> Option<Rc<Replay>> {
         (Rc::strong_count(&self.replay) == 1).then(|| self.replay.clone())
     }
@@ -178,7 +176,7 @@ impl Body for ReplayReader {
         let this = self.get_mut();
         let replay = &*this.replay;
         if this.number != replay.latest_reader.get() {
-            // A later attempt reads the body now. This one must not send more of it.
+            // A later attempt has taken over the body, so this attempt must stop sending.
             return Poll::Pending;
         }
         let source = &mut *replay.source.borrow_mut();

@@ -30,7 +30,7 @@ pub struct Stream {
     sending: ClientLag,
     /// How far the client is behind with reading the response.
     reading: ClientLag,
-    /// The size of the last response chunk that hyper got, in bytes.
+    /// The size of the last response chunk passed to hyper, in bytes.
     last_chunk_bytes: Cell<usize>,
     /// The lowest allowed rate in bytes per second.
     rate_min: u64,
@@ -41,18 +41,18 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// The gateway waits for more of the request body.
+    /// Records that the gateway is waiting for more of the request body.
     pub(crate) fn wait_for_body(&self) {
         self.sending.start_waiting(timer::now_ms());
     }
 
-    /// The client has sent this many bytes of the request body.
+    /// Records bytes of the request body received from the client.
     pub(crate) fn record_received(&self, bytes: usize) {
         self.sending.record_bytes(timer::now_ms(), bytes, self.rate_min);
     }
 
-    /// The response has begun. From now on the client may be silent for any time: in a gRPC call,
-    /// for example, client and target decide when messages are sent.
+    /// Records the start of the response. From now on the client may stay silent indefinitely: in a
+    /// gRPC call, for example, client and target decide when messages are sent.
     pub fn begin_response(&self) {
         self.has_response.set(true);
     }
@@ -62,23 +62,23 @@ impl Stream {
         self.has_response.get()
     }
 
-    /// Hyper polls the response body again, so the client has read the previous chunk.
+    /// Records that hyper polled the response body again, so the client has read the last chunk.
     pub fn response_polled(&self) {
         self.reading.record_bytes(timer::now_ms(), self.last_chunk_bytes.replace(0), self.rate_min);
     }
 
-    /// Hyper has got a chunk of the response, and keeps it until the client reads it.
+    /// Records a response chunk passed to hyper, which buffers it until the client reads it.
     pub fn record_chunk(&self, bytes: usize) {
         self.last_chunk_bytes.set(bytes);
         self.reading.start_waiting(timer::now_ms());
     }
 
-    /// Hyper has got the complete response.
+    /// Records that the complete response was passed to hyper.
     pub fn complete_response(&self) {
         self.is_complete.set(true);
     }
 
-    /// True if hyper has got the complete response.
+    /// True if the complete response was passed to hyper.
     pub fn is_complete(&self) -> bool {
         self.is_complete.get()
     }
@@ -98,8 +98,8 @@ impl Streams {
         }
     }
 
-    /// Resets each stream whose client has exceeded a timeout. Returns the limit if a client has
-    /// exceeded one just now.
+    /// Resets each stream whose client has exceeded a timeout. Returns the limit that was newly
+    /// exceeded, if any.
     pub(crate) fn sweep(&self, now_ms: u64, stall_ms: u64) -> Option<Limit> {
         let mut exceeded = None;
         for stream in &*self.open.borrow() {

@@ -30,10 +30,9 @@ use crate::{
     support::timer,
 };
 
-/// The maximum number of bytes of an unneeded body that are read and discarded to keep the
-/// connection open.
+/// The maximum number of bytes drained from an unneeded body to keep the connection open.
 pub const UNWANTED_BYTES_MAX: u64 = 64 * 1024;
-/// The maximum number of bytes of the beginning of a body that are kept to recognise its format.
+/// The maximum length of the body prefix that is stored to detect the body's format.
 pub const BEGINNING_MAX: usize = 128;
 /// How long an upload may stall after the response to its request has ended.
 pub const UPLOAD_WAIT: Duration = Duration::from_secs(2);
@@ -46,8 +45,8 @@ pub struct Progress {
     ended_at_ms: Cell<u64>,
     /// How many bytes have been forwarded.
     bytes: Cell<u64>,
-    /// Since when the target has not read more of the body ([`timer::now_ms`]), or 0 while the
-    /// gateway waits for the client.
+    /// When the gateway began to wait for the target to read more ([`timer::now_ms`]), or 0 while
+    /// it waits for the client.
     unread_since_ms: Cell<u64>,
     /// True if the client did not send the body completely, or sent an invalid one.
     is_broken: Cell<bool>,
@@ -59,7 +58,7 @@ pub struct Progress {
     bytes_max: Cell<Option<u64>>,
     /// The copy for taps.
     copy: OnceCell<Rc<BodyCopy>>,
-    /// The names of trailers that the target must not get.
+    /// The names of trailers that must not be forwarded.
     withheld: RefCell<Vec<HeaderName>>,
 }
 
@@ -69,23 +68,23 @@ impl Progress {
         Some(self.ended_at_ms.get()).filter(|at| *at != 0)
     }
 
-    /// The last byte was forwarded.
+    /// Records that the last byte was forwarded.
     pub fn end(&self) {
         self.ended_at_ms.set(timer::now_ms());
     }
 
-    /// The body will be sent again from its beginning.
+    /// Resets the progress, because the body will be sent again.
     pub(crate) fn begin_again(&self) {
         self.ended_at_ms.set(0);
     }
 
-    /// Returns since when the target has not read more of the body ([`timer::now_ms`]), or 0 while
-    /// the gateway waits for the client.
+    /// Returns when the gateway began to wait for the target to read more ([`timer::now_ms`]), or 0
+    /// while it waits for the client.
     pub fn unread_since_ms(&self) -> u64 {
         self.unread_since_ms.get()
     }
 
-    /// The target can read the body from now on.
+    /// Records that the target can read the body from now on.
     pub fn offer(&self) {
         self.unread_since_ms.set(timer::now_ms());
     }
@@ -107,7 +106,7 @@ impl Progress {
         let _ = self.copy.set(copy.clone());
     }
 
-    /// Removes the trailers that the target must not get.
+    /// Removes the trailers that must not be forwarded.
     fn clean(&self, trailers: &mut HeaderMap) {
         headers::clean_trailers(trailers);
         headers::remove_spellings(trailers, &self.withheld.borrow());
@@ -134,7 +133,7 @@ pub struct Upload {
     content: Content,
     /// The first bytes of the part that was read into memory.
     beginning: Bytes,
-    /// The memory of a replaced body, until the target has responded.
+    /// The memory reservation for a replaced body, held until the target responds.
     memory: Option<Permit>,
 }
 
@@ -169,7 +168,7 @@ impl Body for InMemory {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         let mut frame = ready!(Pin::new(&mut self.0).poll_frame(cx));
-        // More names may have been withheld since the trailers were read.
+        // The list of withheld names may have grown since the trailers were read.
         if let Some(Ok(frame)) = &mut frame
             && let Some(trailers) = frame.trailers_mut()
             && let Some(progress) = self.0.source().progress()
@@ -193,7 +192,7 @@ impl Body for InMemory {
     }
 }
 
-/// Copies the first bytes, so that they don't keep all others in memory.
+/// Copies the first bytes, because a slice would keep the whole buffer alive.
 fn beginning(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes.get(..BEGINNING_MAX).unwrap_or(bytes))
 }
@@ -229,8 +228,8 @@ impl Upload {
         self.progress.clone()
     }
 
-    /// Limits the size of the body. Returns the lowest limit so far as an error if the body is
-    /// known to be larger.
+    /// Limits the size of the body. If the body is already known to exceed the lowest limit so far,
+    /// returns that limit as the error.
     pub fn limit(&self, bytes_max: u64) -> Result<(), u64> {
         let lowest = self.progress.bytes_max.get().map_or(bytes_max, |max| max.min(bytes_max));
         self.progress.bytes_max.set(Some(lowest));
@@ -240,7 +239,7 @@ impl Upload {
         }
     }
 
-    /// Keeps trailers with these names from the target.
+    /// Prevents trailers with these names from being forwarded.
     pub fn withhold_trailers(&self, names: &[HeaderName]) {
         self.progress.withheld.borrow_mut().extend_from_slice(names);
     }
@@ -256,7 +255,7 @@ impl Upload {
     pub fn content(&self, bytes_max: usize) -> Content {
         match &self.content {
             Content::Whole(bytes) if bytes.len() > bytes_max => Content::TooLarge(bytes_max),
-            // An earlier policy wanted to read less.
+            // An earlier policy read the body with a lower limit.
             Content::TooLarge(earlier_max) if *earlier_max < bytes_max => Content::Unread,
             content => content.clone(),
         }
@@ -267,7 +266,8 @@ impl Upload {
         &self.beginning
     }
 
-    /// Reads the body into this memory, up to this number of bytes. The target gets the same body.
+    /// Buffers up to `bytes_max` bytes of the body, charged to `memory`. The target still gets the
+    /// whole body.
     pub async fn read(&mut self, bytes_max: usize, memory: Permit) -> Result<(), Missing> {
         let Some(body) = self.body.take() else { return Ok(()) };
         let (body, content) = buffered::read(body, bytes_max, memory).await;
@@ -283,7 +283,7 @@ impl Upload {
         Ok(())
     }
 
-    /// Replaces a body that was read into memory. Fails if there is no room for a longer one.
+    /// Replaces a buffered body. Fails if the memory budget can't cover a longer body.
     pub fn replace(&mut self, bytes: Bytes) -> Result<(), Missing> {
         self.progress.end();
         if let Some(RequestBody::Changed(body)) = &mut self.body {
@@ -305,11 +305,10 @@ impl Upload {
         self.body.take().unwrap_or(RequestBody::Empty)
     }
 
-    /// Discards the body, because the gateway itself has answered the request. If only a small part
-    /// of the body is missing, it is read and discarded, so that the next request can follow on the
-    /// same connection. Otherwise the connection ends with this response, which says so. It also
-    /// ends if the client may omit the body or sent an invalid one (RFC 9110, sections 9.3 and
-    /// 10.1.1; RFC 9112, section 9.6).
+    /// Discards the body, because the gateway itself has answered the request. A small remainder is
+    /// drained, so that the connection can be reused. Otherwise the response announces that the
+    /// connection closes. The connection also closes if the client may omit the body or sent an
+    /// invalid one (RFC 9110, sections 9.3 and 10.1.1; RFC 9112, section 9.6).
     pub fn discard(self, response: &mut HeaderMap) {
         if self.progress.ended_at_ms().is_some() {
             return;
@@ -331,7 +330,7 @@ pub enum RequestBody {
     Empty,
     /// The client's body, read while it arrives.
     Incoming(Incoming, Rc<Progress>),
-    /// The client's body with a copy, in case it must be sent again.
+    /// The client's body with a replay buffer, in case it must be sent again.
     Kept(ReplayReader),
     /// A body from the gateway itself, until it is sent.
     Full(Option<Bytes>),
@@ -344,7 +343,7 @@ pub trait ChangedBody: Body<Data = Bytes, Error = BodyError> + Unpin + std::fmt:
     /// Returns the original body.
     fn source(&self) -> &RequestBody;
 
-    /// Takes the reservation for a body in memory.
+    /// Takes the memory reservation of a buffered body.
     fn take_memory(&mut self) -> Option<Permit> {
         None
     }

@@ -11,8 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::client::connection::Watch;
 
-/// The maximum number of bytes that are read and discarded from a client after the gateway has
-/// closed its side.
+/// The maximum number of bytes that are drained from a client during a lingering close.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The socket of a client connection.
@@ -70,10 +69,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
-    /// Closes the gateway's side of the connection. An HTTP/2 client that still sends, for example
-    /// window updates, is read from for a short time: closing a socket with unread data resets the
-    /// connection, and the client may lose the end of a response (RFC 9112, section 9.6, describes
-    /// this for HTTP/1.1).
+    /// Shuts down writing. If an HTTP/2 client is still sending, for example window updates, the
+    /// gateway briefly keeps reading: closing a socket with unread data resets the connection, and
+    /// the client may lose the end of a response (RFC 9112, section 9.6, describes this for
+    /// HTTP/1.1).
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         if !this.shut {

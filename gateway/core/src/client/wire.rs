@@ -30,11 +30,11 @@ use crate::{
     support::limits::Limits,
 };
 
-/// How many bytes of further requests a client may send while it waits for a response.
+/// How many bytes of pipelined requests are read ahead while a client waits for a response.
 const AHEAD_BYTES_MAX: usize = buffers::BYTES;
 
-/// The maximum number of bytes of interim responses that wait for a client that does not read. The
-/// first one is always kept, further ones are dropped.
+/// The maximum size of the interim responses queued for a client that does not read. The first
+/// response is always queued; further ones are dropped at this limit.
 const INTERIM_BYTES_MAX: usize = 64 * 1024;
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
@@ -61,11 +61,10 @@ struct Incoming {
     reader: Reader,
     /// The decoder for the body of the current request.
     decoder: Decoder,
-    /// The number of the current request. A body uses it to detect that the connection has moved on
-    /// to a later request.
+    /// The sequence number of the current request. A body uses it to detect that the connection has
+    /// moved on to a later request.
     number: u64,
-    /// The unsent rest of the 100 response that the client waits for. An empty rest may still need
-    /// a flush.
+    /// The unsent bytes of a `100 Continue` response. An empty slice may still need a flush.
     unsent_100: Option<&'static [u8]>,
     /// The unsent interim responses of targets. Empty data may still need a flush.
     interims: Option<BytesMut>,
@@ -75,10 +74,9 @@ struct Incoming {
     is_closed: bool,
     /// Set if the client may still read after it has closed its side.
     half_closed: Option<HalfClosed>,
-    /// True if the beginning of the next response was sent early.
+    /// True if the status line prefix of the next response was sent early.
     has_begun_response: bool,
-    /// True if the client sent an invalid request, so that the beginning of the next one is
-    /// unknown.
+    /// True after an invalid request, when the start of the next request is unknown.
     is_invalid: bool,
     /// How many bytes of request bodies were read.
     body_bytes_read: u64,
@@ -159,8 +157,8 @@ impl Wire {
         self.incoming.borrow().is_unwanted
     }
 
-    /// The final response follows, so a 100 response is no longer needed. Appends the rest of
-    /// interim responses that were partly sent, and interim responses of targets, to `out`.
+    /// Starts the final response, and cancels an unsent `100 Continue`. Appends the remainder of
+    /// partly sent interim responses, and queued interim responses of targets, to `out`.
     pub fn begin_response(&self, out: &mut Vec<u8>) {
         let incoming = &mut *self.incoming.borrow_mut();
         if let Some(left) = incoming.unsent_100.take().filter(|left| left.len() < CONTINUE.len()) {
@@ -171,8 +169,7 @@ impl Wire {
         }
     }
 
-    /// Removes the beginning of a response that was sent early. The head of the response starts at this
-    /// position.
+    /// Removes the status line prefix from `out` if it was sent early. The head starts at `at`.
     pub fn continue_response(&self, out: &mut Vec<u8>, at: usize) {
         if std::mem::take(&mut self.incoming.borrow_mut().has_begun_response) {
             half_closed::remove_beginning(out, at);
@@ -210,8 +207,8 @@ impl Wire {
         Poll::Ready(Ok(()))
     }
 
-    /// Waits until the client has left while it waits for a response. A client that has only closed its
-    /// sending side has not left.
+    /// Waits until the client disconnects before the response. A half-close does not count as a
+    /// disconnect.
     pub fn poll_left(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.incoming.borrow().half_closed.is_none() {
             let has_ended = ready!(self.poll_end(cx));
@@ -248,8 +245,8 @@ impl Wire {
     }
 
     /// Waits until the client closes its side of the connection. Returns `false` if the connection
-    /// has failed. For that, this reads a limited amount of further requests, but only after the
-    /// request body was read: until then, the reader of the body detects a closed connection.
+    /// has failed. Reads ahead a limited amount of pipelined data, but only after the request body:
+    /// until then, the reader of the body detects the close.
     fn poll_end(&self, cx: &mut Context<'_>) -> Poll<bool> {
         let incoming = &mut *self.incoming.borrow_mut();
         if !incoming.decoder.is_done() {
@@ -444,12 +441,12 @@ pub struct RequestBytes {
 pub(crate) struct UnreadBody(Rc<Wire>);
 
 impl UnreadBody {
-    /// Returns the smallest possible number of missing bytes.
+    /// Returns a lower bound for the number of remaining bytes.
     pub(crate) fn bytes_min(&self) -> u64 {
         self.0.incoming.borrow().decoder.left().unwrap_or(0)
     }
 
-    /// Makes the connection read and discard the missing bytes after the response.
+    /// Makes the connection drain the remaining bytes after the response.
     pub(crate) fn discard(&self) {
         self.0.incoming.borrow_mut().is_unwanted = true;
     }

@@ -2,8 +2,8 @@
 
 use http::HeaderValue;
 
-/// Returns the weight of a media type in thousandths. The most specific range
-/// decides. Without `Accept`, each type has the highest weight.
+/// Returns the weight (`q`) of a media type in thousandths. The most specific range wins. Without
+/// `Accept`, each type has the highest weight.
 pub fn weight<'h>(accept: impl Iterator<Item = &'h HeaderValue>, (kind, subtype): (&str, &str)) -> u16 {
     let ranges = accept.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
     let mut nearest = (0, 0);

@@ -27,7 +27,7 @@ pub enum BodyError {
     /// The socket returned an error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The caller has lost the access to the response.
+    /// The caller's access to the response was revoked.
     #[error("the caller has lost the access")]
     Revoked,
     /// The body is shorter than announced.
@@ -62,7 +62,7 @@ pub enum BodyError {
 /// The result of polling a body for its next frame.
 pub type FramePoll = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
 
-/// Marks a response whose body was read until its connection ended, so that it can be incomplete.
+/// Marks a response whose body was delimited by the connection close, so it may be truncated.
 #[derive(Debug, Clone, Copy)]
 pub struct Unframed;
 
@@ -74,7 +74,7 @@ enum Source {
     Stream(Box<dyn BodyStream>),
 }
 
-/// A body that arrives in parts: from a target, or from another body that it changes.
+/// A streaming body: from a target, or a wrapper that transforms another body.
 pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
     /// Returns the wrapped body, or `None` if no more of it is needed.
     fn inner(&mut self) -> Option<&mut ResponseBody> {
@@ -86,12 +86,12 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
         Err(Missing::Larger)
     }
 
-    /// Returns the trailers if the body is in memory up to them.
+    /// Returns the trailers if the body was buffered to its end.
     fn trailers(&self) -> Option<&HeaderMap> {
         None
     }
 
-    /// Takes the reservation for a body in memory.
+    /// Takes the memory reservation of a buffered body.
     fn take_memory(&mut self) -> Option<Permit> {
         None
     }
@@ -101,7 +101,7 @@ pub trait BodyStream: Body<Data = Bytes, Error = BodyError> + Unpin {
         None
     }
 
-    /// True if the body ends when its connection ends, so that an incomplete body can look complete.
+    /// True if the body is delimited by the connection close, so truncation can't be detected.
     fn ends_with_connection(&mut self) -> bool {
         self.inner().is_some_and(ResponseBody::ends_with_connection)
     }
@@ -126,12 +126,12 @@ impl ResponseBody {
         Self(Source::Full(bytes))
     }
 
-    /// Creates a body that arrives in parts.
+    /// Creates a streaming body.
     pub fn stream(body: impl BodyStream + 'static) -> Self {
         Self(Source::Stream(Box::new(body)))
     }
 
-    /// True if the body is complete. The body of a target never is.
+    /// True if the body is a single buffer, not a stream. A target's body is always a stream.
     pub fn is_full(&self) -> bool {
         matches!(self.0, Source::Full(_))
     }
@@ -150,7 +150,8 @@ impl ResponseBody {
         *self = Self::stream(wrap(inner));
     }
 
-    /// Reads a body of up to `bytes_max` bytes into this memory. A longer body stays a stream.
+    /// Buffers a body of up to `bytes_max` bytes, charged to `memory`. A longer body stays a
+    /// stream.
     pub async fn read(self, bytes_max: usize, memory: Permit) -> Self {
         if self.is_full() {
             return self;
@@ -159,15 +160,15 @@ impl ResponseBody {
         Self::stream(InMemory { body, content })
     }
 
-    /// Replaces a body that was read into memory. The new one also counts as memory until the client
-    /// has got it.
+    /// Replaces a buffered body. The new body counts against the memory budget until it has been
+    /// sent.
     pub fn replace(&mut self, bytes: Bytes) {
         let mut memory = match &mut self.0 {
             Source::Full(_) => None,
             Source::Stream(body) => body.take_memory(),
         };
         if let Some(memory) = &mut memory {
-            // If there is no room for a longer body, only its difference is not counted.
+            // If the budget can't cover a longer body, the extra bytes go uncounted.
             let _ = memory.grow(bytes.len().saturating_sub(memory.amount()));
         }
         *self = match memory {
@@ -201,7 +202,7 @@ impl ResponseBody {
         }
     }
 
-    /// True if the body ends when its connection ends, so that an incomplete body can look complete.
+    /// True if the body is delimited by the connection close, so truncation can't be detected.
     pub fn ends_with_connection(&mut self) -> bool {
         match &mut self.0 {
             Source::Full(_) => false,

@@ -1,4 +1,4 @@
-//! A copy of the beginning of a body, which is made while the body streams.
+//! A copy of the first bytes of a body, made while the body streams.
 
 use std::cell::RefCell;
 
@@ -17,12 +17,12 @@ struct Copied {
 }
 
 impl BodyCopy {
-    /// Creates an empty copy, which takes up to this number of bytes from this memory.
+    /// Creates an empty copy that holds up to `bytes_max` bytes, charged to `memory`.
     pub(crate) fn new(bytes_max: usize, memory: Permit) -> Self {
         Self(RefCell::new(Copied { bytes: Vec::new(), bytes_max, is_cut: false, memory }))
     }
 
-    /// Adds the next part of the body, as far as there is room.
+    /// Appends as much of the next chunk as fits.
     #[cold]
     pub(crate) fn add(&self, part: &[u8]) {
         let Copied { bytes, bytes_max, is_cut, memory } = &mut *self.0.borrow_mut();
@@ -33,7 +33,7 @@ impl BodyCopy {
         *is_cut |= copied < part.len();
     }
 
-    /// Returns up to this number of bytes, and true if the body has more.
+    /// Returns up to `bytes_max` bytes, and whether the body is longer.
     pub(crate) fn beginning(&self, bytes_max: usize) -> (Vec<u8>, bool) {
         let Copied { bytes, is_cut, .. } = &*self.0.borrow();
         (bytes[..bytes.len().min(bytes_max)].to_vec(), *is_cut || bytes.len() > bytes_max)

@@ -13,7 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::body::{BodyError, FramePoll};
 
-/// A buffer can be this many times as large as the bytes that have arrived, if the sender announces more.
+/// Limits preallocation for an announced length to this multiple of the bytes received so far.
 const TRUSTED_GROWTH: usize = 16;
 
 /// A body whose first part is in memory.
@@ -25,8 +25,8 @@ pub(crate) struct Buffered<B> {
     rest: B,
     /// The error that ended the body.
     error: Option<BodyError>,
-    /// Released when the receiver of the bytes asks for more, or at the end: until then, the bytes
-    /// may wait for a slow client.
+    /// The memory reservation. It is held until the next poll or the end of the body, because until
+    /// then the bytes may be waiting for a slow client.
     memory: Option<Permit>,
 }
 
@@ -41,8 +41,8 @@ pub enum Missing {
     Broken,
 }
 
-/// Reads a body of up to `bytes_max` bytes into this memory. The returned [`Buffered`] has the same content as the
-/// original body.
+/// Buffers a body of up to `bytes_max` bytes, charged to `memory`. The returned [`Buffered`] has
+/// the same content as the original body.
 pub(crate) async fn read<B>(
     mut body: B,
     bytes_max: usize,
@@ -51,7 +51,7 @@ pub(crate) async fn read<B>(
 where
     B: Body<Data = Bytes, Error = BodyError> + Unpin,
 {
-    // Most bodies have one part, which needs no copy.
+    // Most bodies arrive in one chunk, which needs no copy.
     let (mut first, mut joined) = (Bytes::new(), Vec::new());
     let (mut trailers, mut error, mut missing) = (None, None, None);
     while missing.is_none() {
@@ -86,8 +86,8 @@ where
     (Buffered { bytes, trailers, rest: body, error, memory: Some(reserved) }, content)
 }
 
-/// Appends parts of a body, after which `announced` more bytes are expected. Each growth of the buffer
-/// copies it, so a known length saves memory. But the sender must first send some of these bytes.
+/// Appends chunks to `buffer`; `announced` more bytes are expected. Preallocating for them avoids
+/// reallocations, but is limited in proportion to the bytes received so far.
 fn append(buffer: &mut Vec<u8>, parts: [Bytes; 2], announced: Option<u64>, bytes_max: usize) {
     let needed = buffer.len() + parts[0].len() + parts[1].len();
     if needed > buffer.capacity() {
@@ -158,7 +158,7 @@ where
         let rest = if self.rest.is_end_stream() { SizeHint::with_exact(0) } else { self.rest.size_hint() };
         let mut hint = SizeHint::new();
         hint.set_lower(self.bytes.len() as u64 + rest.lower());
-        // An aborted body has no known length, so that the receiver can't take it for complete.
+        // Report no length for an aborted body, so that the receiver can't mistake it for complete.
         if let Some(upper) = rest.upper().filter(|_| self.error.is_none()) {
             hint.set_upper(self.bytes.len() as u64 + upper);
         }

@@ -36,7 +36,7 @@ impl ContentKind {
     pub fn from_headers(headers: &HeaderMap) -> Self {
         let mut kinds = headers.get_all(header::CONTENT_TYPE).iter().map(Self::of_value);
         let Some(first) = kinds.next() else { return Self::Unknown };
-        // Some receivers read the last line. So a second one can't hide JSON.
+        // Some receivers use the last `Content-Type`, so JSON in any of the headers counts.
         if kinds.any(|kind| kind == Self::Json) { Self::Json } else { first }
     }
 
@@ -54,8 +54,8 @@ impl ContentKind {
     }
 }
 
-/// True if a response has a body that may be changed: no answer to HEAD, no part of a body, and no
-/// status without a body.
+/// True if the response has a complete body that may be changed. False for HEAD, partial content,
+/// and statuses without a body.
 pub fn has_whole_body(method: &Method, status: StatusCode) -> bool {
     *method != Method::HEAD
         && !status.is_informational()
@@ -68,7 +68,7 @@ pub fn has_whole_body(method: &Method, status: StatusCode) -> bool {
         )
 }
 
-/// Marks a response that other requests must not get, whatever its headers say.
+/// Marks a response that must not be served to other requests, regardless of its headers.
 #[derive(Debug, Clone, Copy)]
 pub struct NotShared;
 
@@ -114,13 +114,13 @@ fn remove_charset(headers: &mut HeaderMap) {
     }
 }
 
-/// The version of a change that the config makes to response bodies. It is part of the ETags that
-/// clients get, so that a new config makes a new version of each response.
+/// Identifies a configured transformation of response bodies. It is included in the ETags that
+/// clients get, so that a config change invalidates their cached responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeVersion([u8; 8]);
 
 impl ChangeVersion {
-    /// Returns the version for a description of the change. All nodes get the same.
+    /// Derives the version from a description of the change, identically on all nodes.
     pub fn new(description: &[u8]) -> Self {
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, description);
         let digit = |at: usize| b"0123456789abcdef"[usize::from(digest.as_ref()[at] & 15)];
@@ -132,8 +132,8 @@ impl ChangeVersion {
         u64::from_le_bytes(self.0)
     }
 
-    /// Changes the headers of a request whose response will be changed. The target must send a whole
-    /// body without compression, and gets its own ETags back.
+    /// Prepares a request whose response will be changed: asks for the whole body without
+    /// compression, and restores the target's original ETags.
     pub fn prepare_request(self, headers: &mut HeaderMap) {
         headers.insert(header::ACCEPT_ENCODING, IDENTITY);
         for name in [header::RANGE, header::IF_RANGE, header::IF_MODIFIED_SINCE] {
@@ -143,9 +143,9 @@ impl ChangeVersion {
         self.restore_tags(headers, &header::IF_MATCH, true);
     }
 
-    /// Corrects the headers of a response whose body is unchanged, although the bodies of other
-    /// responses are changed: clients can't ask for parts of it, and its ETag gets the form that
-    /// [`prepare_request`](Self::prepare_request) expects.
+    /// Adjusts the headers of a response that the transformation left unchanged: range requests are
+    /// not offered, and the ETag gets the form that [`prepare_request`](Self::prepare_request)
+    /// expects.
     pub fn mark_unchanged(self, headers: &mut HeaderMap) {
         headers.remove(header::ACCEPT_RANGES);
         self.change_tag(headers);
@@ -174,8 +174,8 @@ impl ChangeVersion {
         }
     }
 
-    /// Returns the ETag of the changed response: a weak one (RFC 9110, section 8.8.1), which says
-    /// whether the original was strong.
+    /// Returns the weak ETag (RFC 9110, section 8.8.1) of the changed response. It encodes whether
+    /// the original was strong.
     fn changed_tag(self, tag: &str) -> Option<String> {
         let (strength, tag) = tag.strip_prefix("W/").map_or(('s', tag), |tag| ('w', tag));
         let tag = tag.strip_prefix('"')?.strip_suffix('"')?;
@@ -193,8 +193,8 @@ impl ChangeVersion {
         }
     }
 
-    /// Replaces the ETags in a condition by the original ones. Other ETags belong to responses that
-    /// were changed in another way: they are kept if `keeps_others`, so that the condition fails.
+    /// Restores the original ETags in a conditional header. ETags from other versions of the change
+    /// are retained if `keeps_others` is true, so that the precondition fails.
     fn restore_tags(self, headers: &mut HeaderMap, name: &HeaderName, keeps_others: bool) {
         let lines = headers.get_all(name).iter().filter_map(|line| line.to_str().ok());
         let tags: Vec<String> = lines.flat_map(tags).map(str::to_owned).collect();

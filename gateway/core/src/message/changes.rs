@@ -32,7 +32,7 @@ struct Lists {
 pub enum HeaderText {
     /// The same value for every message.
     Fixed(HeaderValue),
-    /// A text with expressions in braces.
+    /// A template with expressions in braces.
     Expressions(Box<Template>),
 }
 
@@ -47,7 +47,7 @@ pub struct RenderedHeaders {
 }
 
 impl CompiledHeaders {
-    /// Compiles changes whose values are texts with expressions in braces.
+    /// Compiles changes whose values are templates with expressions in braces.
     pub fn compile(spec: &HeaderChanges, scope: &Scope, path: &str, violations: &mut Violations) -> Self {
         if *spec == HeaderChanges::default() {
             return Self(None);
@@ -79,7 +79,7 @@ impl CompiledHeaders {
         self.0.is_none()
     }
 
-    /// True if a value may depend on who sends the request.
+    /// True if a value may depend on the caller.
     pub fn is_personal(&self) -> bool {
         self.0.as_ref().is_some_and(|lists| lists.is_personal)
     }
@@ -89,7 +89,7 @@ impl CompiledHeaders {
         self.0.as_ref().is_some_and(|lists| lists.has_expressions)
     }
 
-    /// Returns the names that the expressions read.
+    /// Returns the variables that the expressions read.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
         self.0.iter().flat_map(|lists| names(&lists.set).chain(names(&lists.add)))
     }
@@ -115,7 +115,7 @@ impl CompiledHeaders {
         }
     }
 
-    /// Returns only the removal of all headers that the changes remove or set.
+    /// Returns changes that only remove the headers in `remove` and `set`.
     pub fn removals(&self) -> RenderedHeaders {
         RenderedHeaders { removed: self.removed().to_vec(), ..RenderedHeaders::default() }
     }
@@ -126,7 +126,7 @@ impl CompiledHeaders {
         let texts = lists.set.iter().chain(&lists.add);
         let mut added = Vec::with_capacity(lists.set.len() + lists.add.len());
         let mut failures = Vec::new();
-        // All expressions together may take this long.
+        // The expressions share the cost limit equally.
         let cost_max = cost_max / u64::try_from(added.capacity().max(1)).unwrap_or(u64::MAX);
         for (name, text) in texts {
             match text.values(name, facts, cost_max) {
@@ -167,7 +167,7 @@ pub fn render_limited(template: &Template, facts: &dyn Facts, cost_max: u64) -> 
     Ok(values)
 }
 
-/// True if the value of this name depends on who sends the request, also through its headers.
+/// True if this variable depends on the caller, directly or through request headers.
 pub fn is_personal(name: &Name) -> bool {
     name.root() == "caller" || name.as_str() == "request.headers"
 }
@@ -185,7 +185,7 @@ impl RenderedHeaders {
 }
 
 impl HeaderText {
-    /// Compiles a text with expressions in braces. A text that is valid JSON has no expressions.
+    /// Compiles a template with expressions in braces. Valid JSON is taken literally.
     fn compile(text: &str, scope: &Scope, path: &str, violations: &mut Violations) -> Option<Self> {
         let is_json = text.starts_with(['[', '{']) && serde_json::from_str::<IgnoredAny>(text).is_ok();
         if is_json || !text.contains(['{', '}']) {
@@ -200,7 +200,7 @@ impl HeaderText {
         }
     }
 
-    /// Checks the text if it has no expressions.
+    /// Converts a template, and validates it as a header value if it has no expressions.
     pub fn from_template(template: Template, path: &str, violations: &mut Violations) -> Option<Self> {
         match template.as_literal() {
             Some(literal) => header_value(literal, path, violations).map(Self::Fixed),
@@ -212,8 +212,7 @@ impl HeaderText {
         if let Self::Fixed(value) = self { Some(value) } else { None }
     }
 
-    /// Returns the values of the header for one message. A list repeats a header, and `null` leaves
-    /// it out.
+    /// Returns the header's values for one message. A list repeats the header, and `null` omits it.
     pub fn values(
         &self,
         name: &HeaderName,

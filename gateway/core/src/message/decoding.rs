@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, header};
 pub use self::compression::{Decompression, decompress};
 use crate::support::helper;
 
-/// How a body is encoded, by the headers of its message.
+/// The compression and charset of a body, according to its headers.
 #[derive(Debug, Clone, Default)]
 pub struct BodyEncoding {
     /// The `Content-Encoding`.
@@ -38,7 +38,7 @@ enum TextEncoding {
 pub enum DecodeError {
     /// The decoded body has more bytes than allowed.
     Larger,
-    /// An encoding in the headers is unknown, or the body has another one.
+    /// The declared encoding is unknown, or the body does not match it.
     Invalid,
 }
 
@@ -60,26 +60,26 @@ impl BodyEncoding {
             || self.compression.as_ref().is_some_and(|value| !is_identity(value))
     }
 
-    /// Begins to remove the compression of a body, in short steps.
+    /// Starts decompressing a body incrementally.
     pub fn decompression(&self, body: Bytes, bytes_max: usize) -> Decompression {
         Decompression::new(self.compression.as_ref(), body, bytes_max)
     }
 
-    /// Returns the text of a body: without compression, in UTF-8, and without a byte order mark. Some
-    /// servers begin JSON with one, which RFC 8259, section 8.1, lets readers ignore.
+    /// Decodes a body to uncompressed UTF-8 without a byte order mark. Some servers begin JSON with
+    /// one, which RFC 8259, section 8.1, lets readers ignore.
     pub fn decode(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
         self.decode_by(body, bytes_max, |_| None)
     }
 
-    /// Returns the text of an XML document, as [`decode`](Self::decode) does. The document can name its
-    /// charset itself (RFC 7303, section 3).
+    /// Like [`decode`](Self::decode), for an XML document, which can declare its own charset (RFC
+    /// 7303, section 3).
     pub fn decode_xml(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
         self.decode_by(body, bytes_max, |xml| {
             formats::declared_encoding(xml).map_or(Some(Charset::Unknown), |found| found.map(Charset::Known))
         })
     }
 
-    /// Decodes a body. `declared` returns the charset that the body names.
+    /// Decodes a body. `declared` returns the charset that the body itself declares.
     fn decode_by(
         &self,
         body: Bytes,
@@ -129,8 +129,8 @@ pub(super) fn without_charset(content_type: &str) -> Option<String> {
     (without.len() < content_type.len()).then_some(without)
 }
 
-/// Finds the encoding by the byte order mark at the beginning, and returns its length. Texts begin
-/// with ASCII in most cases, and JSON always. So zeros show an encoding without a mark (RFC 4627,
+/// Detects the encoding, and returns it with the length of the byte order mark. Without a mark, the
+/// zero bytes reveal the encoding, because JSON and most other text begin with ASCII (RFC 4627,
 /// section 3).
 fn detect(bytes: &[u8]) -> Option<(TextEncoding, usize)> {
     let (little, big) = (TextEncoding::Utf32(u32::from_le_bytes), TextEncoding::Utf32(u32::from_be_bytes));

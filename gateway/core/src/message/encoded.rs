@@ -1,8 +1,8 @@
-//! How a policy that encodes response bodies finds the encoded bodies in a cache.
+//! The interface through which a compression policy finds already encoded bodies in a cache.
 
 use super::body::ResponseBody;
 
-/// A way to encode a body.
+/// A content encoding and its compression level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Form {
     /// The value of `Content-Encoding`.
@@ -13,9 +13,9 @@ pub struct Form {
 
 /// The encoded forms of a body that a cache stores.
 pub trait EncodedBodies {
-    /// Returns the body in this form, if the cache has it. It may still arrive.
+    /// Returns the body in this form, if the cache has it. The body may still be streaming.
     fn find(&self, form: Form) -> Option<ResponseBody>;
 
-    /// Has the cache keep the body in this form. Returns the encoded body for the client.
+    /// Stores the body in this form in the cache. Returns the encoded body for the client.
     fn keep(&self, form: Form, body: ResponseBody) -> ResponseBody;
 }

@@ -131,7 +131,7 @@ impl ErrorResponse {
         Reason::NoUpgrade,
         "The upstream speaks HTTP/2 and does not support this upgrade",
     );
-    /// The request has passed through too many gateways of this kind.
+    /// The request has passed through too many Phalanx gateways.
     pub const LOOP: Self = Self::new(
         StatusCode::LOOP_DETECTED,
         Code::Unavailable,

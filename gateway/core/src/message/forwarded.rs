@@ -24,7 +24,7 @@ const VIA_11: HeaderValue = HeaderValue::from_static("1.1 phalanx");
 const VIA_10: HeaderValue = HeaderValue::from_static("1.0 phalanx");
 const VIA_20: HeaderValue = HeaderValue::from_static("2.0 phalanx");
 const PSEUDONYM: &str = "phalanx";
-/// The maximum number of gateways of this kind that a request may pass. More mean a loop.
+/// The maximum number of Phalanx gateways in `Via`. More indicate a loop.
 const HOPS_MAX: usize = 8;
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
@@ -78,8 +78,8 @@ pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
     !others || hops(headers) <= HOPS_MAX
 }
 
-/// True if the gateway adds a value to this header that differs between clients or requests, just
-/// before it forwards a request.
+/// True if the gateway adds a per-client or per-request value to this header just before it
+/// forwards a request.
 pub fn is_added(name: &HeaderName) -> bool {
     ["x-forwarded-for", "via", "x-request-id", "forwarded"].iter().any(|added| is_same_for_some(name, added))
         || begins_like(name.as_str(), "x-client-cert")
@@ -101,7 +101,7 @@ pub(crate) fn scheme(headers: &HeaderMap) -> Option<Scheme> {
     }
 }
 
-/// Counts the entries of gateways of this kind in `Via`.
+/// Counts the Phalanx gateways in `Via`.
 fn hops(headers: &HeaderMap) -> usize {
     let entries = headers.get_all(header::VIA).iter().filter_map(|value| value.to_str().ok());
     let is_phalanx = |entry: &&str| entry.split_whitespace().nth(1) == Some(PSEUDONYM);

@@ -161,7 +161,7 @@ fn status_of(error: &BodyError) -> (u8, &'static str) {
 fn message(text: &str) -> HeaderValue {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     let encoded = utf8_percent_encode(text, ESCAPED).to_string();
-    // The text has only printable ASCII now, so this can't fail.
+    // The string is printable ASCII now, so this can't fail.
     HeaderValue::try_from(encoded).unwrap_or(HeaderValue::from_static(""))
 }
 

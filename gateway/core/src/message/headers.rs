@@ -1,6 +1,5 @@
-//! Removes headers that must not be forwarded: those for a single connection, and those with which
-//! a client could pretend to be someone else.
-//! Also sets headers that have several values.
+//! Removes headers that must not be forwarded: hop-by-hop headers, and headers with which a client
+//! could spoof its identity. Also sets multi-valued headers.
 
 mod protected;
 mod spelling;
@@ -44,7 +43,7 @@ fn is_hop_by_hop(name: &HeaderName) -> bool {
     }
 }
 
-/// Facts from request headers that are not forwarded.
+/// Information extracted from request headers before they are removed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct HopInfo {
     /// True if `Connection` contains `upgrade` and there is an `Upgrade` header.
@@ -63,12 +62,12 @@ pub fn is_for_every_target(name: &HeaderName) -> bool {
     is_protected(name.as_str()) || matches!(name.as_str(), "via" | "traceparent" | "tracestate")
 }
 
-/// True if a request with this header usually says who sends it: a credential, or an identity that a
-/// trusted proxy reports.
+/// True if this header usually identifies the caller: a credential, or an identity that a trusted
+/// proxy reports.
 pub fn identifies_client(name: &HeaderName) -> bool {
     match *name {
         header::AUTHORIZATION | header::COOKIE => true,
-        // Most requests have only these, which are compared fast.
+        // Fast path for the most common headers.
         header::ACCEPT
         | header::ACCEPT_ENCODING
         | header::ACCEPT_LANGUAGE
@@ -89,8 +88,7 @@ pub fn identifies_client(name: &HeaderName) -> bool {
     }
 }
 
-/// Removes headers that apply only to this connection, and protected headers unless the peer is
-/// trusted with them.
+/// Removes hop-by-hop headers, and protected headers unless the peer is trusted to send them.
 pub fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
     let mut hop = false;
     let mut found = HopInfo::default();
@@ -102,7 +100,7 @@ pub fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
                 found.expects_more = !headers.get_all(header::EXPECT).iter().all(known);
                 removed.push(header::EXPECT);
             }
-            // Most requests have only these, which are compared fast.
+            // Fast path for the most common headers.
             &header::HOST
             | &header::ACCEPT
             | &header::ACCEPT_ENCODING
@@ -197,12 +195,12 @@ pub fn clean_response_trailers(trailers: &mut HeaderMap) {
     remove_where(trailers, is_removed);
 }
 
-/// Removes response headers that apply only to this connection, and headers that some parsers could
-/// take for framing headers. If `upgrade` is true, `Upgrade` stays.
+/// Removes hop-by-hop response headers, and headers that some parsers could mistake for framing
+/// headers. If `upgrade` is true, `Upgrade` stays.
 pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
     let (mut hop, mut alias) = (false, false);
     for name in headers.keys() {
-        // Most responses have these, which are compared fast.
+        // Fast path for the most common headers.
         if !matches!(*name, header::CONTENT_LENGTH | header::CONTENT_TYPE | header::DATE | header::SERVER) {
             hop |= is_hop_by_hop(name);
             alias |= is_framing_alias(name);
@@ -252,7 +250,7 @@ pub fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) ->
     }
 }
 
-/// True for a header that some parsers take for `Content-Length` or `Transfer-Encoding`, such as
+/// True for a header that some parsers mistake for `Content-Length` or `Transfer-Encoding`, such as
 /// `content_length`.
 fn is_framing_alias(name: &HeaderName) -> bool {
     let name = name.as_str();
@@ -260,7 +258,7 @@ fn is_framing_alias(name: &HeaderName) -> bool {
     resembles("content-length") || resembles("transfer-encoding")
 }
 
-/// Sets headers that can have several values. They replace the values that the message had.
+/// Sets multi-valued headers, replacing the values that the message had.
 pub fn replace(headers: &mut HeaderMap, new: impl IntoIterator<Item = (HeaderName, HeaderValue)>) {
     let mut replaced = SmallVec::<[HeaderName; 4]>::new();
     for (name, value) in new {

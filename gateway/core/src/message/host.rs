@@ -31,7 +31,7 @@ pub fn canonical(authority: &str) -> Option<Cow<'_, str>> {
     Some(Cow::Borrowed(host))
 }
 
-/// True for an empty text, or for a colon with an optional port (RFC 3986, section 3.2.3).
+/// True for an empty string, or a colon with an optional port (RFC 3986, section 3.2.3).
 fn is_valid_port(port: &str) -> bool {
     port.strip_prefix(':').map_or(port.is_empty(), |digits| {
         digits.is_empty() || digits.bytes().all(|byte| byte.is_ascii_digit()) && digits.parse::<u16>().is_ok()

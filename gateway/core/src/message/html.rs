@@ -1,6 +1,6 @@
 //! HTML in responses of the gateway itself.
 
-/// Escapes a text for HTML, also for the value of an attribute.
+/// Escapes a string for HTML content and attribute values.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {

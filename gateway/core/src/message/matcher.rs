@@ -139,7 +139,7 @@ impl CompiledMatch {
         Some(Self { path: pattern?, others })
     }
 
-    /// Returns the rank of this match among matches with equally specific host and path. Lower
+    /// Returns the rank of this match among matches with an equally specific host and path. Lower
     /// ranks are tried first.
     pub fn rank(&self) -> impl Ord + use<> {
         use std::cmp::Reverse;
@@ -157,8 +157,8 @@ impl CompiledMatch {
         self.others.as_ref().is_none_or(|others| others.matches(head, reading))
     }
 
-    /// Returns how many requests meet the conditions apart from host and path, if they have this method,
-    /// any query, and the headers and connection of `head`. `None` stands for any method.
+    /// Returns whether none, some or all requests meet the conditions apart from host and path,
+    /// given this method (`None` for any), any query, and the headers and connection of `head`.
     pub fn coverage(&self, method: Option<&Method>, head: &Head<'_>) -> Coverage {
         let Some(others) = &self.others else { return Coverage::All };
         let has_method = if others.methods.is_empty() {
@@ -309,7 +309,7 @@ impl ValueMatcher {
     }
 }
 
-/// Compiles a regular expression that must match the complete text.
+/// Compiles a regular expression that must match the whole string.
 pub fn regex(text: &str, path: &str, violations: &mut Violations) -> Option<Regex> {
     // The expression must also be valid alone: `)(` is valid only inside the group below.
     let mut alone = regex::RegexBuilder::new(text);

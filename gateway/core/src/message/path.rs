@@ -36,7 +36,7 @@ pub enum BadPath {
     /// parameter first and then resolve the dots.
     #[error("the path has a . or .. segment with a parameter, such as ..;")]
     DotParameter,
-    /// A segment that a target may take for a dot segment, in a path that must not be changed.
+    /// A segment that a target may treat as a dot segment, in a raw path.
     #[error("the path has a dot segment, such as .. or %2E%2E")]
     Dots,
     /// An overlong UTF-8 sequence, such as `%C0%AF` for `/` (RFC 3629, section 3). Lenient decoders
@@ -46,7 +46,7 @@ pub enum BadPath {
     /// The path contains `%00`. C programs treat it as the end of the path.
     #[error("the path has %00")]
     Null,
-    /// A path that must not be changed has too many possible readings to check them all.
+    /// A raw path has too many possible readings to check them all.
     #[error("the path mixes too many kinds of escapes and parameters")]
     Intricate,
 }
@@ -168,8 +168,8 @@ fn push_escape(out: &mut String, byte: u8) {
     out.push_str(percent_encode_byte(byte));
 }
 
-/// Percent-encodes a text, so that it stays within one segment of a path, or within one name or value
-/// of a query.
+/// Percent-encodes a string, so that it stays within one path segment, or within one query
+/// parameter name or value.
 pub fn encode(text: &str) -> Cow<'_, str> {
     percent::encode_component(text).into()
 }
@@ -230,14 +230,14 @@ fn decode(bytes: &[u8]) -> Result<String, BadPath> {
     Ok(out)
 }
 
-/// True if the path has a capital letter, or a slash after its last segment.
+/// True if the path has an upper-case letter or a trailing slash.
 #[inline]
 pub fn is_loose(path: &str) -> bool {
     matches!(path.as_bytes(), [_, .., b'/']) || path.bytes().any(|byte| byte.is_ascii_uppercase())
 }
 
-/// Returns the path in lower case, without the slash at its end, and with both changes, as far as
-/// these are other paths. Express, ASP.NET and others serve the same page for all of them.
+/// Returns the variants that differ from the path: in lower case, without trailing slash, and both.
+/// Express, ASP.NET and others serve the same page for all of them.
 pub fn loose_readings(path: &str) -> Vec<String> {
     // Escapes stay in upper case.
     let lower = equivalent(&path.to_ascii_lowercase()).into_owned();

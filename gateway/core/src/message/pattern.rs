@@ -19,13 +19,13 @@ use crate::{
 /// The maximum number of segments of a prefix or template.
 pub const SEGMENTS_MAX: usize = 63;
 
-/// A condition for the normalised path. Short texts are stored inline and not behind a pointer,
-/// because a look-up among 100,000 routes rarely finds data in the CPU cache.
+/// A condition for the normalised path. Short strings are stored inline, because a look-up among
+/// 100,000 routes usually misses the CPU cache.
 #[derive(Debug)]
 pub enum PathPattern {
-    /// The path must be equal to this text.
+    /// The path must equal this string.
     Exact(CompactString),
-    /// The path must begin with these segments. Has no trailing slash, so `/` is an empty text.
+    /// The path must begin with these segments. Has no trailing slash, so `/` is the empty string.
     Prefix(CompactString),
     /// The path must match these segments and wildcards.
     Template(Box<Template>),
@@ -42,9 +42,9 @@ pub struct Template {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Segment {
-    /// Exactly this text.
+    /// Exactly this string.
     Literal(Box<str>),
-    /// Any text that is not empty.
+    /// Any non-empty segment.
     Wildcard,
     /// The rest of the path, which is at least the slash before it. Only valid as the last segment.
     Rest,
@@ -134,7 +134,7 @@ impl PathPattern {
         }
     }
 
-    /// Returns the literal texts by which the pattern is found among those with the same shape.
+    /// Returns the literals, which are the look-up key among patterns with the same shape.
     pub fn literals(&self) -> Vec<&str> {
         match self {
             Self::Exact(text) | Self::Prefix(text) => vec![text],
@@ -163,8 +163,8 @@ impl PathPattern {
         }
     }
 
-    /// Returns the part of a matching path that a variable stands for. It is still percent-encoded.
-    /// A template has variables, and a regular expression has groups with a name or number.
+    /// Returns the still percent-encoded value of a variable in a matching path. The variables of a
+    /// regular expression are its named and numbered groups.
     pub fn variable<'p>(&self, name: &str, path: &'p str) -> Option<&'p str> {
         match self {
             Self::Template(template) => {
@@ -279,8 +279,8 @@ impl Template {
     }
 }
 
-/// Returns the part of a path that the group with this name or number has captured. The part is empty
-/// if the match has left out the group.
+/// Returns the capture of the group with this name or number. The capture is empty if the group did
+/// not participate in the match.
 fn group<'p>(regex: &Regex, name: &str, path: &'p str) -> Option<&'p str> {
     let named = regex.capture_names().position(|other| other == Some(name));
     let number = named.or_else(|| name.parse().ok().filter(|number| *number < regex.captures_len()))?;

@@ -6,8 +6,8 @@ use base::percent;
 
 use super::reading::into_text;
 
-/// Node.js and PHP ignore the parameters after the first 1,000, and can be set to fewer. All targets read
-/// this many.
+/// The number of query parameters that every target is assumed to read. Node.js and PHP ignore all
+/// after the first 1,000, and can be configured for fewer.
 pub const PARAMETERS_READ_MIN: usize = 100;
 
 /// Returns the decoded name of a pair such as `a=1`.
@@ -15,8 +15,8 @@ pub fn name(pair: &str) -> Cow<'_, str> {
     into_text(percent::decode_form(pair.split('=').next().unwrap_or_default()))
 }
 
-/// Returns the pairs of a query, except for those whose decoded name `is_removed` accepts. Some targets
-/// also separate parameters by `;`. So a pair that hides such a name in this way gets `%3B` instead.
+/// Returns the pairs of a query, without those for whose decoded name `is_removed` is true. Some
+/// targets also split at `;`, so a `;` that would expose such a name is encoded as `%3B`.
 pub fn without(query: &str, is_removed: impl Fn(&str) -> bool) -> Vec<Cow<'_, str>> {
     let kept = query.split('&').filter(|pair| !pair.is_empty() && !is_removed(&name(pair)));
     kept.map(|pair| {

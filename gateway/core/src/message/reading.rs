@@ -1,9 +1,9 @@
-//! The ways in which targets can read a request.
+//! The readings of a request: the ways in which targets can interpret it.
 //!
 //! Servers disagree about `?a=1&a=2`, `/admin;x` and `X-HTTP-Method-Override`. So code that decides
-//! by the method, the path, a parameter or a header gets the value from a [`Reading`], and decides
-//! again as long as [`Reading::advance`] finds another one. Only the parts that a decision has asked
-//! for vary, so most requests have one reading. See ADR 0081.
+//! by the method, the path, a parameter or a header gets the value from a [`Reading`], and repeats
+//! its decision as long as [`Reading::advance`] finds another reading. Only the parts that the
+//! decision accessed vary, so most requests have one reading. See ADR 0081.
 
 mod values;
 
@@ -32,7 +32,7 @@ enum Part {
     Header,
 }
 
-/// A decision depends on how a target reads a part of the request.
+/// The error for an ambiguous request: a decision depends on how a target interprets it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Ambiguous(Box<str>);
@@ -64,17 +64,17 @@ impl Ambiguous {
 /// has the first value of a parameter, all lines of a header, and the original method and path.
 #[derive(Debug, Default)]
 pub struct Reading {
-    /// Selects a value of each choice, as a number with one digit for each choice. The first choice
-    /// is the lowest digit, so a new choice does not change the meaning of earlier numbers.
+    /// A mixed-radix number with one digit per choice, which selects that choice's value. The first
+    /// choice is the lowest digit, so a new choice does not change the meaning of earlier numbers.
     number: usize,
     choices: RefCell<Vec<Choice>>,
     /// True if method overrides need no search.
     has_one_method: Cell<bool>,
-    /// The headers that were asked for, if they are recorded.
+    /// The headers that were accessed, if they are recorded.
     headers: Option<RefCell<Vec<HeaderName>>>,
 }
 
-/// A part that a decision has asked for, with its possible values.
+/// A request part that a decision has accessed, with its possible values.
 #[derive(Debug)]
 struct Choice {
     part: Part,
@@ -95,7 +95,7 @@ impl Reading {
         self
     }
 
-    /// Returns the headers that were asked for. The target must not get trailers with these names,
+    /// Returns the headers that were accessed. Trailers with these names must not be forwarded,
     /// because some servers merge trailers with the headers (RFC 9110, section 6.5.1).
     pub fn take_headers(&mut self) -> Vec<HeaderName> {
         self.headers.take().map(RefCell::into_inner).unwrap_or_default()
@@ -146,8 +146,8 @@ impl Reading {
         method.map_or(sent.into(), into_text)
     }
 
-    /// Returns the path, or another path that a target can take it for. `named` are the parts of paths
-    /// that the decision compares it with.
+    /// Returns the path as interpreted in this reading. `named` are the path fragments that the
+    /// decision compares it with.
     pub fn path<'r>(&self, path: &'r str, named: &[&str]) -> Cow<'r, str> {
         self.choose(Part::Path, "", || values::path(path, named)).map_or(path.into(), into_text)
     }
@@ -183,7 +183,7 @@ impl Reading {
             rest /= choice.values.len();
         }
         let values = read();
-        // Later readings also keep single values, so that they don't search a long query each time.
+        // Later readings also cache unambiguous values, to avoid searching a long query each time.
         if values.len() > 1 || (self.number > 0 && choices.len() < READINGS_MAX) {
             let values = values.iter().map(|value| value.map(<[u8]>::to_vec)).collect();
             choices.push(Choice { part, name: name.into(), values });

@@ -69,8 +69,8 @@ impl CompiledRewrite {
     }
 }
 
-/// Returns the path after as many segments as the matched prefix has. In a path that is forwarded as
-/// it is, the same segments can be encoded differently.
+/// Returns the path without as many leading segments as `matched` has. Segments are counted,
+/// because a raw path can encode them differently.
 fn after_segments<'p>(path: &'p str, matched: &str) -> &'p str {
     let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').map(|(at, _)| at);
     let count = matched.bytes().filter(|byte| *byte == b'/').count();
@@ -156,7 +156,7 @@ impl CompiledRedirect {
         self.host.is_some()
     }
 
-    /// True if a client that follows the redirect to `location` only repeats its request.
+    /// True if following the redirect to `location` would repeat the same request.
     pub fn repeats(&self, request: &RedirectedRequest<'_>, location: &str) -> bool {
         Redirect::next_method(self.status.as_u16(), request.method) == request.method
             && Self::UNCHANGED.location(request, None) == location

@@ -8,7 +8,7 @@ use http_body::Body;
 
 use crate::message::{error::ErrorResponse, reason::Reason};
 
-/// This text is appended to a key before it is hashed (RFC 6455, section 1.3).
+/// The string that is appended to a key before hashing (RFC 6455, section 1.3).
 const GUID: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The length of a decoded key.
 const KEY_BYTES: usize = 16;

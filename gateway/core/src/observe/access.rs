@@ -33,7 +33,7 @@ pub use writer::{LogFile, start};
 
 /// A worker sends its buffer to the writer at each tick, or when it has this many bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// The room for the line that fills a buffer. Most lines are much shorter.
+/// Extra capacity for the line that fills a buffer. Most lines are much shorter.
 const LINE_BYTES: usize = 4 * 1024;
 
 /// The destination and format of the access log.
@@ -63,7 +63,7 @@ pub struct Lines {
     count: u64,
 }
 
-/// The part of the access log that belongs to one worker.
+/// One worker's buffer for the access log.
 #[derive(Debug)]
 pub struct Log {
     json: bool,

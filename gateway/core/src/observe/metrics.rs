@@ -1,5 +1,4 @@
-//! Metrics of the data plane. Each worker counts for itself, and the counts are added up when they
-//! are read.
+//! Metrics of the data plane. Each worker has its own counters, which are summed when read.
 
 mod registry;
 pub mod responses;
@@ -122,7 +121,7 @@ impl Metrics {
 
     /// Counts a client that exceeded this limit.
     pub fn count_limit(&self, limit: Limit) {
-        // The number of a limit is its index in `Limit::ALL`, which a test ensures.
+        // A limit's discriminant is its index in `Limit::ALL`, which a test ensures.
         self.limits[limit as usize].add(1);
     }
 }
@@ -195,8 +194,8 @@ const DURATION: (&str, &str) = (
     "Histogram of the time from the request head to the end of the response body.",
 );
 
-/// Creates a histogram. `counts` returns the number of values for each of the bounds, and then of
-/// the values above them. `sum_us` is the sum of all values in microseconds.
+/// Creates a histogram. `counts` returns the count of each bucket; the last bucket holds the values
+/// above all bounds. `sum_us` is the sum of all values in microseconds.
 pub fn histogram(bounds_us: &[u64], counts: impl Fn(usize) -> u64, sum_us: u64) -> Metric {
     let mut histogram = Histogram::default();
     let mut count = 0;

@@ -1,4 +1,4 @@
-//! The data that waits for a sink, and the counters of the sink.
+//! The send queue and the counters of a sink.
 
 use std::{
     sync::{
@@ -17,14 +17,14 @@ use crate::support::memory::Memory;
 /// The memory that a chunk needs besides its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 2 * size_of::<Chunk>();
 
-/// The kind of data in a chunk. Spools store the numbers.
+/// The kind of data in a chunk. The discriminants are persisted in spools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
     /// OTLP spans.
     Spans = 1,
     /// OTLP log records.
     LogRecords = 2,
-    /// Syslog messages, each after its length.
+    /// Length-prefixed syslog messages.
     SyslogMessages = 3,
 }
 
@@ -53,7 +53,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Copies the bytes into this memory. Returns `None` if it is full.
+    /// Copies the bytes, charged to `memory`. Returns `None` if the budget is exhausted.
     pub fn new(content: Content, count: u64, bytes: &[u8], memory: &Arc<Memory>) -> Option<Self> {
         let mut memory = memory.reserve(None);
         let at_ms = clock::unix_ms();
@@ -72,7 +72,7 @@ impl Chunk {
             .concat()
     }
 
-    /// Reads a record of a spool. Returns `None` if a newer version has written an unknown content.
+    /// Decodes a spool record. Returns `None` for an unknown content type from a newer version.
     pub fn from_record(record: &[u8]) -> Option<Self> {
         let (content, rest) = record.split_first()?;
         let mut all = [Content::Spans, Content::LogRecords, Content::SyslogMessages].into_iter();
@@ -84,8 +84,8 @@ impl Chunk {
     }
 }
 
-/// The way from the workers to the sender of a sink. It is kept as long as the config has a sink with
-/// the same name.
+/// The queue from the workers to a sink's sender. It survives config changes as long as a sink with
+/// the same name exists.
 #[derive(Debug, Default)]
 pub struct Queue {
     /// The chunks that wait for the sender, the oldest first.
@@ -101,14 +101,14 @@ pub struct Queue {
     failure: Mutex<Option<String>>,
 }
 
-/// How well a sink takes the data of this node.
+/// The delivery status of a sink on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SinkState {
     /// The name of the sink.
     pub name: Name,
     /// The number of spans and log lines that the sink has accepted.
     pub sent: u64,
-    /// The number of spans and log lines that the sink never gets.
+    /// The number of spans and log lines that were dropped.
     pub dropped: u64,
     /// How long ago data was last dropped.
     pub dropped_ago: Option<Duration>,
@@ -116,7 +116,7 @@ pub struct SinkState {
     pub failures: u64,
     /// Why the last request has failed. `None` after a success.
     pub failure: Option<String>,
-    /// The age of the oldest data that waits.
+    /// The age of the oldest queued data.
     pub delay: Duration,
     /// The size of the spool.
     pub spool_bytes: u64,
@@ -128,7 +128,7 @@ impl Queue {
         self.sent.fetch_add(count, Relaxed);
     }
 
-    /// Counts spans or lines that the receiver never gets.
+    /// Counts dropped spans or lines.
     pub fn count_dropped(&self, count: u64) {
         self.dropped.fetch_add(count, Relaxed);
         self.dropped_at_ms.store(clock::unix_ms(), Relaxed);
@@ -142,7 +142,7 @@ impl Queue {
         std::mem::replace(&mut *last, failure.map(str::to_owned)).is_some() != failure.is_some()
     }
 
-    /// Records the chunks that are being sent. No data is older.
+    /// Records the time of the chunks being sent, which are the oldest undelivered data.
     pub fn set_oldest(&self, chunks: &[Chunk]) {
         self.oldest_ms.store(chunks.iter().map(|chunk| chunk.at_ms).min().unwrap_or(0), Relaxed);
     }

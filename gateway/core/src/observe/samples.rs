@@ -1,7 +1,7 @@
-//! Samples of requests, for everything that would cost too much for each request: the busiest
-//! client addresses, the paths that no route takes, and copies of recent requests (docs/adr/0062).
+//! Request sampling, for data that is too expensive to collect for every request: the busiest
+//! client addresses, unmatched paths, and copies of recent requests (docs/adr/0062).
 //!
-//! A request that is not sampled only counts a number down.
+//! A request that is not sampled only decrements a counter.
 
 mod rate;
 mod recent;
@@ -24,7 +24,7 @@ use self::{
 };
 use crate::{message::matcher::Head, support::timer};
 
-/// How many of the samples of a second are also copied.
+/// The maximum number of samples per second that are also copied.
 const COPIES_MAX: u32 = 20;
 
 /// The samples of all workers.
@@ -42,7 +42,7 @@ impl Samples {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes out the requests by address and path since the last call.
+    /// Returns and resets the request counts by address and path.
     pub fn take_counts(&self) -> Sampled {
         std::mem::take(&mut self.collected().counts)
     }
@@ -62,9 +62,10 @@ impl fmt::Debug for Samples {
 
 /// Takes the samples of one worker.
 pub struct Sampler {
-    /// For requests that a route has taken.
+    /// The sampling rate for requests that matched a route.
     pub routed: SamplingRate,
-    /// For all other requests. They have a rate of their own, so that they are found on busy nodes.
+    /// The rate for unmatched requests. It is separate, so that they are also sampled on busy
+    /// nodes.
     pub unrouted: SamplingRate,
     taken: RefCell<Vec<Sample>>,
     adjusted_at_ms: Cell<u64>,
@@ -75,7 +76,7 @@ struct Sample {
     /// The number of requests that the sample stands for.
     requests: u64,
     client: IpAddr,
-    /// Set if no route has taken the request.
+    /// Set if no route matched the request.
     unrouted_path: Option<String>,
     copy: Option<CopiedRequest>,
 }
@@ -92,7 +93,7 @@ impl Sampler {
         }
     }
 
-    /// Takes a request as a sample, after its rate has said that one is due.
+    /// Samples a request. Call this when its sampling rate reports that a sample is due.
     pub fn take(&self, head: &Head<'_>, client: IpAddr, route: Option<&Name>) {
         let rate = if route.is_some() { &self.routed } else { &self.unrouted };
         let copy = (rate.samples() < COPIES_MAX).then(|| CopiedRequest::new(head, route)).flatten();
@@ -100,7 +101,7 @@ impl Sampler {
         self.taken.borrow_mut().push(Sample { requests: rate.take(), client, unrouted_path, copy });
     }
 
-    /// Gives the samples away, and adjusts the rates once a second.
+    /// Moves the samples to the shared collection, and adjusts the rates once a second.
     pub fn flush(&self) {
         let elapsed_ms = timer::now_ms().saturating_sub(self.adjusted_at_ms.get());
         if elapsed_ms >= 1_000 {
@@ -132,7 +133,8 @@ impl Drop for Sampler {
     }
 }
 
-/// The name of a client's row. A client with IPv6 can choose any address of its network.
+/// Returns the key under which a client is counted. IPv6 clients are grouped by network, because
+/// they can choose any address in it.
 fn address_name(client: IpAddr) -> String {
     match network(client) {
         IpAddr::V4(address) => address.to_string(),

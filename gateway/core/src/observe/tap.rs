@@ -1,6 +1,5 @@
-//! Taps: people watch requests as they end. The node that got their request reads the tap on
-//! each node several times a second
-//! ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
+//! Taps: live views of finished requests. The node that the user is connected to polls the tap on
+//! each node several times a second ([ADR 0061](../../../../docs/adr/0061-taps-are-polled.md)).
 
 mod capture;
 
@@ -27,14 +26,14 @@ use crate::support::{memory::Memory, timer};
 
 /// The maximum number of taps on a node.
 const TAPS_MAX: usize = 4;
-/// The memory of a tap for unread requests. All taps together have as much again for the bodies of
-/// running requests.
+/// The memory budget of each tap for unread requests. One more budget of this size is shared by all
+/// taps for the bodies of running requests.
 const MEMORY_BYTES: usize = 16 << 20;
 /// A tap is closed if it is not read for this time.
 const UNREAD_MAX: Duration = Duration::from_secs(10);
 /// One read returns no further requests after this many bytes.
 const READ_BYTES_MAX: usize = 2 << 20;
-/// The cost of a condition for one request: about 40 µs. Viewers can tap, and must not slow down a node.
+/// The cost limit of a condition per request, about 40 µs, so that viewers can't slow a node down.
 const COST_MAX: u64 = 200;
 /// The maximum number of regular expressions in a condition. Each of them can need 1 MiB on every
 /// worker.
@@ -46,7 +45,7 @@ pub enum TapError {
     /// The condition has errors.
     #[error("the condition is invalid: {0}")]
     Invalid(String),
-    /// The node has as many taps as it may have.
+    /// The node has reached its limit of taps.
     #[error("the node has {TAPS_MAX} taps already, and may not have more. Wait until one of them ends")]
     TooMany,
     /// The node has begun to stop.
@@ -59,7 +58,7 @@ pub enum TapError {
 pub struct TapBatch {
     /// The requests, the oldest first.
     pub requests: Vec<TappedRequest>,
-    /// The number of further requests, which have exceeded the limits of the tap.
+    /// The number of requests that were skipped because of the tap's limits.
     pub skipped: u64,
     /// The number of requests that are left for the next read.
     pub waiting: u64,
@@ -77,7 +76,7 @@ pub struct Taps {
     has_access_log: bool,
     /// The fields of policies, which conditions can read.
     policy_fields: Vec<LogField>,
-    /// True if there is a tap or an access log. So a request checks both in one step.
+    /// True if there is a tap or an access log. Combined, so that a request needs only one check.
     is_every_request_wanted: AtomicBool,
     body_memory: Arc<Memory>,
 }
@@ -91,13 +90,13 @@ pub struct Tap {
     seen: SegQueue<Seen>,
     memory: Arc<Memory>,
     skipped: AtomicU64,
-    /// The current second of [`timer::now_ms`] in the upper half, and its requests in the lower half.
+    /// The current second of [`timer::now_ms`] in the high bits, its request count in the low bits.
     rate: AtomicU64,
     /// When the tap was last read ([`timer::now_ms`]).
     read_at_ms: AtomicU64,
 }
 
-/// A request that waits in a tap.
+/// A captured request that has not been read yet.
 #[derive(Debug)]
 struct Seen {
     /// The log line, as JSON.
@@ -133,8 +132,8 @@ impl Taps {
         self.is_every_request_wanted.load(Relaxed)
     }
 
-    /// Returns the tap with this id, and keeps it alive. Begins the tap if there is none. A condition can take
-    /// long to compile, so another thread does that, for one tap at a time.
+    /// Returns the tap with this id and keeps it alive, or creates it. Compiling a condition can be
+    /// slow, so that runs on another thread, for one tap at a time.
     pub async fn open(self: Arc<Self>, id: String, filter: TapFilter) -> Result<Arc<Tap>, TapError> {
         if let Some(tap) = self.keep_alive(&id) {
             return Ok(tap);
@@ -247,7 +246,7 @@ impl Tap {
         }
     }
 
-    /// Counts a request in this second. Returns false if the second has had enough.
+    /// Counts a request in this second. Returns `false` if the rate limit is exceeded.
     fn is_within_rate(&self, second: u64) -> bool {
         let count = |rate: u64| {
             let rate = rate.max(second << 32);
@@ -271,8 +270,8 @@ impl Tap {
         })
     }
 
-    /// Takes the requests that wait. `credentials` are headers to hide besides those with usual names. This
-    /// can take several milliseconds.
+    /// Takes the queued requests. `credentials` are headers to redact besides the well-known ones.
+    /// This can take several milliseconds.
     pub fn read(&self, credentials: &[HeaderName]) -> TapBatch {
         let (mut requests, mut bytes) = (Vec::new(), 0);
         while bytes < READ_BYTES_MAX

@@ -11,12 +11,12 @@ const RANDOM_BITS: u32 = 56;
 /// A longer `tracestate` is left out of spans (W3C Trace Context, section 3.3.1.5).
 const STATE_BYTES_MAX: usize = 512;
 
-/// A span of another program.
+/// A span from another service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RemoteSpan {
     pub(crate) trace: TraceId,
     pub(crate) span: SpanId,
-    /// True if that program has recorded the span.
+    /// True if that service has sampled the span.
     pub(crate) is_sampled: bool,
 }
 
@@ -30,7 +30,7 @@ pub struct Trace {
     target: SpanId,
     /// The span of the trusted proxy that sent the request.
     pub(crate) parent: Option<RemoteSpan>,
-    /// The span of a client that is not trusted. Its trace is a different one.
+    /// The span of an untrusted client, which belongs to a different trace.
     pub(crate) link: Option<RemoteSpan>,
     /// `tracestate` of a trusted proxy.
     state: Option<HeaderValue>,
@@ -85,7 +85,7 @@ impl Trace {
         }
     }
 
-    /// Returns `tracestate` of a trusted proxy, or an empty text.
+    /// Returns the `tracestate` of a trusted proxy, or an empty string.
     pub(crate) fn state(&self) -> &str {
         self.state.as_ref().and_then(|state| state.to_str().ok()).unwrap_or_default()
     }

@@ -1,6 +1,6 @@
-//! Records the route, consumer and targets of each request. Each worker records for itself, and gives
-//! batches to the owner of the gateway, who adds them up. So a request needs no lock, and no memory that
-//! another worker writes.
+//! Records the route, consumer and targets of each request. Each worker records locally and sends
+//! batches to the owner of the gateway, which aggregates them. So a request needs no lock, and no
+//! memory that another worker writes.
 
 use std::{
     cell::{Cell, RefCell},
@@ -30,15 +30,15 @@ struct Counting {
     route_ids: RefCell<RouteIds>,
     to: SyncSender<Batch>,
     given_at_ms: Cell<u64>,
-    /// The time in milliseconds since 1970, as exact as the ticks of the worker.
+    /// The Unix time in milliseconds, updated on each tick of the worker.
     unix_ms: Cell<u64>,
 }
 
-/// The ids of routes by the address of their names. Among many routes, the text of a name is usually not
-/// in the CPU cache, and this look-up does not read it.
+/// Route ids, keyed by the pointer to the route's name. With many routes, reading the name itself
+/// would usually miss the CPU cache.
 #[derive(Debug, Default)]
 struct RouteIds {
-    /// Holding the name prevents that another name gets its address.
+    /// Holding the name keeps its address from being reused.
     by_address: HashMap<usize, (Name, u32)>,
     id_max: u32,
     epoch: Epoch,
@@ -52,7 +52,7 @@ impl RouteIds {
         {
             return *id;
         }
-        // Changes of the config give new addresses to the same names.
+        // Config changes reallocate names, so stale entries accumulate.
         if self.epoch != recorder.epoch() || self.by_address.len() > 2 * self.id_max as usize {
             *self = Self { epoch: recorder.epoch(), ..Self::default() };
         }
@@ -76,7 +76,7 @@ impl Labels {
     /// Records the gRPC status in the headers or trailers of a response, if they have one.
     pub fn read_grpc_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = headers.get("grpc-status") {
-            // A status that is no number counts as "unknown", as in gRPC clients.
+            // A non-numeric status counts as "unknown", as in gRPC clients.
             const UNKNOWN: u8 = 2;
             let status = status.to_str().ok().and_then(|status| status.parse().ok());
             self.grpc_status = status.unwrap_or(UNKNOWN);
@@ -85,7 +85,7 @@ impl Labels {
 }
 
 impl Traffic {
-    /// Gives the batches to this receiver. Without one, nothing is counted.
+    /// Creates a recorder that sends its batches to `to`. With `None`, nothing is counted.
     pub fn new(to: Option<SyncSender<Batch>>) -> Self {
         let reasons: Vec<&str> = Reason::all().map(Reason::as_str).collect();
         Self(to.map(|to| Counting {
@@ -150,8 +150,8 @@ impl Traffic {
         counting.record(|recorder| recorder.record_attempt(target, has_failed, response_us));
     }
 
-    /// Gives the batch away if it is time. If the receiver is behind, the requests become part of the next
-    /// batch, so none gets lost.
+    /// Sends the batch if it is due. If the receiver is behind, the requests are carried over to
+    /// the next batch, so none is lost.
     pub fn flush(&self) {
         let Some(counting) = &self.0 else { return };
         counting.unix_ms.set(clock::unix_ms());

@@ -1,7 +1,7 @@
-//! The memory and time of a computation on a helper thread.
+//! The memory budget and cancellation of a computation on a helper thread.
 //!
-//! A computation on the worker thread needs no budget: its document and its cost are small, and only
-//! one runs at a time.
+//! A computation on the worker thread needs no budget: its document and its cost are small, and
+//! only one runs at a time.
 
 use std::{
     cell::{Cell, RefCell},
@@ -12,16 +12,16 @@ use base::budget::Permit;
 
 use super::{helper::Waiter, memory::Memory};
 
-/// Why a computation gets no more memory.
+/// Why a memory reservation failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shortage {
     /// The computation has reached its own limit.
     Limit,
-    /// The memory for bodies is used up.
+    /// The shared memory budget for bodies is exhausted.
     Memory,
 }
 
-/// Limits the memory of a computation, and charges it to the memory for bodies until it is dropped.
+/// Limits the memory of a computation, and charges it to the shared body budget until dropped.
 #[derive(Debug)]
 pub struct Budget {
     memory: Arc<Memory>,

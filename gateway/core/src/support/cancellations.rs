@@ -14,15 +14,15 @@ use std::{
 
 use base::address::network;
 
-/// A connection may cancel one more request after each interval of this many milliseconds.
+/// A connection's allowance grows by one cancellation per this many milliseconds.
 const EARN_MS: u64 = 100;
 /// A new connection begins with the maximum allowance divided by this number.
 const NEW: u64 = 4;
 /// A new connection from a busy address begins with the maximum allowance divided by this number.
 const NEW_FROM_BUSY: u64 = 20;
-/// An address is busy above this multiple of the maximum allowance.
+/// An address is busy if its count exceeds this multiple of the maximum allowance.
 const BUSY: u64 = 5;
-/// The count of an address decreases by one after each interval of this many milliseconds.
+/// An address's count decays by one per this many milliseconds.
 const FORGET_MS: u64 = 10;
 
 const ROWS: u64 = 2;
@@ -34,7 +34,7 @@ const CELLS: u64 = 1 << 14;
 pub struct Allowance {
     left: Cell<u64>,
     max: Cell<u64>,
-    /// The allowance includes the growth up to this time.
+    /// When the allowance was last refilled.
     as_of_ms: Cell<u64>,
     may_be_cancelled: Cell<bool>,
 }
@@ -99,11 +99,11 @@ impl CancellationsByAddress {
 
     /// Adds to the count of an address. Returns `true` if the address is busy.
     pub fn add(&self, address: IpAddr, count: u64, now_ms: u64) -> bool {
-        // Only 32 bits of the time fit into a cell. They start again at 0 after 497 days.
+        // Only 32 bits of the time fit into a cell. They wrap around after 497 days.
         let now = (now_ms / FORGET_MS) & u64::from(u32::MAX);
         let after = |cell: u64| {
             let passed = now.saturating_sub(cell >> 32);
-            // Not far above the limit, so that an address is not busy for long after an attack.
+            // The count is capped near the limit, so that an address recovers soon after an attack.
             let left = (cell & u64::from(u32::MAX)).saturating_sub(passed);
             (left + count).min(self.busy + 1)
         };

@@ -9,7 +9,7 @@ pub struct Cidr {
     bits: u8,
 }
 
-/// The text is not an IP address range.
+/// The string is not an IP address range.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not an IP address range. Write it like 10.0.0.0/8 or fd00::/8")]
 pub struct BadCidr(pub String);

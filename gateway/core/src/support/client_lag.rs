@@ -16,15 +16,15 @@ pub(crate) struct ClientLag {
 }
 
 impl ClientLag {
-    /// The gateway begins to wait for the client.
+    /// Records that the gateway begins to wait for the client.
     pub(crate) fn start_waiting(&self, now_ms: u64) {
         if self.since_ms.load(Relaxed) == 0 {
             self.since_ms.store(now_ms, Relaxed);
         }
     }
 
-    /// The client has sent or read this many bytes. `rate_min` is the lowest allowed rate in bytes
-    /// per second. If it is 0, any progress resets the delay.
+    /// Records bytes that the client has sent or read. `rate_min` is the lowest allowed rate in
+    /// bytes per second. If it is 0, any progress resets the lag.
     pub(crate) fn record_bytes(&self, now_ms: u64, bytes: usize, rate_min: u64) {
         let (since, behind) = (self.since_ms.load(Relaxed), self.behind_ms.load(Relaxed));
         if since == 0 && behind == 0 {
@@ -43,8 +43,7 @@ impl ClientLag {
         (behind > stall_ms).then_some(limit)
     }
 
-    /// Returns for how long the gateway has waited for the client until now, and how far the client
-    /// is behind in total, both in milliseconds.
+    /// Returns the length of the current wait and the client's total lag, both in milliseconds.
     fn behind_ms(&self, now_ms: u64) -> (u64, u64) {
         let since = self.since_ms.load(Relaxed);
         let waiting = if since == 0 { 0 } else { now_ms.saturating_sub(since) };

@@ -4,7 +4,7 @@ use base::budget::Permit;
 
 /// Something that an exchange holds until it ends, such as a permit of a concurrency limit.
 pub trait Guard: std::fmt::Debug {
-    /// Called when the target has responded or has timed out, at this time since the Unix epoch.
+    /// Called when the target responds or times out. The argument is the Unix time in microseconds.
     fn responded(&self, _now_us: u64) {}
 }
 

@@ -12,7 +12,7 @@ pub const THREADS_MAX: usize = 2;
 pub const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
-    /// Lets one whole computation of this worker run at a time.
+    /// Allows one non-sliced computation per worker at a time.
     static FREE: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
@@ -28,9 +28,8 @@ impl Waiter {
     }
 }
 
-/// Runs a computation on a helper thread. Returns `None` if the worker stops. A panic of the computation
-/// continues in the caller.
-/// If this future is dropped before the computation has begun, it never begins.
+/// Runs a computation on a helper thread. Returns `None` if the worker stops. A panic propagates to
+/// the caller. If this future is dropped before the computation starts, it never runs.
 pub async fn run<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     run_for(|_| compute()).await
 }
@@ -59,7 +58,7 @@ pub async fn run_turn<T: Send + 'static>(turn: impl FnOnce() -> T + Send + 'stat
 
 /// The error of a computation with expressions.
 pub trait Expensive {
-    /// True if the computation has reached its limit of cost.
+    /// True if the computation hit its cost limit.
     fn is_cost(&self) -> bool;
 }
 
@@ -69,8 +68,8 @@ impl Expensive for Failure {
     }
 }
 
-/// Tries a computation with expressions on this thread. Returns `None` if it needs more time than a
-/// worker thread has, and may have it: then a helper thread must do it, with `cost_max`.
+/// Tries to evaluate expressions on this thread. Returns `None` if they exceed a worker's cost
+/// limit but `cost_max` allows more. The caller must then rerun them on a helper thread.
 pub fn try_here<T, E: Expensive>(
     cost_max: u64,
     compute: impl FnOnce(u64) -> Result<T, E>,

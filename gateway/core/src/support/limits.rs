@@ -67,9 +67,9 @@ model::declare_settings! {
         pub cache_wait: Duration = setting(CLIENTS, timeout(), "5s").named("cache_lock_timeout"),
         /// The maximum number of idle connections to one target in the pool of a worker.
         pub upstream_idle_max: usize = fixed(1_024),
-        /// New connections, from clients or to targets, whose file descriptor has this number or a
-        /// higher one are closed at once. This leaves descriptors for the rest of the process. A new
-        /// descriptor always has the lowest free number, so the number shows how many are open.
+        /// New client or upstream connections are closed at once if their file descriptor is at
+        /// least this number, which leaves descriptors for the rest of the process. The OS always
+        /// assigns the lowest free number, so the number shows how many are open.
         pub descriptors_end: RawFd = fixed(RawFd::MAX),
     }
 }

@@ -14,13 +14,13 @@ impl Memory {
         Arc::new(Self(Budget::new(bytes, bytes / 4)))
     }
 
-    /// Returns the size of all permits.
+    /// Returns the total size of all permits, in bytes.
     pub fn used_bytes(&self) -> usize {
         self.0.used()
     }
 
-    /// Returns an empty permit that can grow. `None` stands for many clients, as a trusted proxy
-    /// does.
+    /// Returns an empty permit that can grow. Pass `None` for an address that many clients share,
+    /// such as a trusted proxy.
     pub fn reserve(&self, client: Option<IpAddr>) -> Permit {
         self.0.empty_permit(client)
     }

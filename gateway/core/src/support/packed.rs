@@ -1,11 +1,11 @@
-//! Packs sets of files into one text, as the cluster stores them.
+//! Packs a set of files into one compressed string, as the cluster stores it.
 
 use std::{collections::BTreeMap, io::Read};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use model::{FileSet, file_set::UNPACKED_BYTES_MAX};
 
-/// How hard to compress. Files are stored once, and sent to each node.
+/// The compression level. It is high, because files are packed once and sent to every node.
 const LEVEL: i32 = 15;
 
 /// Packs files by their names.

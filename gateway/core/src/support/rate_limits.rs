@@ -85,7 +85,7 @@ impl RateLimits {
         &self.limiter
     }
 
-    /// Waits until the [`Pushers`] must be polled before the time that they asked for.
+    /// Waits until the [`Pushers`] must be polled ahead of their schedule.
     pub async fn due(&self) {
         self.due.notified().await;
     }
@@ -95,8 +95,8 @@ impl RateLimits {
         self.names.pop()
     }
 
-    /// True if the queue has room for another name. The names of quotas, which nodes need to agree
-    /// on a count, may use the whole queue. All other names may use a quarter.
+    /// True if the queue has room for another key name. Quota names may fill the whole queue,
+    /// because nodes need them to agree on a count. Other names may fill a quarter.
     pub fn has_room_for_name(&self, is_quota: bool) -> bool {
         self.names.len() < if is_quota { NAMES_MAX } else { NAMES_MAX / 4 }
     }
@@ -123,12 +123,12 @@ impl RateLimits {
         self.notify_if_due(|is_due| self.gauges.acquire(key, limit, is_due))
     }
 
-    /// Takes back a cost that was counted before.
+    /// Refunds a cost that was counted before.
     pub fn refund(&self, key: NonZeroU64, rule: Rule, cost: u32, now_us: u64) {
         self.limiter.refund(key, rule, cost, now_us);
     }
 
-    /// Runs `count`, and wakes the task with the [`Pushers`] if it sets its flag.
+    /// Runs `count`, and wakes the task that owns the [`Pushers`] if `count` sets the flag.
     fn notify_if_due<T>(&self, count: impl FnOnce(&mut bool) -> T) -> T {
         let mut is_due = false;
         let result = count(&mut is_due);

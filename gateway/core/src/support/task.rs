@@ -5,7 +5,7 @@ use std::pin::Pin;
 use panics::Operation;
 use tokio::task::JoinHandle;
 
-/// Runs a task on this worker. A panic ends only the task, and counts for this kind of operation.
+/// Spawns a task on this worker. A panic ends only the task, and is counted under `operation`.
 #[inline]
 pub fn spawn(operation: Operation, task: impl Future + 'static) -> JoinHandle<()> {
     tokio::task::spawn_local(panics::contain(operation, task))

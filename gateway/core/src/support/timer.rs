@@ -15,7 +15,7 @@ use slab::Slab;
 /// The interval at which deadlines are checked. A deadline can be late by this much.
 pub const TICK: Duration = Duration::from_millis(50);
 
-/// The common start for the milliseconds of all threads, so that threads can compare them.
+/// The epoch of the coarse clock. All threads share it, so that their times are comparable.
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 thread_local! {
@@ -29,7 +29,7 @@ pub fn now_ms() -> u64 {
     NOW_MS.get()
 }
 
-/// Returns the coarse time at which this duration from now has passed.
+/// Returns the coarse time `duration` from now.
 #[inline]
 pub fn after(duration: Duration) -> u64 {
     now_ms().saturating_add(millis(duration))
@@ -101,13 +101,13 @@ impl Deadlines {
         }
     }
 
-    /// Returns the future's output, or `None` after the duration `limit`.
+    /// Returns the future's output, or `None` if it times out after `limit`.
     pub fn within<F: Future + Unpin>(&self, limit: Duration, future: F) -> Until<'_, F> {
         self.until(Some(after(limit)), future)
     }
 
-    /// Returns the future's output, or `None` from the time `at_ms` on (see [`now_ms`]). Without
-    /// `at_ms` there is no deadline.
+    /// Returns the future's output, or `None` once the deadline `at_ms` (see [`now_ms`]) has
+    /// passed. Without `at_ms` there is no deadline.
     pub fn until<F: Future + Unpin>(&self, at_ms: Option<u64>, future: F) -> Until<'_, F> {
         Until { future, deadline: at_ms.map(|at_ms| Deadline { deadlines: self, at_ms, slot: None }) }
     }

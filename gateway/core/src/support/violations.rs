@@ -39,7 +39,8 @@ impl Violations {
         self.count == 0
     }
 
-    /// Parses the texts of the list at `path`. Adds a violation for each text that `parse` rejects.
+    /// Parses each string of the list at `path`, and adds a violation for each that `parse`
+    /// rejects.
     pub fn parse_each<T, E: ToString>(
         &mut self,
         path: &str,

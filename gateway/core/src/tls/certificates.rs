@@ -13,15 +13,14 @@ use super::{
 };
 use crate::support::Map;
 
-/// How specific a matching host is: the length of the text after `*.` for a wildcard, and the
-/// highest number for an exact name.
+/// How specifically a host matches: the length of the suffix after `*.` for a wildcard, and the
+/// maximum for an exact name.
 pub type Specificity = usize;
 
 /// The value for an exact name.
 pub const EXACT: Specificity = Specificity::MAX;
 
-/// The certificates for the same host. The longest remaining validity comes first, then the order
-/// of names.
+/// The certificates for one host, sorted by latest expiry and then by name.
 type Candidates = Arc<[Arc<ServerCertificate>]>;
 
 /// All server certificates of a Plan. Clones share their data.
@@ -31,7 +30,7 @@ pub struct Certificates {
     pub tickets: Arc<Tickets>,
     by_name: OrdMap<Name, Arc<ServerCertificate>>,
     exact: Map<Box<str>, Candidates>,
-    /// Certificates for wildcards, by the text after `*.`.
+    /// Wildcard certificates, keyed by the suffix after `*.`.
     wildcard: Map<Box<str>, Candidates>,
     default: Option<Candidates>,
     /// The number of certificates that request a client certificate.
@@ -120,7 +119,7 @@ impl Certificates {
         self.wildcard.contains_key(suffix).then_some(suffix.len())
     }
 
-    /// True if there is a certificate for a client that sends this host name, or none.
+    /// True if there is a certificate for this SNI name. `None` stands for a client without SNI.
     pub fn has_any_for(&self, host: Option<&str>) -> bool {
         self.default.is_some() || host.is_some_and(|host| self.for_host(host).is_some())
     }

@@ -18,14 +18,14 @@ use super::certificate::PROVIDER;
 
 /// The path prefix of HTTP-01 challenges.
 const PATH: &str = "/.well-known/acme-challenge/";
-/// The protocol in the TLS handshakes of authorities.
+/// The ALPN protocol of TLS-ALPN-01 challenges.
 const PROTOCOL: &[u8] = b"acme-tls/1";
-/// How long an answer is known. An authority validates it within seconds.
+/// How long an answer is stored. A CA validates it within seconds.
 const KEPT: Duration = Duration::from_secs(3_600);
 /// The maximum number of answers at a time.
 const ANSWERS_MAX: usize = 10_000;
 
-/// An answer for an authority.
+/// The answer to an ACME challenge.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChallengeAnswer {
@@ -86,7 +86,7 @@ impl Challenges {
         }
     }
 
-    /// Returns the TLS configuration for this handshake, if an authority makes it.
+    /// Returns the TLS configuration if this handshake is a TLS-ALPN-01 challenge.
     pub fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
         if !self.is_any.load(Relaxed) || !hello.alpn()?.any(|protocol| protocol == PROTOCOL) {
             return None;

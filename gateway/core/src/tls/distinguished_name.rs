@@ -1,5 +1,5 @@
-//! Distinguished names in the text format of RFC 4514: `CN=api,O=Acme`. Every name has exactly one
-//! text, so texts can be compared instead of names.
+//! Distinguished names in the string format of RFC 4514: `CN=api,O=Acme`. Each name has one
+//! canonical string, so names can be compared as strings.
 
 use std::fmt::Write;
 
@@ -27,18 +27,17 @@ const TYPES: [(&str, &str); 15] = [
     ("emailAddress", "1.2.840.113549.1.9.1"),
 ];
 
-/// Returns the text of a certificate's subject or issuer.
+/// Formats a certificate's subject or issuer.
 pub(super) fn to_text(name: &X509Name<'_>) -> String {
     let mut parts: Vec<String> =
         name.iter_rdn().map(|part| join(part.iter().map(attribute).collect())).collect();
-    // The text begins with the last part of the name (section 2.1).
+    // The string begins with the last RDN of the name (section 2.1).
     parts.reverse();
     parts.join(",")
 }
 
-/// Converts a name that a user has written to the form of certificates. Spaces around separators,
-/// the kind of escapes and the case of attribute types are ignored. Returns `None` if the text is
-/// not a distinguished name.
+/// Converts a user-written name to its canonical string. Spaces around separators, the style of
+/// escapes and the case of attribute types are ignored. Returns `None` for an invalid name.
 pub fn canonical(text: &str) -> Option<String> {
     let mut rest = text;
     let (mut parts, mut attributes) = (Vec::new(), Vec::new());
@@ -55,7 +54,7 @@ pub fn canonical(text: &str) -> Option<String> {
     }
 }
 
-/// Joins the attributes of one part of a name. They are sorted, because their order has no meaning.
+/// Joins the attributes of one RDN. They are sorted, because their order has no meaning.
 fn join(mut attributes: Vec<String>) -> String {
     attributes.sort_unstable();
     attributes.join("+")

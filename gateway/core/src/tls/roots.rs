@@ -22,7 +22,7 @@ pub fn read_trusted(pem: &str) -> Result<Trusted, String> {
     Ok(Trusted { roots: Arc::new(roots), single: single.into() })
 }
 
-/// The certificates of authorities that the system trusts.
+/// Returns the system's trusted CA certificates.
 pub fn trusted_by_system() -> Trusted {
     Trusted { roots: system_roots().clone(), single: Arc::from([]) }
 }
@@ -43,7 +43,7 @@ pub fn system_roots() -> &'static Arc<RootCertStore> {
     })
 }
 
-/// The cryptography of all TLS connections that the gateway opens.
+/// Returns the crypto provider for outgoing TLS connections.
 pub fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }

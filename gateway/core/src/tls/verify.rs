@@ -28,14 +28,14 @@ use super::certificate::PROVIDER;
 /// The certificates that an operator trusts.
 #[derive(Debug, Clone)]
 pub struct Trusted {
-    /// As authorities, which may sign other certificates.
+    /// The certificates as trust anchors, which may sign other certificates.
     pub(crate) roots: Arc<RootCertStore>,
-    /// As the certificates of single servers or clients.
+    /// The certificates as pinned end-entity certificates of servers or clients.
     pub(crate) single: Arc<[CertificateDer<'static>]>,
 }
 
 impl Trusted {
-    /// Checks the dates of a certificate that is trusted by itself. Returns `None` for others.
+    /// Checks the validity period of a pinned certificate. Returns `None` if it is not pinned.
     fn check_single(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
         self.single.iter().find(|single| *single == certificate)?;
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
@@ -88,7 +88,7 @@ impl ExpectedName {
 pub struct ServerVerifier {
     /// `None` if every certificate is accepted.
     trusted: Option<Trusted>,
-    /// The expected names, of which one is enough. If empty, the name that was sent to the server.
+    /// The accepted names; one must match. If empty, the SNI name must match.
     names: Box<[ExpectedName]>,
 }
 
@@ -153,7 +153,7 @@ impl ServerCertVerifier for ServerVerifier {
     }
 }
 
-/// Accepts the certificate of a client if it is trusted by itself, or signed by an authority.
+/// Accepts a client certificate that is pinned, or signed by a trusted CA.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub(super) trusted: Trusted,

@@ -1,5 +1,5 @@
-//! Decompresses bodies in short steps. A small body can unpack to gigabytes, so memory
-//! is only taken for a result that is known to fit.
+//! Decompresses bodies incrementally. A small body can expand to gigabytes, so memory is only
+//! allocated for a result that is known to fit.
 
 use std::{
     io::{self, BufRead, Chain, Cursor, ErrorKind, Read},
@@ -14,7 +14,7 @@ use http::HeaderValue;
 use super::DecodeError;
 use crate::support::timer::cpu_time;
 
-/// Results up to this size are kept at once. Larger ones are measured first, and decompressed again.
+/// Results up to this size need one pass. Larger ones are measured first, then decompressed again.
 const UNMEASURED_BYTES_MAX: usize = 128 << 10;
 /// The maximum window size of zstd, as a power of two (RFC 9659).
 const ZSTD_WINDOW_BITS: u32 = 23;
@@ -37,7 +37,7 @@ enum Format {
     Zstd,
 }
 
-/// Removes the compression of a body in steps.
+/// An incremental decompression of a body.
 pub struct Decompression {
     /// `Ok(None)` if the body is not compressed.
     format: Result<Option<Format>, DecodeError>,
@@ -49,7 +49,7 @@ pub struct Decompression {
     decoder: Option<Box<dyn Decoder>>,
     /// The number of bytes that this pass has decompressed.
     len: usize,
-    /// The first of these bytes, up to `kept_max`.
+    /// The output of this pass, truncated to `kept_max`.
     kept: Vec<u8>,
     kept_max: usize,
 }
@@ -100,8 +100,8 @@ impl Decompression {
         }
     }
 
-    /// Refuses bytes after the compressed data. A reader that ignores the compression could find
-    /// something in them.
+    /// Rejects trailing bytes after the compressed data. They could smuggle content to a reader
+    /// that ignores the compression.
     pub fn strict(self) -> Self {
         Self { is_strict: true, ..self }
     }
@@ -143,7 +143,7 @@ impl Decompression {
         Ok(None)
     }
 
-    /// Takes all steps, within a CPU time.
+    /// Runs to completion, within a CPU time limit.
     fn finish(mut self, time_max: Duration) -> Result<Bytes, DecodeError> {
         let mut began = None;
         loop {
@@ -236,15 +236,15 @@ impl Read for Input {
     }
 }
 
-/// Returns the first byte of a Brotli stream, with a window that is not much larger than `bytes_max`
-/// (RFC 7932, section 9.1). The decoder fills its whole window before it returns anything. A stream means
-/// the same in every window that holds all of its content.
+/// Rewrites the first byte of a Brotli stream to shrink its window to about `bytes_max` (RFC 7932,
+/// section 9.1), because the decoder fills its whole window before it returns anything. The output
+/// is the same for every window that holds all of the content.
 fn with_small_window(first: u8, bytes_max: usize) -> Result<u8, DecodeError> {
-    // The decoder knows an extension for windows of up to 1 GiB, which is not valid in HTTP.
+    // Reject the large-window extension (up to 1 GiB), which is not valid in HTTP.
     if first & 0x7f == 0x11 {
         return Err(DecodeError::Invalid);
     }
-    // After a set bit, three bits with a number from 1 to 7 stand for 256 KiB to 16 MiB, less 16 bytes.
+    // If bit 0 is set, bits 1 to 3 encode the window: 1 to 7 mean 256 KiB to 16 MiB, less 16 bytes.
     let announced = if first & 1 == 1 { (first >> 1) & 7 } else { 0 };
     let enough = (1..announced).find(|number| (1_usize << (17 + number)) - 16 > bytes_max);
     Ok(enough.map_or(first, |number| (first & 0xf1) | (number << 1)))

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 
 /// The initial capacity of a buffer. Most heads with small bodies fit into it.
 pub const BYTES: usize = 8 * 1024;
-/// Larger buffers are not returned to the pool.
+/// The maximum capacity of a buffer that is returned to the pool.
 const KEPT_BYTES_MAX: usize = 4 * BYTES;
 /// The maximum number of buffers in each pool of a thread.
 const KEPT_MAX: usize = 64;
@@ -21,8 +21,7 @@ fn take_read() -> BytesMut {
     READ.with_borrow_mut(Vec::pop).unwrap_or_else(|| BytesMut::with_capacity(BYTES))
 }
 
-/// Makes room for reading `bytes` bytes. Existing free space of at least a quarter of that is
-/// enough.
+/// Reserves capacity to read `bytes` bytes, unless at least a quarter of that is already free.
 pub fn make_room(buf: &mut BytesMut, bytes: usize) {
     if buf.capacity() == 0 && bytes <= BYTES {
         *buf = take_read();
@@ -32,7 +31,7 @@ pub fn make_room(buf: &mut BytesMut, bytes: usize) {
     }
 }
 
-/// Returns a buffer for reading to the pool, unless it has data or parts of it are in use.
+/// Returns a read buffer to the pool, unless it holds data or is still shared.
 pub fn give_read(mut buf: BytesMut) {
     if buf.is_empty() && buf.try_reclaim(BYTES) && buf.capacity() <= KEPT_BYTES_MAX {
         READ.with_borrow_mut(|kept| {
@@ -43,12 +42,12 @@ pub fn give_read(mut buf: BytesMut) {
     }
 }
 
-/// Returns an empty buffer for writing.
+/// Returns an empty write buffer.
 pub(crate) fn take_write() -> Vec<u8> {
     WRITE.with_borrow_mut(Vec::pop).unwrap_or_else(|| Vec::with_capacity(BYTES / 2))
 }
 
-/// Returns a buffer for writing to the pool.
+/// Returns a write buffer to the pool.
 pub(crate) fn give_write(mut out: Vec<u8>) {
     if (1..=KEPT_BYTES_MAX).contains(&out.capacity()) {
         out.clear();

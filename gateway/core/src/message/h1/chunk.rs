@@ -1,5 +1,5 @@
-//! Parses the framing of a chunked body byte by byte, up to the end of the last chunk's line (RFC
-//! 9112, section 7.1).
+//! Parses the framing of a chunked body byte by byte, up to the end of the last chunk-size line
+//! (RFC 9112, section 7.1).
 
 /// The maximum number of bytes of chunk extensions in one message.
 pub(crate) const EXTENSION_BYTES_MAX: usize = 1024;
@@ -7,7 +7,7 @@ pub(crate) const EXTENSION_BYTES_MAX: usize = 1024;
 /// overflow.
 const SIZE_DIGITS_MAX: u8 = 15;
 
-/// The state of the parser within a chunk's line or the end of its data.
+/// The parser's state within a chunk-size line or the CRLF after the chunk data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
     /// In the chunk size.
@@ -41,19 +41,19 @@ pub(crate) enum State {
 /// The result of parsing one byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The line continues, or the line of the next chunk begins.
+    /// The chunk-size line continues, or the next one begins.
     Line,
     /// Data with this many bytes follows, at least 1.
     Data(u64),
-    /// The line of the last chunk has ended.
+    /// The chunk-size line of the last chunk has ended.
     Last,
 }
 
 /// A parser for the framing of one message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Chunks {
-    /// True for responses, which may have white space after a size. The gateway frames the body again,
-    /// so its client can't read it differently.
+    /// True for responses, which may have white space after a chunk size. This is safe, because the
+    /// gateway re-frames the body for its client.
     is_lenient: bool,
     state: State,
     size: u64,
@@ -66,7 +66,7 @@ impl Chunks {
         Self { is_lenient, state: State::Size { digits: 0 }, size: 0, extension_bytes: 0 }
     }
 
-    /// All data of a chunk was read. The end of the chunk follows.
+    /// Records that all data of a chunk was read. A CRLF must follow.
     pub(crate) fn data_ended(&mut self) {
         self.state = State::DataCr;
     }

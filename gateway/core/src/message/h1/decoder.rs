@@ -14,7 +14,7 @@ use super::{
 const TRAILERS_MAX: usize = 100;
 /// The size of the read buffer for a long body.
 const LONG_READ_BYTES: usize = 64 * 1024;
-/// A body is long if more than this many bytes are missing.
+/// A body counts as long if more than this many bytes remain.
 const LONG_BODY_BYTES: u64 = 16 * 1024;
 
 /// A decoder for the body of a message.
@@ -22,7 +22,7 @@ const LONG_BODY_BYTES: u64 = 16 * 1024;
 pub enum Decoder {
     /// A body with a known length. This many bytes are left.
     Length(u64),
-    /// A body in chunks.
+    /// A chunked body.
     Chunked(Box<Chunked>),
     /// A body that ends with the connection.
     Close,
@@ -35,13 +35,13 @@ pub enum Decoded {
     Data(Bytes),
     /// The trailers. The body ends with them.
     Trailers(HeaderMap),
-    /// The buffer has no more data of the body.
+    /// More input is needed.
     More,
     /// The body has ended.
     End,
 }
 
-/// A decoder for a body in chunks.
+/// A decoder for a chunked body.
 #[derive(Debug)]
 pub struct Chunked {
     part: Part,
@@ -52,7 +52,7 @@ pub struct Chunked {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Part {
-    /// In the line of a chunk, or at the end of its data.
+    /// In a chunk-size line, or at the CRLF after the chunk data.
     Line,
     /// In the data of a chunk. This many bytes are left.
     Data(u64),
@@ -69,13 +69,13 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Creates a decoder for a request body in chunks. `trailer_bytes_max` limits the size of the
+    /// Creates a decoder for a chunked request body. `trailer_bytes_max` limits the size of the
     /// trailers.
     pub(crate) fn chunked(trailer_bytes_max: usize) -> Self {
         Self::in_chunks(trailer_bytes_max, false)
     }
 
-    /// Creates a decoder for a response body in chunks, which may have white space after the sizes.
+    /// Creates a decoder for a chunked response body, which may have white space after chunk sizes.
     pub(crate) fn lenient_chunked(trailer_bytes_max: usize) -> Self {
         Self::in_chunks(trailer_bytes_max, true)
     }
@@ -94,7 +94,7 @@ impl Decoder {
         }
     }
 
-    /// Returns the number of missing bytes, if it is known.
+    /// Returns the number of remaining bytes, if it is known.
     pub fn left(&self) -> Option<u64> {
         match self {
             Self::Length(left) => Some(*left),
@@ -103,7 +103,7 @@ impl Decoder {
         }
     }
 
-    /// Returns the room in bytes that the buffer should have for the next read.
+    /// Returns the free capacity, in bytes, that the buffer should have for the next read.
     #[inline]
     pub fn read_room(&self) -> usize {
         if self.left().is_none_or(|left| left > LONG_BODY_BYTES) { LONG_READ_BYTES } else { buffers::BYTES }

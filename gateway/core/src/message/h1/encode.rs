@@ -11,13 +11,13 @@ pub enum Framing {
     None,
     /// A body of this many bytes.
     Length(u64),
-    /// A body in chunks.
+    /// A chunked body.
     Chunked,
     /// A body that ends with the connection.
     Close,
 }
 
-/// The end of a body in chunks without trailers.
+/// The end of a chunked body without trailers.
 pub(crate) const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
 /// Which `Connection` header a response gets from the gateway.
@@ -134,10 +134,10 @@ pub fn request(
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes the header names of a complete head as `Content-Length`, for old programs that compare them
-/// exactly. A body after the head stays unchanged.
+/// Converts the header names of a complete head to title case (`Content-Length`), for legacy
+/// software that compares them case-sensitively. A body after the head stays unchanged.
 pub fn to_title_case(head: &mut [u8]) {
-    /// Names that are usually written in another way.
+    /// Names whose usual spelling is not plain title case.
     const OTHERS: [&[u8]; 7] = [
         b"ETag",
         b"TE",
@@ -188,7 +188,7 @@ fn body(out: &mut Vec<u8>, framing: Framing) {
     }
 }
 
-/// Writes the line before the data of a chunk.
+/// Writes a chunk-size line.
 pub(crate) fn chunk(out: &mut Vec<u8>, length: usize) {
     let mut digits = [0; 16];
     let (mut at, mut left) = (digits.len(), length);

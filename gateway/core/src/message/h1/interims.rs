@@ -2,8 +2,8 @@
 
 use std::cell::RefCell;
 
-/// Interim responses that were received but not written to the client, as encoded heads. Nearly
-/// always empty, and then without allocated memory.
+/// Encoded interim responses that were not yet written to the client. Nearly always empty, in which
+/// case nothing is allocated.
 #[derive(Debug, Default)]
 pub struct Interims(RefCell<Vec<u8>>);
 

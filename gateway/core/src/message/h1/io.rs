@@ -22,12 +22,12 @@ use tokio::{
 
 use super::buffers;
 
-/// A stream in both directions.
+/// A bidirectional stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
 
-/// A stream whose type can be found out, to reach the socket below it.
+/// A stream that can be downcast, to reach the underlying socket.
 pub trait Layer: Duplex + Any {}
 
 impl<T: Duplex + Any> Layer for T {}
@@ -48,9 +48,9 @@ impl Io {
         tokio_util::io::poll_read_buf(Pin::new(self), cx, buf)
     }
 
-    /// Writes the last data and closes this side of the connection in the same packet. A later
-    /// close would send the end separately, and the kernel would drop unsent data if the client had
-    /// sent data that was not read.
+    /// Writes the final data and sends the FIN in the same packet. A later close would need a
+    /// separate packet, and the kernel would drop unsent data if unread data from the client were
+    /// pending.
     pub(crate) fn poll_write_last(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Self::Tcp(io) = self else { return Pin::new(self).poll_write(cx, bytes) };
         loop {
@@ -87,8 +87,8 @@ impl Io {
         }
     }
 
-    /// Makes the close reset the connection, so that the peer does not take an incomplete message
-    /// for a complete one. TLS has its own end marker, so this has no effect there.
+    /// Makes closing send a TCP reset, so that the peer does not mistake a truncated message for a
+    /// complete one. Has no effect with TLS, which has `close_notify` for that.
     pub fn reset_on_close(&self) {
         if let Self::Tcp(io) = self {
             // If this fails, the connection ends without a reset.

@@ -21,11 +21,10 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Continues the search. `head` is everything that has arrived of the head, from its first
-    /// byte. Returns the length of the head including its empty line, or `None` if it is
-    /// incomplete.
+    /// Continues the scan. `head` is all data received so far, from the first byte of the head.
+    /// Returns the length of the head including its empty line, or `None` if it is incomplete.
     ///
-    /// A head with several faults gets the error of the first one, however its bytes have arrived.
+    /// If the head has several errors, the first is reported, no matter how the reads were split.
     pub(crate) fn scan(
         &mut self,
         head: &[u8],

@@ -19,8 +19,8 @@ use super::{
 };
 use crate::message::body::BodyError;
 
-/// Parts of a body up to this size are copied behind the data that waits to be written. Larger
-/// parts are written without a copy.
+/// Body chunks up to this size are copied into the write buffer. Larger chunks are written without
+/// a copy.
 const COPIED_BYTES_MAX: usize = 8 * 1024;
 
 /// The reason why a message was not sent completely.
@@ -58,7 +58,7 @@ pub struct Outbox {
     written_bytes: u64,
     /// True if the connection must be closed after the message.
     closes_connection: bool,
-    /// True if the receiver does not read at the moment.
+    /// True while writing is blocked because the receiver is not reading.
     is_waiting: bool,
 }
 
@@ -92,7 +92,7 @@ impl Outbox {
         self.written_bytes
     }
 
-    /// True if the receiver does not read at the moment.
+    /// True while writing is blocked because the receiver is not reading.
     pub fn is_waiting(&self) -> bool {
         self.is_waiting
     }

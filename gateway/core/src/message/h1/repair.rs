@@ -1,8 +1,8 @@
-//! Repairs the heads of responses with errors that are common and harmless.
+//! Repairs common, harmless errors in response heads.
 //!
-//! Old servers, devices and scripts send such responses. The gateway writes each head again, so its
-//! clients can't read the response differently. Requests are never repaired, because an error can
-//! hide a second request.
+//! Old servers, devices and scripts send such responses. The gateway re-serializes each head, so
+//! its clients can't interpret the response differently. Requests are never repaired, because that
+//! would allow request smuggling.
 
 use memchr::{memchr, memchr2, memmem};
 
@@ -22,9 +22,9 @@ pub(super) fn end(head: &[u8]) -> Result<Option<usize>, ParseError> {
     if is_mixed { Err(ParseError::LineEnd) } else { Ok(end) }
 }
 
-/// Returns a complete head in which each line ends with CR LF. Also joins lines that were continued (RFC
-/// 9112, section 5.2), removes white space before a colon (section 5.1), and removes a `Content-Length`
-/// that is repeated unchanged (RFC 9110, section 8.6).
+/// Returns a complete head in which each line ends with CR LF. Also unfolds continuation lines (RFC
+/// 9112, section 5.2), removes white space before a colon (section 5.1), and removes identical
+/// duplicates of `Content-Length` (RFC 9110, section 8.6).
 pub(super) fn repair(head: &[u8]) -> Vec<u8> {
     let mut repaired: Vec<u8> = Vec::with_capacity(head.len() + 32);
     let mut length: Option<&[u8]> = None;

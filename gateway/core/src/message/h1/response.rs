@@ -58,7 +58,7 @@ pub fn read(
             // The repair may have added a CR to each line.
             lines.scan(&head, usize::MAX, HEADERS_MAX + 1)?;
             let mut head = parse(&head, &lines, method, bytes_max)?;
-            // The target may also be wrong about where the next response begins.
+            // Don't reuse the connection: the target's framing may be wrong too.
             head.keep_alive = false;
             Ok(Some(head))
         }
@@ -90,7 +90,7 @@ fn parse(head: &Bytes, lines: &Lines, method: &Method, bytes_max: usize) -> Resu
         || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
     let decoder = match (framing.chunked, framing.length) {
         (true, _) if version == Version::HTTP_10 => return Err(ParseError::TransferEncoding),
-        // The other protocol follows.
+        // The upgraded protocol follows.
         _ if status == StatusCode::SWITCHING_PROTOCOLS => Decoder::Close,
         _ if has_no_body => Decoder::Length(0),
         (true, _) => Decoder::lenient_chunked(bytes_max),

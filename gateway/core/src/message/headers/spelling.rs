@@ -26,8 +26,7 @@ pub fn begins_like(name: &str, prefix: &str) -> bool {
     name.get(..prefix.len()).is_some_and(|beginning| is_same_for_some(beginning, prefix))
 }
 
-/// Returns the headers that are not among `names`, but that some servers confuse with a listed
-/// name.
+/// Returns the headers that are not in `names`, but that some servers confuse with a listed name.
 pub fn other_spellings<'h>(
     headers: &'h HeaderMap,
     names: &'h [HeaderName],

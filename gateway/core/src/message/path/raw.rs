@@ -15,8 +15,8 @@ const READINGS_MAX: usize = 32;
 /// 3986, section 3.3). Most targets read both forms alike.
 const DELIMITERS: &[u8] = b"!$&'()*+,;=:@";
 
-/// The steps that a target, or a proxy in front of it, may take before it chooses a page. A target
-/// can leave out any of them.
+/// The transformations that a target, or a proxy in front of it, may apply before routing. Each of
+/// them is optional.
 const STEPS: [fn(&str) -> String; 10] = [
     remove_parameters,
     decode_delimiters,
@@ -72,12 +72,12 @@ impl RawPath {
     }
 }
 
-/// True if a target may read the path as another one.
+/// True if a target may interpret the path as a different path.
 pub fn has_readings(path: &str) -> bool {
     path.contains(['%', ';']) || path.contains("//")
 }
 
-/// Returns the reading of a target that takes all steps. All spellings of a path have the same one.
+/// Returns the path with all transformations applied, which is the same for all its spellings.
 pub fn plainest(path: &str) -> Cow<'_, str> {
     match has_readings(path).then(|| equivalent(path)) {
         Some(Ok(equivalent)) => STEPS.iter().fold(equivalent, |path, step| step(&path)).into(),
@@ -144,12 +144,12 @@ pub fn encode_signs(path: &str) -> Option<String> {
     })
 }
 
-/// Returns the byte for which the first two bytes stand as hexadecimal digits.
+/// Parses the first two bytes as hexadecimal digits.
 fn leading_hex(text: &[u8]) -> Option<u8> {
     decode_hex(*text.first()?, *text.get(1)?)
 }
 
-/// Appends a byte as an equivalent path has it.
+/// Appends a byte in the encoding that equivalent paths use.
 fn push_byte(path: &mut String, byte: u8) {
     if is_unreserved(byte) { path.push(char::from(byte)) } else { push_escape(path, byte) }
 }
@@ -181,7 +181,7 @@ fn decode_delimiters(path: &str) -> String {
     })
 }
 
-/// Reads `%2561` as `%61`, as a target does that decodes twice.
+/// Decodes `%2561` to `%61`, like a target that decodes twice.
 fn decode_again(path: &str) -> String {
     replace_escapes(path, "%25", push_byte)
 }

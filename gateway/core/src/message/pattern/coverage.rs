@@ -15,7 +15,7 @@ pub struct Address {
     pub paths: Box<str>,
 }
 
-/// How many requests of an [`Address`] meet a condition.
+/// Whether none, some or all requests of an [`Address`] meet a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Coverage {
     /// No request meets it.
@@ -27,7 +27,8 @@ pub enum Coverage {
 }
 
 impl PathPattern {
-    /// Returns how many of these paths match. They have the form of [`Address::paths`].
+    /// Returns whether none, some or all of `paths` match. They have the form of
+    /// [`Address::paths`].
     pub fn coverage(&self, paths: &str) -> Coverage {
         let literals = |text: &str| -> Vec<Segment> {
             text.split('/').skip(1).map(|text| Segment::Literal(text.into())).collect()

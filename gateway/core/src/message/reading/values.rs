@@ -15,13 +15,13 @@ use crate::message::{
     path::{self, RawPath},
 };
 
-/// Headers that many frameworks take for the method of the request.
+/// Headers that override the request method in many frameworks.
 const METHOD_OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
 /// The query parameter with the same effect.
 const METHOD_PARAMETER: &str = "_method";
 /// Node.js and PHP ignore the parameters of a query after this many.
 const PARAMETERS_READ: usize = 1_000;
-/// Plain texts that stand for `%` and `;` in the parts of a path that keep their spelling.
+/// Placeholders for `%` and `;` in the parts of a path that must keep their spelling.
 const PERCENT_MASK: &str = "~percent~";
 const SEMICOLON_MASK: &str = "~semicolon~";
 
@@ -59,8 +59,8 @@ impl<'r> Values<'r> {
         }
     }
 
-    /// Adds the texts that targets make of bytes that are not UTF-8: they replace these bytes, or
-    /// read them as Latin-1.
+    /// Adds the strings that targets decode from invalid UTF-8: with replacement characters, or as
+    /// Latin-1.
     fn with_repairs(mut self) -> Self {
         let broken = self.iter().flatten().filter(|bytes| str::from_utf8(bytes).is_err());
         let repairs: Vec<[String; 2]> = broken
@@ -88,7 +88,7 @@ pub fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> V
         {
             let method = method.to_uppercase();
             if method == "HEAD" && sent != "HEAD" {
-                // The target runs its code for GET, and may also send the body.
+                // The target runs its GET handler, and may also send the body.
                 values.add(Some("GET".as_bytes().into()));
             }
             values.add(Some(method.into_bytes().into()));
@@ -114,7 +114,7 @@ pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     if !path::has_readings(path) {
         return values;
     }
-    // The author of a text such as `/group%2Fproject` means this spelling, so it stays.
+    // A configured `/group%2Fproject` means exactly this spelling, so it is not decoded.
     let kept = named.iter().filter(|text| text.contains('/') && text.contains(['%', ';']));
     let mask = |text: &str| text.replace('%', PERCENT_MASK).replace(';', SEMICOLON_MASK);
     let masked = kept.fold(path.to_owned(), |path, text| path.replace(*text, &mask(text)));
@@ -128,8 +128,8 @@ pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     values
 }
 
-/// Returns the path as a target reads it that ignores case and a slash at the end, if that is another
-/// path. Only the `named` parts change, so the case of ids and names stays.
+/// Returns the path as seen by a target that ignores case and a trailing slash, if it differs. Only
+/// the `named` parts change, so ids and names keep their case.
 fn respelled(path: &str, named: &[&str]) -> Option<String> {
     if !path::is_loose(path) && !named.iter().any(|text| path::is_loose(text)) {
         return None;
@@ -234,8 +234,8 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
     values.with_repairs()
 }
 
-/// Returns the encoded value of a pair that a target can take for the parameter `name`, and whether
-/// the pair has exactly this name.
+/// Returns the encoded value of a pair that a target may treat as the parameter `name`, and whether
+/// the name matches exactly.
 fn find_value<'p>(pair: &'p str, name: &str) -> Option<(bool, &'p str)> {
     if pair.is_empty() {
         return None;

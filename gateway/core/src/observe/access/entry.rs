@@ -1,6 +1,6 @@
-//! The facts about a request that are collected while it runs, for log lines, traces and taps.
+//! The data that is collected about a running request, for log lines, traces and taps.
 //!
-//! Names are copied. A clone would change a reference count that all workers share.
+//! Names are copied, because a clone would contend on a reference count that all workers share.
 
 use std::{
     cell::RefCell,
@@ -25,14 +25,14 @@ const HOST_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
 const HEADER_BYTES_MAX: usize = 512;
 
-/// The facts about a request that its line will contain.
+/// The data for a request's log line.
 #[derive(Debug)]
 pub struct Entry {
     pub(super) client: IpAddr,
     pub(super) id: HeaderValue,
     /// The revision of the config that has served the request.
     pub(super) revision: Revision,
-    /// True if the request belongs into the log of the node, and not only to sinks and taps.
+    /// True if the request goes to the node's access log, and not only to sinks and taps.
     pub(super) is_logged: bool,
     /// The log of the node gets the line only if this is true.
     pub(super) condition: Option<Arc<Condition>>,
@@ -43,7 +43,7 @@ pub struct Entry {
     pub(super) route: Option<CompactString>,
     /// The policy that rejected the request.
     pub(super) policy: Option<CompactString>,
-    /// The policy that found the caller.
+    /// The policy that authenticated the caller.
     pub(super) auth: Option<CompactString>,
     pub(super) consumer: Option<CompactString>,
     pub(super) upstream: Option<CompactString>,
@@ -56,7 +56,7 @@ pub struct Entry {
     /// The attempts before the last one, if the request has a trace.
     pub(super) earlier_attempts: Vec<Attempt>,
     pub(super) steps: Vec<StepLine>,
-    /// The requests of steps that have spans. All running steps add to it.
+    /// The composition step requests that have spans. Concurrent steps append to this list.
     pub(super) step_requests: RefCell<Vec<StepRequest>>,
     pub(super) policy_fields: PolicyFields,
     pub(super) trace: Option<Trace>,
@@ -80,7 +80,7 @@ pub(super) struct Attempt {
     /// The end time, and the response's status or the reason for the failure. `None` if it ends
     /// with the request.
     pub(super) end: Option<(Instant, Result<StatusCode, Reason>)>,
-    /// The time of the target that has responded, if there were hedges.
+    /// The response time of the target that responded, if there were hedges.
     hedged_time: Option<Duration>,
 }
 
@@ -146,7 +146,7 @@ impl Entry {
         self.trace = Some(trace);
     }
 
-    /// Returns how often the request was sent again.
+    /// Returns the number of retries.
     pub(super) fn retries(&self) -> u32 {
         self.attempts.saturating_sub(1 + self.hedges)
     }
@@ -186,7 +186,7 @@ impl ExchangeRecord {
         self.0.is_none()
     }
 
-    /// Records whether the request belongs into the log of the node.
+    /// Records whether the request goes to the node's access log.
     pub fn log(&mut self, is_logged: bool) {
         if let Some(entry) = &mut self.0 {
             entry.is_logged = is_logged;
@@ -198,7 +198,7 @@ impl ExchangeRecord {
         self.0.take()
     }
 
-    /// Writes the line only if this condition is true in the end.
+    /// Logs the request only if this condition is true when the request ends.
     pub fn only_if(&mut self, condition: &Arc<Condition>) {
         if let Some(entry) = &mut self.0 {
             entry.condition = Some(condition.clone());
@@ -220,7 +220,7 @@ impl ExchangeRecord {
         }
     }
 
-    /// Records the policy that has found the caller.
+    /// Records the policy that authenticated the caller.
     pub fn authenticated_by(&mut self, policy: &Name) {
         if let Some(entry) = &mut self.0 {
             entry.auth = Some(policy.as_str().into());
@@ -260,7 +260,7 @@ impl ExchangeRecord {
         }
     }
 
-    /// Records a new attempt at this target, and names its span in the headers for the target.
+    /// Records a new attempt at this target, and propagates its span id in `headers`.
     #[inline]
     pub fn attempt(&mut self, upstream: &Name, target: &str, headers: &mut HeaderMap) {
         if let Some(entry) = &mut self.0 {

@@ -1,5 +1,5 @@
-//! Writes a log line as JSON or text. Both consist of printable ASCII, so no value can end the line for
-//! any reader.
+//! Writes a log line as JSON or text. Both are printable ASCII, so no value can inject a line
+//! break.
 
 #[cfg(test)]
 mod tests;
@@ -13,7 +13,7 @@ use super::line::{Field, Fields, Item, Line, truncate};
 use crate::observe::trace;
 
 impl Line<'_> {
-    /// Writes these fields and request headers as a JSON object. Cuts texts at `text_bytes_max`.
+    /// Writes these fields and request headers as JSON. Truncates strings at `text_bytes_max`.
     pub(crate) fn write_json(
         &self,
         fields: Fields<'_>,
@@ -84,7 +84,7 @@ impl Line<'_> {
     }
 }
 
-/// Writes a comma and a member of a JSON object. Cuts a text at `text_bytes_max`.
+/// Writes a comma and a member of a JSON object. Truncates a string at `text_bytes_max`.
 #[inline(always)]
 pub(super) fn member(name: &str, item: Item<'_>, text_bytes_max: usize, to: &mut Vec<u8>) {
     to.extend_from_slice(b",\"");
@@ -101,7 +101,7 @@ pub(super) fn member(name: &str, item: Item<'_>, text_bytes_max: usize, to: &mut
     }
 }
 
-/// Puts braces around the members from position `start` on. The first replaces the first comma.
+/// Puts braces around the members from `start` on. The opening brace overwrites the first comma.
 #[inline]
 pub(super) fn end_object(start: usize, to: &mut Vec<u8>) {
     match to.get_mut(start) {
@@ -136,16 +136,16 @@ pub(super) fn plain(item: Item<'_>, to: &mut Vec<u8>) {
 
 /// Writes a value as JSON.
 pub(super) fn json(value: &impl serde::Serialize, to: &mut Vec<u8>) {
-    // This never fails for texts and numbers.
+    // This never fails for strings and numbers.
     for character in serde_json::to_string(value).unwrap_or_default().chars() {
         ascii(character, to);
     }
 }
 
-/// Writes a text as JSON.
+/// Writes a string as JSON.
 fn json_text(text: &str, to: &mut Vec<u8>) {
     let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
-    // Without an early end, the loop checks many bytes at a time.
+    // Unlike `all`, `fold` has no early exit, so the loop can be vectorized.
     if text.bytes().fold(true, |all, byte| all & is_plain(byte)) {
         to.push(b'"');
         to.extend_from_slice(text.as_bytes());
@@ -167,8 +167,8 @@ fn ascii(character: char, to: &mut Vec<u8>) {
     }
 }
 
-/// Writes a text as one word, or `-` if it is empty. Escapes the bytes with which a client could end
-/// the line, or begin another word or field.
+/// Writes a string as one word, or `-` if it is empty. Escapes the bytes with which a client could
+/// inject a line, word or field.
 fn word(text: &str, to: &mut Vec<u8>) {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'=').add(b'"');
     if text.is_empty() {

@@ -41,8 +41,8 @@ macro_rules! fields {
         }
 
         impl<'e> Line<'e> {
-            /// Calls `visit` with the name and the value of each of these fields that has a value. Unlike
-            /// a loop, this lets the compiler make code for each field.
+            /// Calls `visit` with the name and value of each of these fields that is set. Unlike a
+            /// loop, this lets the compiler specialize the code for each field.
             #[inline]
             pub(super) fn each(&self, fields: Fields<'_>, mut visit: impl FnMut(&'static str, Item<'e>)) {
                 $(
@@ -151,7 +151,7 @@ impl<'e> Line<'e> {
         Self { entry, outcome, unix_us: OnceCell::new() }
     }
 
-    /// Creates the line of a request that has ended at the beginning of 1970.
+    /// Creates the line of a request that ended at the Unix epoch.
     #[cfg(test)]
     pub(super) fn at_epoch(entry: &'e Entry, outcome: &'e Outcome) -> Self {
         Self { entry, outcome, unix_us: OnceCell::from(0) }
@@ -204,13 +204,13 @@ impl<'e> Line<'e> {
         }
     }
 
-    /// Returns the value of a field with a text.
+    /// Returns the value of a string field.
     #[inline]
     pub(super) fn text(&self, field: Field) -> Option<&'e str> {
         if let Item::Text(text) = self.get(field)? { Some(text) } else { None }
     }
 
-    /// Returns the names and values of these request headers, as far as the request has them.
+    /// Returns the names and values of the `wanted` headers that the request has.
     pub(super) fn headers(&self, wanted: &[HeaderName]) -> impl Iterator<Item = (&'e str, &'e str)> {
         let headers = self.entry.headers.iter().filter(move |(name, _)| wanted.contains(name));
         headers.map(|(name, value)| (name.as_str(), value.as_str()))
@@ -222,7 +222,7 @@ pub(super) fn millis(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1e3
 }
 
-/// Returns the beginning of a text, without splitting a character.
+/// Truncates a string at a character boundary.
 #[inline]
 pub(super) fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{message::reason::Reason, observe::trace::Trace, support::timer};
 
-/// Returns the body of a request with the spans or log records of a node in these buffers.
+/// Returns the body of an OTLP export request with the spans or log records in these buffers.
 pub fn export(node: &str, buffers: &[&[u8]]) -> Vec<u8> {
     let version = env!("CARGO_PKG_VERSION");
     let service = [("service.name", "phalanx"), ("service.version", version), ("service.instance.id", node)];
@@ -37,7 +37,7 @@ pub(super) fn write_spans(line: &Line<'_>, trace: &Trace, to: &mut Vec<u8>) -> u
     count + steps::write_spans(entry, trace, &now, to)
 }
 
-/// The end of a request by two clocks.
+/// The request's end, in monotonic and wall-clock time.
 struct Now {
     instant: Instant,
     unix_ns: u64,
@@ -57,8 +57,8 @@ impl Now {
     }
 }
 
-/// Returns the method for the name of a span, and for `http.request.method`. Clients can invent methods,
-/// and receivers keep statistics for each name. So all unknown methods are the same.
+/// Returns the method for the span name and for `http.request.method`. Unknown methods share one
+/// name, because clients could otherwise inflate the cardinality of a receiver's statistics.
 fn method_names(method: Option<&Method>) -> (&str, &str) {
     match method.map(Method::as_str) {
         Some(
@@ -78,7 +78,7 @@ fn add_server(attributes: &mut Attributes<'_>, authority: &str) {
     }
 }
 
-/// Adds a value as the text that it has in a log line.
+/// Adds a value as a string, formatted as in a log line.
 fn add_plain(attributes: &mut Attributes<'_>, key: &str, item: Item<'_>) {
     let mut text = Vec::with_capacity(40);
     format::plain(item, &mut text);
@@ -128,7 +128,7 @@ fn write_request(line: &Line<'_>, trace: &Trace, now: &Now, to: &mut Vec<u8>) {
     });
 }
 
-/// Appends the span from the beginning of an attempt until its response. The first one has the number 0.
+/// Appends the span from the start of an attempt until its response. Attempts count from 0.
 fn write_attempt(
     line: &Line<'_>,
     (number, attempt): (usize, &Attempt),

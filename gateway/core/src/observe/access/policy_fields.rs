@@ -9,7 +9,7 @@ use super::line::Item;
 /// A field that a policy type adds to log lines, with its name. Sinks, taps and conditions get it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogField {
-    /// A field with a text. In traces, it becomes the attribute `phalanx.NAME`.
+    /// A string field. In traces, it becomes the attribute `phalanx.NAME`.
     Text(&'static str),
     /// A field with an integer.
     Number(&'static str),

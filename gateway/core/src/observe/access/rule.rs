@@ -18,7 +18,7 @@ use super::{
 };
 use crate::support::violations::Violations;
 
-/// Results for the statuses below this are remembered.
+/// Results are cached for status codes below this number.
 const STATUS_END: usize = 600;
 const UNKNOWN: u8 = 2;
 
@@ -43,14 +43,14 @@ impl From<Option<&AccessLog>> for LogRule {
     }
 }
 
-/// An expression that chooses log lines.
+/// An expression that filters log lines.
 #[derive(Debug)]
 pub struct Condition {
     program: Program,
     cost_max: u64,
     policy_fields: Box<[LogField]>,
-    /// If the expression reads only the status: its result for each status, as 0, 1 or [`UNKNOWN`].
-    /// Otherwise empty.
+    /// The cached result for each status (0, 1 or [`UNKNOWN`]) if the expression reads only the
+    /// status. Otherwise empty.
     by_status: Box<[AtomicU8]>,
 }
 
@@ -80,7 +80,7 @@ impl Condition {
             .ok()
     }
 
-    /// True if a line fulfils the condition. A condition that fails counts as false.
+    /// True if a line meets the condition. An evaluation error counts as false.
     pub(crate) fn takes(&self, line: &Line<'_>) -> bool {
         let known = self.by_status.get(usize::from(line.outcome.status.as_u16()));
         match known.map(|known| known.load(Relaxed)) {
@@ -108,7 +108,7 @@ pub fn condition(
     Condition::compile(text, policy_fields, path, violations).map(Arc::new)
 }
 
-/// A line as conditions see it. Fields that it lacks are `''`, 0 or false.
+/// The variables of a log line, for conditions. Missing fields are `''`, 0 or false.
 struct LineFacts<'a, 'e> {
     line: &'a Line<'e>,
     policy_fields: &'a [LogField],

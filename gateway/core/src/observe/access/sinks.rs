@@ -23,9 +23,9 @@ pub struct SinkRules {
 /// Which requests a sink gets as traces.
 #[derive(Debug)]
 pub struct TraceRule {
-    /// How many percent of all requests.
+    /// The percentage of all requests that is sampled.
     pub percent: f64,
-    /// The condition for other requests.
+    /// Requests that meet this condition are traced even if they are not sampled.
     pub always: Condition,
 }
 

@@ -90,13 +90,13 @@ impl ExchangeRecord {
         Self(self.0.as_deref().map(empty))
     }
 
-    /// Returns how often the request was sent again.
+    /// Returns the number of retries.
     pub fn retries(&self) -> u32 {
         self.0.as_ref().map_or(0, |entry| entry.retries())
     }
 
-    /// Begins the span of a request of a step, and names it in the headers for the target. Returns the
-    /// number for [`end_step_request`](Self::end_step_request), or `None` if the request has no span.
+    /// Begins the span of a step's request, and propagates it in `headers`. Returns the number for
+    /// [`end_step_request`](Self::end_step_request), or `None` if the request has no span.
     pub fn begin_step_request(&self, step: usize, method: &Method, headers: &mut HeaderMap) -> Option<usize> {
         let entry = self.0.as_ref()?;
         let trace = entry.trace.as_ref()?;

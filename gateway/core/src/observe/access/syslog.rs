@@ -1,4 +1,4 @@
-//! Log lines as messages of syslog (RFC 5424), each after its length (RFC 6587, RFC 5425).
+//! Log lines as syslog messages (RFC 5424) with octet-counting framing (RFC 6587, RFC 5425).
 
 use http::HeaderName;
 use model::event::Event;
@@ -8,13 +8,13 @@ use super::{
     line::{Field, Fields, Item, Line},
 };
 
-/// The maximum number of bytes of a message that every common receiver takes.
+/// The largest message size that all common receivers accept, in bytes.
 const BYTES_MAX: usize = 8_192;
-/// The texts in a message that would be too long are cut at these sizes, until it fits.
+/// If a message is too long, its strings are truncated to each of these sizes until it fits.
 const SHORT_TEXT_BYTES: [usize; 2] = [512, 32];
 /// The maximum length of a host name (RFC 5424, section 6).
 const HOST_BYTES_MAX: usize = 255;
-/// The room for the length of a message and its space. Most lengths have three digits.
+/// The space reserved for the length prefix and its blank. Most lengths have three digits.
 const LENGTH_BYTES: usize = 4;
 /// Message prefixes for these severities, with the facility `local0` (for local use).
 const ERROR: &str = "<131>1 ";
@@ -40,7 +40,7 @@ pub(super) fn write_line(
     message.end();
 }
 
-/// Appends the message with a record of the audit log. A long record names fewer objects.
+/// Appends the message for an audit record. If it is too long, fewer objects are listed.
 pub(super) fn write_event(node: &str, event: &Event, to: &mut Vec<u8>) {
     let mut message = Message::begin(NOTICE, event.at_ms.saturating_mul(1_000), node, "audit", to);
     let mut event = event.clone();

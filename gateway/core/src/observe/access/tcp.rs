@@ -67,7 +67,7 @@ impl TcpLine<'_> {
         }
     }
 
-    /// Returns the fields that both formats write with a name. Three names depend on the format.
+    /// Returns the named fields of both formats. Three of the names depend on the format.
     fn fields(
         &self,
         [bytes_in, bytes_out, took]: [&'static str; 3],

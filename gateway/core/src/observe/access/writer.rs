@@ -38,8 +38,8 @@ fn open(path: &Path) -> Result<Arc<File>, Error> {
     file.map(Arc::new).map_err(|error| Error::AccessLog { path: path.to_owned(), error })
 }
 
-/// Starts the thread. It ends after all workers have ended and all lines are written. Then it drops
-/// `alive`. Also returns the file, if the log is one.
+/// Starts the writer thread. It exits and drops `alive` after all workers have ended and all lines
+/// are written. Also returns the log file, if the destination is a file.
 pub fn start<A: Send + 'static>(
     log: &AccessLog,
     metrics: Arc<Metrics>,

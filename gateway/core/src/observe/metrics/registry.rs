@@ -84,7 +84,7 @@ impl Registry {
     }
 }
 
-/// Metrics whose values a function returns.
+/// Metrics whose values are computed by a callback on each scrape.
 struct ReadOnScrape {
     descs: Vec<Desc>,
     read: Box<dyn Fn() -> Vec<MetricFamily> + Send + Sync>,

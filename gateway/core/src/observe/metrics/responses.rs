@@ -33,7 +33,7 @@ impl ResponseCounts {
     }
 }
 
-/// Counts a response when this is dropped, even if the client has disconnected before the response.
+/// A guard that counts a response on drop, even if the client disconnected before the response.
 #[derive(Debug)]
 pub struct CountedResponse<'c> {
     /// The counters of the route, or `None` before the route is known.
@@ -44,8 +44,8 @@ pub struct CountedResponse<'c> {
 }
 
 impl CountedResponse<'_> {
-    /// Creates the response to a request that began at this time. It keeps this status unless it
-    /// gets another one.
+    /// Creates the guard for a request that started at `began`. `status` is counted unless it is
+    /// overwritten.
     pub fn new(began: Instant, status: StatusCode) -> Self {
         Self { counts: None, began, status }
     }

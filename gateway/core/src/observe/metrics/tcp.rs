@@ -69,7 +69,7 @@ impl End {
 
     /// Returns the name in metrics and logs.
     pub fn as_str(self) -> &'static str {
-        // The number of a variant is its index in `ALL`, which a test ensures.
+        // A variant's discriminant is its index in `ALL`, which a test ensures.
         Self::ALL[self as usize].1
     }
 }
@@ -95,7 +95,7 @@ impl Counts {
 
     /// Counts a connection that has ended. `took` is its duration.
     pub fn count_end(&self, end: End, took: Duration) {
-        // The number of a variant is its index in `End::ALL`, which a test ensures.
+        // A variant's discriminant is its index in `End::ALL`, which a test ensures.
         self.ends[end as usize].add(1);
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.iter().position(|bound| us <= *bound).unwrap_or(BOUNDS_US.len());

@@ -1,4 +1,4 @@
-//! Counters that each worker has for itself. They are added up when they are exported.
+//! Per-worker counters, which are summed when they are exported.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -4,11 +4,11 @@ use std::cell::Cell;
 
 use base::random;
 
-/// The number of samples that is wanted in a second.
+/// The target number of samples per second.
 const SAMPLES_PER_S: u32 = 100;
 
-/// Samples each request with the same chance, which is 1 in `stride`. A sample stands for `stride`
-/// requests, so the sums are right on average, however the rate changes.
+/// Samples each request with probability 1 / `stride`. A sample is weighted as `stride` requests,
+/// so the sums stay unbiased when the rate changes.
 #[derive(Debug)]
 pub struct SamplingRate {
     /// The number of requests until the next sample, that one included.
@@ -51,15 +51,15 @@ impl SamplingRate {
         stride
     }
 
-    /// Chooses the rate by the requests since the last call, which was `elapsed_ms` ago.
+    /// Adapts the rate to the number of requests since the last call, `elapsed_ms` ago.
     pub(super) fn adjust(&self, elapsed_ms: u64) {
         let requests_per_s = self.requests.take().saturating_mul(1_000) / elapsed_ms.max(1);
         self.samples.set(0);
         self.set_stride((requests_per_s / u64::from(SAMPLES_PER_S)).max(1));
     }
 
-    /// Draws the distance to the next sample from the geometric distribution. A fixed distance would
-    /// always miss some clients that take turns.
+    /// Draws the distance to the next sample from the geometric distribution. A fixed distance
+    /// could always miss some clients if their requests alternate.
     fn set_stride(&self, stride: u64) {
         self.stride.set(stride);
         let chance = ((random::number() >> 11) + 1) as f64 / (1_u64 << 53) as f64;

@@ -32,7 +32,7 @@ const RECENT_S: u64 = 24 * 3_600;
 pub struct RecentRequest {
     method: String,
     host: String,
-    /// As the client has sent it.
+    /// The path as the client sent it.
     path: String,
     query: String,
     headers: Vec<(String, String)>,
@@ -134,7 +134,7 @@ impl RecentRequest {
     }
 }
 
-/// A request with the route that has taken it.
+/// A request with the route that it matched.
 pub(super) struct CopiedRequest {
     route: Option<Name>,
     request: RecentRequest,
@@ -149,7 +149,7 @@ impl CopiedRequest {
 
 struct Kept {
     at_s: u64,
-    /// The same for similar requests.
+    /// Groups similar requests: they have the same description.
     description: String,
     request: Arc<RecentRequest>,
 }
@@ -181,7 +181,7 @@ impl RecentRequests {
         }
     }
 
-    /// Removes the oldest request of the route that has the most.
+    /// Evicts the oldest request of the route with the most requests.
     fn remove_one(&mut self) {
         let oldest_s = |list: &VecDeque<Kept>| list.front().map(|kept| kept.at_s);
         let lists = self.by_route.iter_mut();

@@ -13,7 +13,7 @@ use crate::{
     support::memory::Memory,
 };
 
-/// Replaces a credential.
+/// The placeholder for a redacted credential.
 const HIDDEN: &str = "<hidden>";
 /// A compressed body is not shown if it expands to more than this many bytes.
 const DECODED_BYTES_MAX: usize = 256 << 10;
@@ -27,7 +27,7 @@ pub struct Capture {
     bodies: Option<[Rc<BodyCopy>; 2]>,
 }
 
-/// An unchanged message, with its credentials.
+/// A captured message, before its credentials are redacted.
 #[derive(Debug)]
 pub(super) struct CapturedMessage {
     headers: Vec<(HeaderName, String)>,
@@ -80,13 +80,13 @@ impl Capture {
 }
 
 impl CapturedMessage {
-    /// Returns about how much memory the message needs.
+    /// Returns the approximate memory usage of the message.
     pub(super) fn bytes(&self) -> usize {
         let header = |(name, value): &(HeaderName, String)| 64 + name.as_str().len() + value.len();
         self.body.len() + self.headers.iter().map(header).sum::<usize>()
     }
 
-    /// Hides the credentials, among them these headers, and decodes up to this many bytes of the body.
+    /// Redacts credentials, including the `credentials` headers, and decodes up to `body_bytes`.
     pub(super) fn show(self, body_bytes: usize, credentials: &[HeaderName]) -> TappedMessage {
         let mut shown = TappedMessage { body_cut: self.is_cut, ..TappedMessage::default() };
         for (name, value) in self.headers {
@@ -106,7 +106,7 @@ impl CapturedMessage {
     }
 }
 
-/// Returns the value of a header without credentials.
+/// Returns the value of a header with credentials redacted.
 fn hide(name: &HeaderName, value: String) -> String {
     // Browsers can't set other headers for a WebSocket, so web pages put tokens into its protocols.
     let is_credential = credential::is_credential(name.as_str()) || name == header::SEC_WEBSOCKET_PROTOCOL;

@@ -1,4 +1,4 @@
-//! The spans of a composition: one for each step, and below it one for each of its first requests.
+//! The spans of a composition: one per step, with child spans for the step's first requests.
 
 use traffic::otlp::{Span, SpanKind};
 
@@ -52,7 +52,7 @@ fn write_request(request: &StepRequest, entry: &Entry, trace: &Trace, now: &Now,
         Ok(status) => (status >= 500).then(|| status.to_string()),
         Err(reason) => Some(reason.to_owned()),
     });
-    // If the client has left, the steps were dropped without a report.
+    // If the client disconnected, the steps were cancelled and have no spans.
     let parent = if entry.steps.is_empty() { trace.request } else { trace.span_of_step(request.step, None) };
     let (name, method) = method_names(Some(&request.method));
     let span = Span {
