@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::cluster::Cluster;
 
-/// A parsed request for the operation `O`, from a caller with the declared role.
+/// An authorized, parsed request for the operation `O`.
 pub struct Call<O: Operation> {
     /// The parameters from the path and the query.
     pub parameters: O,
@@ -49,7 +49,7 @@ pub trait AdminCaller: Send + Sync {
 pub struct Failure {
     /// The status of the response.
     pub status: StatusCode,
-    /// The word by which programs recognize the problem, such as `not_found`.
+    /// The machine-readable error code, such as `not_found`.
     pub code: String,
     /// What happened, and what to do.
     pub detail: String,
@@ -79,12 +79,12 @@ type Start = dyn Fn(Arc<dyn Cluster>, Box<dyn AdminCaller>, &Value, &[u8]) -> Re
 pub struct Endpoint {
     /// The method, the path, the role and the schemas.
     pub signature: Signature,
-    /// The handler, without its types.
+    /// The type-erased handler.
     pub start: Box<Start>,
 }
 
 impl Endpoint {
-    /// Returns the endpoint of the operation that the type of `handler` names.
+    /// Creates the endpoint for `handler`. Its argument type determines the operation.
     pub fn new<O, F>(handler: fn(Call<O>) -> F) -> Self
     where
         O: Operation<Response: Serialize>,

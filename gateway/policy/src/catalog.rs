@@ -132,7 +132,7 @@ impl Catalog {
         self.iter().map(|one| schema::PolicyType { name: one.name, schema: one.schema }).collect()
     }
 
-    /// Returns what all types add to the control plane. `state` is from the running data plane.
+    /// Collects the control plane parts of all types. `state` comes from the running data plane.
     pub fn connect(&self, state: &StateMap, cluster: &Arc<dyn Cluster>) -> ControlPlane {
         let mut control = ControlPlane::default();
         self.iter().for_each(|one| (one.connect)(state, cluster, &mut control));

@@ -16,9 +16,9 @@ use model::{
 
 use self::questions::{Answers, BoxError, Question, Responders};
 
-/// How long a node may take to answer a question by default.
+/// The default timeout for a node to answer a question.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a change that takes access away waits for all nodes by default (docs/adr/0069).
+/// How long a revocation waits for all nodes by default (docs/adr/0069).
 pub const REVOCATION_WAIT: Duration = Duration::from_millis(500);
 
 /// The cluster of this node. The node implements it.
@@ -27,7 +27,7 @@ pub trait Cluster: Send + Sync {
     /// Returns the newest committed config that this node knows.
     fn config(&self) -> Arc<Config>;
 
-    /// Explains which route takes a request. This blocks, and fails once the node drains.
+    /// Explains which route matches a request. This blocks, and fails once the node drains.
     fn explain(&self, request: &ExplainRequest) -> Result<Explanation, String>;
 
     /// Returns the members, or `None` while this node is in no cluster.
@@ -88,7 +88,7 @@ pub struct Members {
 /// data must be dropped.
 pub type PurgeListener = Box<dyn Fn(Option<&[Purge]>) + Send + Sync>;
 
-/// What [`PolicyType::connect`](crate::PolicyType::connect) adds to the control plane of a node.
+/// The parts that [`PolicyType::connect`](crate::PolicyType::connect) adds to the control plane.
 #[derive(Default)]
 pub struct ControlPlane {
     /// The functions that answer questions of members.

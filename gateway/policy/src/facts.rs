@@ -1,4 +1,4 @@
-//! The values that expressions of policies and routes ask for.
+//! The values of the variables in policy and route expressions.
 
 mod decision;
 mod request;
@@ -13,7 +13,7 @@ use crate::caller::CallerFact;
 pub use decision::Decision;
 pub use request::{FactSet, Params, RequestCopy, RequestView};
 
-/// A name of [`request_scope`] or [`response_scope`].
+/// A variable of [`request_scope`] or [`response_scope`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fact {
     /// `request.method`
@@ -42,7 +42,7 @@ pub enum Fact {
     ResponseHeaders,
 }
 
-/// The names in the order of their scopes.
+/// The variables, in the order in which the scopes declare them.
 const FACTS: [(&str, Fact); 19] = [
     ("request.method", Fact::Method),
     ("request.scheme", Fact::Scheme),
@@ -65,15 +65,15 @@ const FACTS: [(&str, Fact); 19] = [
     ("response.headers", Fact::ResponseHeaders),
 ];
 
-/// Returns the fact for a name. Scopes leave out some names, so the index is only a hint.
+/// Returns the fact for a variable. Scopes omit some variables, so the index is only a hint.
 fn fact(name: &Name) -> Option<Fact> {
     let is_named = |(text, _): &&(&str, Fact)| *text == name.as_str();
     let found = FACTS.get(name.index()).filter(is_named).or_else(|| FACTS.iter().find(is_named));
     found.map(|(_, fact)| *fact)
 }
 
-/// True if authentication can change the value of any of these names. Authentication finds the
-/// caller, and sets and removes headers.
+/// True if authentication can change any of these variables. Authentication identifies the caller,
+/// and sets and removes headers.
 pub fn needs_authentication(names: &[Name]) -> bool {
     names.iter().any(|name| matches!(fact(name), Some(Fact::Caller(_) | Fact::Headers)))
 }
@@ -86,27 +86,27 @@ static RESPONSE_HEAD: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().response()
 static REQUEST: LazyLock<Scope> = LazyLock::new(|| HEAD.clone().value("body"));
 static RESPONSE: LazyLock<Scope> = LazyLock::new(|| REQUEST.clone().response());
 
-/// The names for an expression about a request whose body is not read.
+/// Returns the variables for an expression about a request whose body is not read.
 pub fn head_scope() -> &'static Scope {
     &HEAD
 }
 
-/// The names for an expression about a response whose body is not read.
+/// Returns the variables for an expression about a response whose body is not read.
 pub fn response_head_scope() -> &'static Scope {
     &RESPONSE_HEAD
 }
 
-/// The names for an expression about a request.
+/// Returns the variables for an expression about a request.
 pub fn request_scope() -> &'static Scope {
     &REQUEST
 }
 
-/// Returns the facts of the names in [`request_scope`], in their order.
+/// Returns the facts for the variables in [`request_scope`], in their order.
 pub fn request_facts() -> impl Iterator<Item = Fact> {
     FACTS.iter().map(|(_, fact)| *fact).take_while(|fact| *fact != Fact::Status)
 }
 
-/// The names for an expression about a response.
+/// Returns the variables for an expression about a response.
 pub fn response_scope() -> &'static Scope {
     &RESPONSE
 }
@@ -178,7 +178,7 @@ impl Facts for MessageFacts<'_> {
     }
 }
 
-/// Knows nothing, so that every expression fails.
+/// Has no values, so every expression that reads a variable fails.
 pub struct NoFacts;
 
 impl Facts for NoFacts {

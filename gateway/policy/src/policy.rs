@@ -61,19 +61,20 @@ pub trait Policy: Send + Sync + std::fmt::Debug {
         Box::new(std::iter::empty())
     }
 
-    /// Says how clients can use this policy to bypass the policy `name` of the same route, if they can.
+    /// Describes how clients can use this policy to bypass the policy `name` on the same route, if
+    /// they can.
     fn bypasses(&self, _name: &Name, _other: RequestUse) -> Option<String> {
         None
     }
 
-    /// Says why the policy has passed or refused a request, for people who run the gateway. The exchange
-    /// has the state from before the decision. `refused` is the reason for a refusal.
+    /// Explains to operators why the policy passed or refused a request. The exchange has the state
+    /// from before the decision. `refused` is the reason for a refusal.
     fn explain(&self, _exchange: &Exchange<'_>, _refused: Option<Reason>) -> Option<String> {
         None
     }
 }
 
-/// What a policy reads of a request in order to judge or change it.
+/// The parts of a request that a policy reads to check or change it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RequestUse {
     /// True if the policy reads the method, the path, the query or the body.
@@ -90,7 +91,7 @@ pub enum FieldNames {
     Unused,
     /// A name also matches in another case, and with or without underscores.
     AnySpelling,
-    /// A name matches only as the config has it.
+    /// A name must match exactly.
     Exact,
 }
 
@@ -98,7 +99,7 @@ impl RequestUse {
     /// The policy reads the content of a request, and does not look for names.
     pub const CONTENT: Self = Self { reads_content: true, field_names: FieldNames::Unused };
 
-    /// True if the fields of a policy contain any of these texts, such as the name of a variable.
+    /// True if the policy's fields contain any of these strings, such as a variable name.
     pub fn is_mentioned(fields: &Map<String, Value>, texts: &[&str]) -> bool {
         let json = serde_json::to_string(fields).unwrap_or_default();
         texts.iter().any(|text| json.contains(text))

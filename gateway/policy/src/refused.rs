@@ -19,7 +19,7 @@ use crate::{
     stats::PolicyStats,
 };
 
-/// The longest text of a refusal, in bytes.
+/// The maximum length of a refusal's text, in bytes.
 const TEXT_BYTES_MAX: usize = 16_384;
 /// The default content type of a custom body.
 const DEFAULT_CONTENT_TYPE: &str = "text/plain; charset=utf-8";
@@ -69,7 +69,7 @@ pub fn refuse(
     Err(refusal())
 }
 
-/// Refuses a request that exceeds a limit, like [`refuse`]. Earlier limits get their refund.
+/// Like [`refuse`], for a request that exceeds a limit. Also refunds the charges of earlier limits.
 pub fn refuse_by_limit(
     exchange: &mut Exchange<'_>,
     stats: &PolicyStats,

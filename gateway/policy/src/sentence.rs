@@ -2,10 +2,10 @@
 
 use std::fmt::Display;
 
-/// The most characters of a text that a sentence quotes, and the most texts in a list.
+/// The maximum number of characters in a quoted string, and of items in a list.
 const MAX: (usize, usize) = (200, 10);
 
-/// Quotes a text of a request.
+/// Quotes a string from a request.
 pub fn quoted(text: &str) -> String {
     match text.char_indices().nth(MAX.0) {
         None => format!("`{text}`"),
@@ -13,7 +13,7 @@ pub fn quoted(text: &str) -> String {
     }
 }
 
-/// Joins texts with commas, and the last two with this word.
+/// Joins items with commas, and the last two with `word`.
 pub fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) -> String {
     let mut texts: Vec<String> = texts.into_iter().map(|text| text.to_string()).collect();
     if texts.len() > MAX.1 {
@@ -24,7 +24,7 @@ pub fn list(texts: impl IntoIterator<Item = impl Display>, word: &str) -> String
     if texts.is_empty() { last } else { format!("{} {word} {last}", texts.join(", ")) }
 }
 
-/// Writes a length of time in its largest unit.
+/// Formats a duration in its largest unit.
 pub fn span(seconds: u64) -> String {
     match seconds {
         0..120 => format!("{seconds} s"),

@@ -60,8 +60,8 @@ impl PolicyStats {
         Reason::all().zip(counts).filter(|(_, count)| *count > 0)
     }
 
-    /// Returns the policy's own counters or state of this type, and creates them at the first call. They
-    /// last through changes of the policy. This takes a lock, so call it while the policy is compiled.
+    /// Returns the policy's own counters or state of this type, and creates them on first use. They
+    /// survive changes of the policy. This takes a lock, so call it while the policy is compiled.
     pub fn extension<T: Default + Send + Sync + 'static>(&self) -> Arc<T> {
         let mut extensions = self.extensions.lock().unwrap_or_else(PoisonError::into_inner);
         let value = extensions.get::<T>().unwrap_or_default();

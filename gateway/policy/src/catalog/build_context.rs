@@ -1,4 +1,4 @@
-//! What a policy is compiled with besides its own config.
+//! The context in which a policy is compiled.
 
 use std::sync::Arc;
 
@@ -21,19 +21,19 @@ pub enum Purpose {
     Explain,
 }
 
-/// What a policy is compiled with besides its own config.
+/// The context in which a policy is compiled: everything besides its own config.
 #[derive(Debug, Clone, Copy)]
 pub struct BuildContext<'a> {
     /// The types of policies.
     pub catalog: &'a Catalog,
     /// Why the policy is compiled.
     pub purpose: Purpose,
-    /// The config with the policy, for the objects that the policy names.
+    /// The whole config, to look up the objects that the policy references.
     pub config: Option<&'a Config>,
     /// The group for which fields of the policy are overridden.
     pub group: Option<&'a Name>,
-    /// The policies that are compiled already, for policies that contain others. `None`: these are
-    /// compiled again.
+    /// The already compiled policies, for policies that contain others. With `None`, the contained
+    /// policies are compiled again.
     pub compiled: Option<&'a PersistentMap<Name, Arc<GroupedPolicy>>>,
     /// The statistics of the previous version of the policy.
     pub previous_stats: Option<&'a Arc<PolicyStats>>,
@@ -58,7 +58,7 @@ impl<'a> BuildContext<'a> {
         }
     }
 
-    /// True for requests of gwctl. No browser gets their responses, so its session must stay valid.
+    /// True for requests from gwctl. No browser gets the response, so sessions must stay valid.
     pub fn is_trial(self) -> bool {
         matches!(self.purpose, Purpose::Trial | Purpose::Explain)
     }

@@ -21,8 +21,7 @@ pub struct GroupedPolicy {
 }
 
 impl GroupedPolicy {
-    /// Compiles the policy and its variants for groups. Continues the counts of its previous
-    /// version.
+    /// Compiles the policy and its variants for groups. Keeps the previous version's statistics.
     pub fn build(
         name: &Name,
         policy: &model::Policy,
@@ -38,7 +37,7 @@ impl GroupedPolicy {
                 by_group.insert(group.clone(), build_override(name, policy, group, fields, context)?);
             }
         }
-        // Only authentication finds the group, and so the variant.
+        // The group, and so the variant, is known only after authentication.
         let stage = match context.catalog.get(&policy.kind) {
             Some(kind) if !base.is_early_limit() || !by_group.is_empty() => kind.stage,
             _ => Stage::EarlyLimit,
@@ -69,14 +68,14 @@ impl GroupedPolicy {
         self.base.effect()
     }
 
-    /// Returns the policy's counts.
+    /// Returns the policy's statistics.
     pub fn stats(&self) -> Option<&Arc<PolicyStats>> {
         self.base.stats()
     }
 }
 
 /// Compiles the variant of a policy for a group that overrides these fields. Errors in the fields
-/// are reported at their place in the group.
+/// are reported at their path in the group.
 pub fn build_override(
     name: &Name,
     policy: &model::Policy,

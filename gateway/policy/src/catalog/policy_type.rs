@@ -1,4 +1,4 @@
-//! The interface of a policy type: its name, its place in the order, its config, and how to compile it.
+//! The interface of a policy type: its name, its stage, its config, and how to compile it.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -39,13 +39,13 @@ pub trait PolicyType: 'static {
     const OFFERS_OPERATIONS: bool = false;
     /// The fields that such policies add to log lines. Their names consist of `a` to `z` and `_`.
     const LOG_FIELDS: &'static [LogField] = &[];
-    /// If routes can't name such policies: what to do instead, as the end of an error message.
+    /// Set if routes must not reference such policies: advice that ends the error message.
     const NEEDS_NO_ROUTE: Option<&'static str> = None;
-    /// The beginnings of the paths of all [`routes`](Self::routes). Each must begin with `/.`.
-    /// Requests for such paths may contain credentials, so taps never show their bodies.
+    /// The path prefixes of all [`routes`](Self::routes). Each must begin with `/.`. Requests for
+    /// such paths may contain credentials, so taps never show their bodies.
     const PATHS: &'static [&'static str] = &[];
-    /// The beginning of the names of cookies that only the gateway may see. While the config has
-    /// such a policy, the cookies are removed from the requests of all routes.
+    /// The name prefix of cookies that only the gateway may see. While the config has such a
+    /// policy, the cookies are removed from the requests of all routes.
     const PRIVATE_COOKIES: Option<&'static str> = None;
     /// What `route explain` does with such policies. By default, it runs the stages up to
     /// [`Stage::Authorize`].
@@ -61,9 +61,9 @@ pub trait PolicyType: 'static {
     /// All errors in the config, with paths that begin with `policies.NAME`.
     fn build(name: &Name, spec: Self::Spec, context: BuildContext<'_>) -> BuildResult;
 
-    /// Returns the objects that a policy names. They must exist, and can't be deleted while the
-    /// policy names them. If a named secret, policy, schema or rule set changes, the policy is
-    /// compiled again.
+    /// Returns the objects that a policy references. They must exist, and can't be deleted while
+    /// referenced. If a referenced secret, policy, schema or rule set changes, the policy is
+    /// recompiled.
     fn references(_spec: &Self::Spec) -> Vec<Reference> {
         Vec::new()
     }
@@ -78,13 +78,13 @@ pub trait PolicyType: 'static {
         Vec::new()
     }
 
-    /// Returns the JSON schema of the config, from which the reference and the checks of editors are made.
+    /// Returns the config's JSON schema, which is used for the reference docs and by editors.
     fn schema(generator: &mut SchemaGenerator) -> Schema {
         <Self::Spec as PolicySpec>::schema(generator)
     }
 
-    /// Returns what a policy with these fields reads of a request. `apply` warns if clients can use another
-    /// policy to send the same request in a form that this policy does not see.
+    /// Returns which parts of a request a policy with these fields reads. `apply` warns if another
+    /// policy lets clients send the same request in a form that bypasses this policy.
     fn request_use(_fields: &Map<String, Value>) -> RequestUse {
         RequestUse::default()
     }
@@ -112,7 +112,7 @@ pub trait PolicyType: 'static {
     }
 }
 
-/// The config of a policy. Each type that derives `Deserialize` and `JsonSchema` is one.
+/// The config of a policy. Implemented for all types with `Deserialize` and `JsonSchema`.
 pub trait PolicySpec: Sized {
     /// Parses the fields of the policy at `path`. Unknown fields are errors.
     fn parse(path: &str, fields: &Map<String, Value>) -> Result<Self, Vec<Violation>>;
@@ -141,7 +141,7 @@ pub enum Stage {
     Filter,
     /// Limits that protect authentication: see [`Policy::is_early_limit`].
     EarlyLimit,
-    /// Finds out who the caller is.
+    /// Identifies the caller.
     Authenticate,
     /// Decides what the caller may do.
     Authorize,
@@ -172,7 +172,7 @@ pub enum Explain {
     Run,
     /// Only lists the policy.
     Skip,
-    /// The policy may find the caller, but can't run for this reason.
+    /// The policy may identify the caller, but can't be run for the given reason.
     Unable(&'static str),
 }
 

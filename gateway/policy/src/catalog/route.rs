@@ -6,18 +6,18 @@ use model::{
 };
 use serde_json::Value;
 
-/// A route of a policy. It is found before the routes of the config.
+/// A route that a policy adds. It takes precedence over the routes of the config.
 #[derive(Debug)]
 pub struct PolicyRoute {
     /// The route. Its paths must begin with one of the [`PATHS`](crate::PolicyType::PATHS) of the type.
     pub route: Route,
-    /// True if a request also counts for the early limits of the route of the config that would
-    /// take it otherwise. Users can't add policies to this route, so nothing else protects it.
+    /// True if requests also count against the early limits of the configured route that would
+    /// otherwise match. Users can't add policies to this route, so nothing else protects it.
     pub is_limited: bool,
 }
 
 impl PolicyRoute {
-    /// Creates a route that responds with 404. Without a host, it takes requests for all hosts.
+    /// Creates a route that responds with 404. Without a host, it matches all hosts.
     pub fn not_found(host: Option<&str>, paths: impl IntoIterator<Item = PathMatch>) -> Self {
         let route = Route {
             hosts: host.into_iter().map(str::to_owned).collect(),

@@ -1,4 +1,4 @@
-//! What a policy type gets when a data plane starts.
+//! The context that a policy type gets when a data plane starts.
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
@@ -20,7 +20,7 @@ pub struct StartContext<'a> {
     pub data: Option<&'a Path>,
     /// Its sender is dropped when the data plane stops. Threads of the type must end then.
     pub shutdown: watch::Receiver<()>,
-    /// Gets the access tokens of upstreams. A type that talks to identity providers sets it.
+    /// The source of access tokens for upstreams. Set by a type that talks to identity providers.
     pub token_source: Option<Arc<dyn TokenSource>>,
     /// The registry for the metrics of the type.
     pub registry: &'a Registry,
@@ -34,7 +34,7 @@ pub struct StartContext<'a> {
 /// A function that visits the name and the statistics of a policy.
 pub(crate) type StatsVisitor<'v> = &'v mut dyn FnMut(&Name, &PolicyStats);
 
-/// A handle to the policies of the config that is installed at the time of each call.
+/// A handle to the policies of the currently installed config.
 #[derive(Clone)]
 pub struct InstalledPolicies(Arc<dyn Fn(StatsVisitor<'_>) + Send + Sync>);
 

@@ -1,5 +1,4 @@
-//! Typed questions between members, about what each node has seen itself, such as when API keys
-//! were last used.
+//! Typed queries between members for node-local data, such as when API keys were last used.
 //!
 //! A module that needs a question declares its type, implements [`Question`], and adds a function
 //! to the [`Responders`]. On the wire, a question is the JSON object `{NAME: question}`.

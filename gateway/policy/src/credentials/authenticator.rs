@@ -4,13 +4,13 @@ use http::{HeaderName, HeaderValue};
 
 use crate::{credential_source::CredentialSource, exchange::Exchange};
 
-/// A policy that checks a credential, and that `any-of` policies can name.
+/// A policy that checks a credential, and that `any-of` policies can reference.
 pub trait Authenticator {
     /// Returns where clients send the credential.
     fn sources(&self) -> &[CredentialSource];
 
-    /// Says whether the request's credential was issued for this policy. Only called if several
-    /// policies look for credentials in the same source.
+    /// Returns whether the request's credential seems to be issued for this policy. Only called if
+    /// several policies look for credentials in the same source.
     fn fit(&self, exchange: &Exchange<'_>) -> Fit;
 
     /// Returns the challenge for clients that send no credential (RFC 9110, section 11.6.1).
@@ -28,12 +28,12 @@ pub trait Authenticator {
     }
 }
 
-/// How well a credential fits a policy, as far as its form shows.
+/// How well a credential matches a policy, judging by its format alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
     /// The policy refuses such a credential.
     Foreign,
-    /// The issuer of the credential is the right one, but it has issued it for another service.
+    /// The credential is from the right issuer, but for another service.
     Related,
     /// The credential seems to be issued for this policy.
     Good,

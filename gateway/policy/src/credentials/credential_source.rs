@@ -42,7 +42,7 @@ pub enum NotFound {
     /// The request has several credentials. A target might use a different one than the gateway
     /// (RFC 6750, section 2).
     Repeated,
-    /// The text is not valid.
+    /// The credential is malformed.
     Malformed,
 }
 
@@ -308,8 +308,8 @@ pub fn remove(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     }
 }
 
-/// Removes the headers, trailers, cookies and parameters that some servers take for the credential.
-/// Nobody has checked them.
+/// Removes the headers, trailers, cookies and parameters that some servers mistake for the
+/// credential, because they were never verified.
 pub fn remove_lookalikes(sources: &[CredentialSource], exchange: &mut Exchange<'_>) {
     for source in sources {
         match source {
@@ -340,8 +340,8 @@ pub fn remove_cookie_lookalikes(headers: &mut HeaderMap, names: &[&str]) {
     });
 }
 
-/// True if some servers take a cookie for the cookie `name`. ASP.NET ignores case. PHP reads `.` as
-/// `_`, and `a[]` as `a`. Older servers also decode the name.
+/// True if some servers mistake this cookie for the cookie `name`. ASP.NET ignores case. PHP reads
+/// `.` as `_`, and `a[]` as `a`. Older servers also decode the name.
 fn resembles_cookie(pair: &[u8], name: &str) -> bool {
     let sent = pair.split(|byte| matches!(byte, b'=' | b'[')).next().unwrap_or_default().trim_ascii_end();
     sent.len() >= name.len()
@@ -351,7 +351,7 @@ fn resembles_cookie(pair: &[u8], name: &str) -> bool {
         })
 }
 
-/// Removes the cookies whose names begin with this text.
+/// Removes the cookies whose names begin with this prefix.
 pub fn remove_cookies_with_prefix(headers: &mut HeaderMap, prefix: &str) {
     // Searching is faster than splitting, and most requests have no such cookie.
     let has_any = |line: &HeaderValue| memchr::memmem::find(line.as_bytes(), prefix.as_bytes()).is_some();

@@ -1,5 +1,5 @@
-//! Protection against cross-site request forgery (CSRF). Browsers add cookies, Basic credentials and
-//! client certificates to a request by themselves, whichever page has caused it.
+//! Protection against cross-site request forgery (CSRF). Browsers attach cookies, Basic credentials
+//! and client certificates automatically, no matter which page caused the request.
 
 use base::media_type;
 use gateway_core::message::{forwarded, reading, reason::Reason, refusal::Refusal};
@@ -40,14 +40,15 @@ pub fn is_cross_origin(exchange: &Exchange<'_>) -> bool {
         // `none` means that the person has typed the address, or has opened a bookmark.
         return site != "same-origin" && site != "none";
     }
-    // Browsers leave out that header without HTTPS, and some for WebSockets.
+    // Browsers omit `Sec-Fetch-Site` without HTTPS, and some omit it for WebSockets.
     let origin = exchange.headers.get(header::ORIGIN);
     origin.is_some_and(|origin| !origin.to_str().is_ok_and(|origin| is_own_origin(origin, exchange)))
 }
 
 fn is_own_origin(origin: &str, exchange: &Exchange<'_>) -> bool {
     let (authority, default_port) = match origin.split_once("://") {
-        // A proxy that ends TLS may be in front of the gateway, so the request can seem to be plain.
+        // A proxy in front of the gateway may terminate TLS, so the request can look like plain
+        // HTTP.
         Some(("https", authority)) => (authority, ":443"),
         Some(("http", authority)) if exchange.arrival.scheme(exchange.headers) == Scheme::Http => {
             (authority, ":80")

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use super::{Fact, MessageFacts, RequestView, fact};
 use crate::exchange::Exchange;
 
-/// This many readings may each use the whole cost limit. More readings share the sum.
+/// Up to this many readings each get the full cost limit. More readings share the same total.
 const FULL_COST_READINGS: u64 = 8;
 
 /// The result of an expression, or an error if it differs between readings.
@@ -21,7 +21,7 @@ pub struct Decision<'r> {
     program: &'r Program,
     request: RequestView<'r>,
     method: &'r str,
-    /// True if the path has only its plainest spelling.
+    /// True if only the path's fully normalised spelling is used.
     has_plain_path: bool,
     reading: Reading,
 }
@@ -58,8 +58,8 @@ impl<'r> Decision<'r> {
         Ok(first)
     }
 
-    /// Returns the texts in quotes that look like a part of a path, such as `'/admin'`, `':drop'` and
-    /// `'.php'`. Of a regular expression, only the fixed text after `^` counts.
+    /// Returns the string literals that look like path fragments, such as `'/admin'`, `':drop'` and
+    /// `'.php'`. For a regular expression, only the literal prefix after `^` counts.
     fn named_paths(&self) -> SmallVec<[&str; 8]> {
         let texts = self.program.text().split(['\'', '"']).map(|text| {
             let is_special = |letter: char| r"\.[(|*+?{$".contains(letter);
@@ -79,8 +79,8 @@ impl Exchange<'_> {
         agreed
     }
 
-    /// Evaluates an expression by which the request is counted, and converts its value. All
-    /// spellings of a path count as one.
+    /// Evaluates an expression that determines how the request is counted, and converts its value.
+    /// All spellings of a path are treated as the same path.
     pub fn measure<T: PartialEq>(
         &self,
         program: &Program,
@@ -96,7 +96,7 @@ impl Exchange<'_> {
         Ok(agreed?.ok().flatten())
     }
 
-    /// Keeps trailers from the target that have the name of a header that was read.
+    /// Withholds trailers from the target if a header with the same name was read.
     fn withhold_trailers(&self, reading: &mut Reading) {
         if let Some(body) = &*self.body {
             body.withhold_trailers(&reading.take_headers());

@@ -1,4 +1,4 @@
-//! What expressions can know about a request, and copies of it.
+//! The view of a request that expressions get, and owned copies of it.
 
 use std::str;
 
@@ -9,7 +9,7 @@ use http::{HeaderMap, Method};
 use super::{Fact, fact};
 use crate::{caller::Caller, exchange::Exchange};
 
-/// What expressions can know about a request.
+/// The parts of a request that expressions can read.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestView<'r> {
     /// The method.
@@ -62,7 +62,7 @@ impl RequestView<'_> {
     /// If the value is not UTF-8.
     pub fn entry(&self, fact: Fact, key: &str) -> Result<Option<Value>, Failure> {
         if matches!(fact, Fact::Headers) && key.eq_ignore_ascii_case("host") {
-            // A reading has no port, but links need it.
+            // A reading strips the port from `Host`, but links need it.
             return Ok(super::header(self.headers, "host"));
         }
         self.entry_in(&Reading::default(), fact, key)
@@ -99,10 +99,10 @@ impl RequestView<'_> {
         }
     }
 
-    /// Returns about how many bytes [`entry`](Self::entry) reads, in bytes of a text.
+    /// Estimates the cost of [`entry`](Self::entry), as the length of a string to scan.
     pub fn search_size(&self, fact: Fact) -> usize {
         match fact {
-            // Short parameters take longer than a text of the same length.
+            // Parsing many short parameters is slower than scanning a string of the same length.
             Fact::Query => self.query.map_or(0, str::len).saturating_mul(8),
             Fact::Headers => self.headers.len().saturating_mul(32),
             Fact::Params => self.path.len(),
@@ -111,7 +111,7 @@ impl RequestView<'_> {
     }
 }
 
-/// The facts about a request that some expressions read, as far as copying them takes time.
+/// Which of the request parts that are expensive to copy some expressions read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FactSet {
     host: bool,
@@ -123,7 +123,7 @@ pub struct FactSet {
 }
 
 impl FactSet {
-    /// Returns the facts for these names.
+    /// Returns the facts that these variables need.
     pub fn of<'n>(names: impl IntoIterator<Item = &'n Name>) -> Self {
         let mut facts = Self::default();
         for name in names {
@@ -143,7 +143,7 @@ impl FactSet {
     }
 }
 
-/// A copy of what some expressions read of a request, for later or for another thread.
+/// An owned copy of the request parts that expressions read, for later or for another thread.
 #[derive(Debug, Clone)]
 pub struct RequestCopy {
     method: Method,

@@ -1,4 +1,4 @@
-//! Who sends a request, and what expressions see of it as `caller`.
+//! The caller of a request, which expressions see as `caller`.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -12,18 +12,18 @@ use super::{
     revocations::{self, TokenGroup},
 };
 
-/// Who sends a request. Policies that authenticate requests set it; limits, logs and later policies
+/// The identity behind a request. Authentication policies set it; limits, logs and later policies
 /// read it.
 #[derive(Debug, Clone, Default)]
 pub struct Caller<'a> {
-    /// The consumer in the config. `None` if only a token says who the caller is.
+    /// The consumer in the config. `None` if the caller is identified only by a token.
     pub consumer: Option<Name>,
     /// The groups of the consumer in the order of its config, and then the groups of the token.
     /// All of them are in the config.
     pub groups: Cow<'a, [Name]>,
     /// The id of the API key in the request, if it has one.
     pub key: Option<CompactString>,
-    /// What the token in the request says, if it has one.
+    /// The verified access token of the request, if it has one.
     pub token: Option<Arc<AccessToken>>,
     /// The first policy that has accepted a credential of the request.
     pub found_by: Option<Name>,
@@ -61,16 +61,17 @@ impl CallerId {
     }
 }
 
-/// What a verified token says about the caller.
+/// The claims of a verified token.
 #[derive(Debug)]
 pub struct AccessToken {
     /// The permissions that the caller was given (`scope` or `scp`).
     pub scopes: Box<[Box<str>]>,
     /// When the token was issued (`iat`), in seconds since the Unix epoch; 0 if that is not known.
     pub issued_s: u64,
-    /// The groups of tokens that a revocation could refuse and that this token belongs to.
+    /// The keys under which a revocation can match this token.
     pub groups: Box<[TokenGroup]>,
-    /// The id of the cluster's key that protects the token or session. Open streams end with this key.
+    /// The id of the cluster key that protects the token or session. Open streams end when the key
+    /// is removed.
     pub rotating_key: Option<CompactString>,
     /// All claims.
     pub claims: Value,
@@ -138,7 +139,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Returns a copy that borrows nothing.
+    /// Returns an owned copy.
     pub fn detached(&self) -> Caller<'static> {
         Caller {
             consumer: self.consumer.clone(),
@@ -150,7 +151,7 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Returns what expressions see, or `None` if it is unknown.
+    /// Returns the value of a member of `caller`, or `None` if it is unknown.
     pub fn fact(&self, fact: CallerFact) -> Option<Value> {
         let name = |name: &Name| Value::from(name.as_str());
         match fact {
@@ -187,8 +188,8 @@ impl AccessToken {
     }
 }
 
-/// Returns the scopes: a text with spaces (RFC 8693, section 4.2), or a list as some providers write
-/// it.
+/// Returns the scopes: a space-separated string (RFC 8693, section 4.2), or a list for some
+/// providers.
 fn scopes(claims: &Value) -> Box<[Box<str>]> {
     let Some(value) = claims.member("scope").or_else(|| claims.member("scp")) else { return Box::default() };
     match (value.as_text(), value.elements()) {

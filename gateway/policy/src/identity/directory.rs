@@ -1,11 +1,11 @@
-//! What policies can look up in the config.
+//! Config look-ups for policies.
 
 use http::{HeaderMap, HeaderName};
 use model::{Consumer, Name, key::StoredKey};
 
 use super::{caller::AccessToken, known_keys::KnownKey};
 
-/// What policies can look up in the config.
+/// Lets policies look up keys, consumers, groups and revocations in the config.
 pub trait Directory {
     /// The API key with this credential.
     fn key(&self, credential: &str) -> Option<&KnownKey>;
@@ -19,7 +19,7 @@ pub trait Directory {
     /// True if the cluster still has this key for tokens or sessions.
     fn has_rotating_key(&self, id: &str) -> bool;
 
-    /// True if the token is refused although it has not expired.
+    /// True if the token was revoked.
     fn is_revoked(&self, token: &AccessToken) -> bool;
 
     /// The consumer with this name or alias.
@@ -31,7 +31,7 @@ pub trait Directory {
     /// Removes the [cookies that only the gateway may see](crate::PolicyType::PRIVATE_COOKIES).
     fn remove_private_cookies(&self, headers: &mut HeaderMap);
 
-    /// The secret under which the keys of rate limits are digests. It is the same on all nodes.
+    /// The secret for hashing rate limit keys. It is the same on all nodes.
     fn rate_secret(&self) -> (u64, u64);
 
     /// The request headers that the policies of this route read.

@@ -17,7 +17,7 @@ pub type Digest = [u8; 32];
 pub struct KnownKey {
     /// The key as the config stores it.
     pub stored: Arc<StoredKey>,
-    /// A part of the digest. It saves reading other keys of the same bucket from memory.
+    /// A part of the digest, stored inline so that a look-up need not load the bucket's other keys.
     tag: u32,
     /// When this node last accepted the key, in seconds since the Unix epoch; 0 if it never did.
     last_used_s: AtomicU32,
@@ -28,7 +28,7 @@ impl KnownKey {
         Self { stored: stored.clone(), tag: tag(&stored.digest), last_used_s: last_used_s.into() }
     }
 
-    /// Records that the key was accepted. Writes only once in a second, since workers share the number.
+    /// Records a use of the key. Writes at most once a second, to limit contention between workers.
     pub(crate) fn record_use(&self, now_s: u64) {
         let now_s = u32::try_from(now_s).unwrap_or(u32::MAX);
         if self.last_used_s.load(Relaxed) != now_s {
@@ -37,8 +37,8 @@ impl KnownKey {
     }
 }
 
-/// The API keys of a config, in buckets by the first two bytes of their digests. With a million keys,
-/// a bucket has some 15. Nobody can fill one bucket on purpose without knowing the pepper.
+/// The API keys of a config, bucketed by the first two bytes of their digests. With a million keys,
+/// a bucket holds about 15. An attacker can't flood one bucket without knowing the pepper.
 #[derive(Clone)]
 pub struct KnownKeys(Map<u16, Arc<[KnownKey]>>);
 

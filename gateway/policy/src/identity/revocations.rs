@@ -12,7 +12,7 @@ use super::caller::AccessToken;
 /// A hash of an issuer and a claim by which a revocation can select tokens.
 pub(crate) type TokenGroup = u64;
 
-/// Hashes with a random key, so that nobody can choose claims whose hashes are equal.
+/// Hashes with a random key, so that an attacker can't choose colliding claims.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// The revocations of a config.
@@ -68,7 +68,7 @@ pub(super) fn groups(claims: &Value, issuer: &str) -> Box<[TokenGroup]> {
     let issuer = text("iss").unwrap_or_else(|| issuer.to_owned());
     let client = text("client_id").or_else(|| text("azp")).or_else(|| text("appid"));
     let of_claims = [
-        // Entra has another name for the id of a token.
+        // Microsoft Entra calls the token id `uti`.
         text("jti").or_else(|| text("uti")).map(RevokedTokens::Token),
         text("sid").map(RevokedTokens::Session),
         text("sub").map(RevokedTokens::Subject),

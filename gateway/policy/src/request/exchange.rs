@@ -40,13 +40,13 @@ pub struct Exchange<'a> {
     pub route: &'a Name,
     /// The method.
     pub method: &'a Method,
-    /// The method that is forwarded in place of it.
+    /// If set, replaces the method when the request is forwarded.
     pub new_method: Option<Method>,
-    /// The path that is forwarded in place of it, whatever the route changes.
+    /// If set, replaces the path when the request is forwarded, overriding the route's rewrite.
     pub new_path: Option<String>,
-    /// The host in its normal form.
+    /// The normalized host.
     pub host: &'a str,
-    /// The path in its normal form.
+    /// The normalized path.
     pub path: &'a str,
     /// The path pattern of the route that the request has matched.
     pub(crate) pattern: &'a PathPattern,
@@ -75,9 +75,9 @@ pub struct Exchange<'a> {
     pub memory: &'a Arc<Memory>,
     /// Sends requests of the gateway itself.
     pub outbound: &'a dyn Outbound,
-    /// What happens to the request after the policies that have run.
+    /// The rest of the policy chain, and the route's action.
     pub remaining: &'a dyn RemainingChain,
-    /// Who sends the request, once a policy has found out.
+    /// The caller, once a policy has identified it.
     pub caller: Option<Caller<'a>>,
     /// The response hooks, and guards that are held until the exchange ends.
     pub hooks: &'a mut Hooks,
@@ -126,7 +126,7 @@ pub struct RoutedRequest<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    /// Creates the exchange for a request that begins now. It has no caller, and nothing can run after it.
+    /// Creates the exchange for a request that begins now, without a caller or a remaining chain.
     #[inline]
     pub fn new(environment: Environment<'a>, request: RoutedRequest<'a>, hooks: &'a mut Hooks) -> Self {
         Self {
@@ -156,7 +156,8 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Records who sends the request according to this policy, and tells the target the name of the consumer.
+    /// Records the caller that this policy has identified, and sends the consumer's name to the
+    /// target.
     pub fn set_caller(&mut self, mut caller: Caller<'a>, policy: &Name) {
         caller.found_by.get_or_insert_with(|| policy.clone());
         let consumer = caller.consumer.as_ref().and_then(|name| HeaderValue::from_str(name.as_str()).ok());
@@ -167,7 +168,7 @@ impl<'a> Exchange<'a> {
     }
 
     /// Removes these headers in every spelling, and trailers with these names. A policy calls this
-    /// for each header that it may set, so that the target never gets a value of the client.
+    /// for each header that it may set, so that the target never gets a client-supplied value.
     pub fn remove_headers(&mut self, names: &[HeaderName]) {
         forged::remove(self.headers, self.body.as_ref(), names);
     }
@@ -189,8 +190,8 @@ impl<'a> Exchange<'a> {
         self.caller.as_ref().map_or(&[], |caller| &*caller.groups)
     }
 
-    /// The content of the request's body if it has up to this number of bytes, and if a policy has had
-    /// it read with [`Verdict::ReadBody`].
+    /// Returns the request body if it has at most `bytes_max` bytes and a policy has buffered it
+    /// with [`Verdict::ReadBody`].
     pub fn body_content(&self, bytes_max: usize) -> Content {
         match &*self.body {
             Some(body) => body.content(bytes_max),
@@ -207,11 +208,10 @@ pub enum Verdict {
     Respond(Box<Response<ResponseBody>>),
     /// The policy waits for something, and then decides. See [`Verdict::wait`].
     Wait(Wait),
-    /// The policy needs the body of the request. It is called again when up to this number of bytes
-    /// are in memory: see [`Exchange::body_content`]. Later policies and the target get the same
-    /// bytes.
+    /// The policy needs the request body. It is called again once up to this many bytes are
+    /// buffered: see [`Exchange::body_content`]. Later policies and the target get the same bytes.
     ReadBody(usize),
-    /// The same for a policy that has done some work already, and continues with it afterwards.
+    /// Like `ReadBody`, but resumes with this callback instead of calling the policy again.
     ReadBodyThen(usize, Resume),
 }
 
@@ -278,7 +278,7 @@ impl Verdict {
         Self::Wait(Box::pin(async move { Box::new(future.await) as Resume }))
     }
 
-    /// Has up to this number of bytes of the body read, and then continues.
+    /// Buffers the body up to the given size, and then resumes with the callback.
     pub fn read_body(
         bytes_max: usize,
         resume: impl FnOnce(&mut Exchange<'_>) -> Result<Self, Refusal> + 'static,

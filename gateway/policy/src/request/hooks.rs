@@ -1,5 +1,5 @@
-//! What policies leave to be done after a request was forwarded: changes of the response, permits
-//! of limits, and fields of the log line.
+//! Work that policies defer until after forwarding: response changes, permits of limits, and log
+//! fields.
 
 use std::{
     cell::{Cell, RefCell},
@@ -15,17 +15,17 @@ use gateway_core::{
 use http::{HeaderName, HeaderValue, Response};
 use smallvec::SmallVec;
 
-/// What policies leave to be done with the response, and when the exchange ends.
+/// Work that policies defer until the response arrives or the exchange ends.
 #[derive(Debug, Default)]
 pub struct Hooks {
     headers: SmallVec<[(HeaderName, HeaderValue); 2]>,
     /// In the order in which they were registered.
     responses: Vec<Box<dyn ResponseHook>>,
-    /// The number of hooks whose charges stay, because work was done after them.
+    /// The number of hooks whose charges are final, because the request caused work after them.
     settled: usize,
     has_added_headers: bool,
-    /// If other callers also get the response: the number of hooks that change only the copy for this
-    /// caller.
+    /// If the response is shared with other callers: the number of hooks that apply only to this
+    /// caller's copy.
     own_responses: Option<usize>,
     /// The fields that policies add to the log line.
     pub log_fields: PolicyFields,
@@ -34,10 +34,10 @@ pub struct Hooks {
     origin_access: OriginAccess,
 }
 
-/// What the route permits the origin of a request, by CORS.
+/// The CORS access that the route grants the request's origin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OriginAccess {
-    /// Nothing.
+    /// No access.
     #[default]
     None,
     /// Its pages may send requests, with credentials that they add themselves.
@@ -51,8 +51,8 @@ pub enum OriginAccess {
 /// Hooks run in reverse order: the policy that saw the request first sees the response last. They
 /// also see responses of the gateway itself, such as refusals of later policies.
 pub trait ResponseHook: std::fmt::Debug {
-    /// The number of bytes of the body that [`respond`](Self::respond) needs in memory. A longer
-    /// body remains a stream.
+    /// Returns how many body bytes [`respond`](Self::respond) needs buffered. A longer body remains
+    /// a stream.
     fn reads_body(&self, _response: &Response<ResponseBody>) -> Option<usize> {
         None
     }
@@ -67,8 +67,8 @@ pub trait ResponseHook: std::fmt::Debug {
         None
     }
 
-    /// Takes back what a limit has charged for the request, at this time since the Unix epoch. See
-    /// [`Hooks::refund`].
+    /// Refunds a limit's charge for the request. The time is in microseconds since the Unix epoch.
+    /// See [`Hooks::refund`].
     fn refund(&mut self, _rates: &RateLimits, _now_us: u64) {}
 
     /// Returns the error that the client gets in place of the response. Called after
@@ -145,8 +145,8 @@ impl Hooks {
         self.origin_access
     }
 
-    /// Records that other callers get the response too, after the hooks that are registered from now on
-    /// have changed it. If this caller loses the access, only its own copy ends.
+    /// Records that the response is shared with other callers, as changed by the hooks registered
+    /// from now on. If this caller's access is revoked, only its own copy is aborted.
     pub fn share_response(&mut self) {
         self.own_responses = Some(self.responses.len());
     }
@@ -156,13 +156,13 @@ impl Hooks {
         self.own_responses.is_some()
     }
 
-    /// Holds this until the exchange ends.
+    /// Holds a guard until the exchange ends.
     pub fn hold(&mut self, guard: impl Guard + 'static) {
         self.guards.push(Box::new(guard));
     }
 
-    /// Records that the request causes work, so that the charges until now are never refunded. The
-    /// proxy calls this for each policy that waits or reads the body.
+    /// Makes the charges so far non-refundable, because the request causes work. The proxy calls
+    /// this for each policy that waits or reads the body.
     pub fn settle_charges(&mut self) {
         self.settled = self.responses.len();
     }
@@ -183,13 +183,13 @@ impl Hooks {
         }
     }
 
-    /// Takes what the exchange holds until it ends.
+    /// Takes the guards that must be held until the exchange ends.
     pub fn take_guards(&mut self) -> Vec<Box<dyn Guard>> {
         std::mem::take(&mut self.guards)
     }
 
-    /// Takes the next hook. The response gets the headers before the first hook for the copy of this
-    /// caller.
+    /// Takes the next hook. The registered headers are added to the response just before the first
+    /// hook that applies only to this caller's copy.
     pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
         let is_shared = self.own_responses.is_some_and(|own| own < self.responses.len());
         if !is_shared && !self.has_added_headers {
@@ -214,7 +214,7 @@ impl Hooks {
     /// Adds the headers. Two of the same name become two lines.
     fn add_headers(&self, response: &mut Response<ResponseBody>) {
         let headers = response.headers_mut();
-        // Without the room, the map grows when it must.
+        // If this fails, the map still grows on demand.
         let _ = headers.try_reserve(self.headers.len());
         headers::replace(headers, self.headers.iter().cloned());
     }

@@ -1,4 +1,4 @@
-//! What happens to a request after a policy: later policies, and then the action of the route.
+//! The rest of a request's processing after a policy: later policies, then the route's action.
 
 use std::pin::Pin;
 
@@ -11,7 +11,7 @@ use crate::{caller::Caller, hooks::ResponseHook};
 /// How a policy or a chain changes messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Effect {
-    /// Another number if the config changes what clients get.
+    /// A version that changes whenever a config change affects the responses.
     pub version: u64,
     /// True if the gateway computes a part of a message from the caller or from request headers, so
     /// that the response can depend on them.
@@ -28,7 +28,7 @@ impl Effect {
     }
 }
 
-/// A request of the gateway itself, which begins after a policy.
+/// A request from the gateway itself, which enters the chain after a policy.
 pub struct BackgroundRequest {
     /// The policy after which the request begins.
     pub after: Name,
@@ -47,20 +47,20 @@ pub trait RemainingChain {
     /// Returns how the chain changes messages after this policy.
     fn effect(&self, after: &Name) -> Effect;
 
-    /// Returns the request headers that the config sends on purpose, with values that differ between
-    /// requests. The response is taken to depend on them, even if its `Vary` does not say so.
+    /// Returns the request headers that the config explicitly sets to per-request values. The
+    /// response is assumed to depend on them, even if its `Vary` does not list them.
     fn chosen_headers(&self) -> &[HeaderName] {
         &[]
     }
 
-    /// True if this route takes all requests for an address that have the host, the headers and the
+    /// True if this route matches every request for an address, given the host, headers and
     /// connection of `head`.
     fn owns(&self, _address: &Address, _head: &Head<'_>) -> bool {
         false
     }
 
-    /// True if the client has logged in at targets for its whole connection, so that its requests
-    /// need no credential.
+    /// True if the client uses connection-based authentication with a target, so that its requests
+    /// carry no credential.
     fn has_login(&self) -> bool;
 
     /// Runs the chain once more with another request, and reads the response to its end. The client may
