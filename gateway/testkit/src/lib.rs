@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 
 static GET: Method = Method::GET;
 static ANY_PATH: PathPattern = PathPattern::ANY;
-/// The id of every request here.
+/// The request id of all test requests.
 static ID: HeaderValue = HeaderValue::from_static("id");
 /// A memory budget without a limit.
 pub static MEMORY: LazyLock<Arc<Memory>> = LazyLock::new(|| Memory::new(usize::MAX));
@@ -87,7 +87,8 @@ impl Kit {
         self.build(self.context(), doc)
     }
 
-    /// Like [`policy`](Self::policy), for a policy that names objects of this [`config`], such as a secret.
+    /// Like [`policy`](Self::policy), for a policy that references objects of this [`config`], such
+    /// as a secret.
     pub fn policy_in(&self, config: &Config, doc: &str) -> BuildResult {
         self.build(BuildContext::check(self.catalog(), config), doc)
     }
@@ -111,7 +112,7 @@ fn empty_plan() -> Plan {
     Plan::new(Catalog::default()).install(&config(&[])).unwrap()
 }
 
-/// A config of these objects, in which the route `all` takes every request.
+/// Creates a config with these objects, and the route `all` that matches every request.
 pub fn config(objects: &[(Kind, &str, &str)]) -> Config {
     let mut config = Config::default();
     let route = (Kind::Route, "all", r#"{"respond":{"status":200}}"#);
@@ -140,7 +141,7 @@ pub struct World {
     pub rates: Option<Arc<RateLimits>>,
 }
 
-/// An upstream that nobody can reach.
+/// An upstream that is always unreachable.
 struct Unreachable;
 
 impl Outbound for Unreachable {
@@ -205,7 +206,7 @@ pub fn respond(
     respond_to(policy, prepare, response, None)
 }
 
-/// The same for a response that is a problem document of the gateway with this code.
+/// Like `respond`, for a problem document of the gateway with this code.
 pub fn respond_to(
     policy: &dyn Policy,
     prepare: impl FnOnce(&mut Exchange<'_>),
