@@ -60,8 +60,7 @@ pub(crate) struct FailedAttempt {
     pub(crate) unsent: bool,
     /// The kind of failure.
     pub(crate) why: FailureKind,
-    /// True if the attempt broke on a connection that was idle before. The target may have closed
-    /// it at that moment.
+    /// True if the attempt failed on a pooled connection, which the target may have just closed.
     pub(crate) reused: bool,
     /// True if the target processes this request only over HTTP/1.1.
     needs_http1: bool,
@@ -95,7 +94,7 @@ impl FailedAttempt {
         Self::resendable(Reason::TargetClosed, FailureKind::Reset, request, unsent)
     }
 
-    /// Notes whether the connection was idle before this attempt.
+    /// Records whether the attempt used a pooled connection.
     fn on_connection(self, reused: bool) -> Self {
         Self { reused: reused && self.why == FailureKind::Reset, ..self }
     }
@@ -123,9 +122,9 @@ pub(crate) async fn attempt(
     } else {
         None
     };
-    // The total time may end before the time of this attempt.
+    // The total timeout may expire before this attempt's timeout.
     let queue_end_ms = end_ms.into_iter().chain(times.end_ms).min();
-    // Servers support logins of a whole connection (NTLM, Negotiate) only over HTTP/1.1.
+    // Servers support connection-based authentication (NTLM, Negotiate) only over HTTP/1.1.
     let obtained = match (upstream.transport.protocols, is_upgrade || has_login) {
         (Protocols::Http1, _) | (Protocols::Both, true) => {
             let idle = if fresh { None } else { pool.take(reservation.as_deref()) };
@@ -167,7 +166,7 @@ pub(crate) async fn attempt(
                 && caller.can_log_in()
                 && let Some(request) = failed.request.take()
             {
-                // IIS answers like this if it wants a login of the whole connection.
+                // IIS responds like this when it wants connection-based authentication.
                 caller.begin_login(target.state.id);
                 return Box::pin(attempt(to, caller, times, request, fresh)).await;
             }

@@ -17,7 +17,7 @@ use crate::{
 };
 pub(crate) use load::Load;
 
-/// After this many choices of unavailable endpoints, the next available one is taken, whatever its
+/// After this many draws of unavailable endpoints, the next available one is used regardless of its
 /// weight.
 const DRAWS_MAX: usize = 16;
 
@@ -50,7 +50,7 @@ impl<'u> Choice<'u> {
         Self::with_affinity(upstream, affinity)
     }
 
-    /// For a request with this affinity.
+    /// Creates the choice for a request with this affinity.
     pub fn with_affinity(upstream: &'u CompiledUpstream, affinity: Affinity) -> Self {
         Self { upstream, affinity, login: None, tried: SmallVec::new() }
     }
@@ -98,9 +98,8 @@ impl<'u> Choice<'u> {
         (0..self.upstream.endpoints.count_in_levels()).any(|at| !self.tried.contains(&at))
     }
 
-    /// Adds the sticky cookie for this endpoint to its response, if the upstream uses such cookies
-    /// and the client does not know the cookie yet. A response that counts as a failure gets no
-    /// cookie.
+    /// Adds this endpoint's sticky cookie to its response, if the upstream uses sticky cookies and
+    /// the client lacks this one. A response that counts as a failure gets no cookie.
     pub(crate) fn bind<B>(&self, answered: &Endpoint, response: &mut Response<B>) {
         let is_failure = matches!(response.status().as_u16(), 502..=504);
         if let Some(cookie) = self.cookie(answered).filter(|_| !is_failure) {
@@ -150,8 +149,8 @@ impl<'u> Choice<'u> {
         self.draw(is_eligible)
     }
 
-    /// Applies the strategy to the endpoints that `is_eligible` accepts. A level is chosen first;
-    /// if it has none, the other levels follow.
+    /// Applies the strategy to the endpoints that `is_eligible` accepts. Picks a level first, and
+    /// falls back to the other levels if that has no eligible endpoint.
     fn draw(&self, is_eligible: impl Fn(usize, bool) -> bool) -> Option<usize> {
         let levels = self.upstream.endpoints.levels();
         let Some(shares) = self.upstream.endpoints.shares() else {
@@ -179,7 +178,7 @@ impl<'u> Choice<'u> {
         let better_of_two = |is_better: &dyn Fn(&Endpoint, &Endpoint) -> bool| {
             let (mut first, mut second) = draw.two_at_random();
             if !is_eligible(&first) || !is_eligible(&second) {
-                // Each of the two must be chosen among the available endpoints.
+                // Both candidates must be available endpoints.
                 (first, second) = (first_of(&mut at_random())?, first_of(&mut at_random())?);
             }
             let is_first = first == second || is_better(&endpoints[first], &endpoints[second]);

@@ -34,14 +34,14 @@ use crate::{
 pub struct Client {
     /// The number of the worker, from 0.
     pub number: usize,
-    /// How many threads have a client: the workers, and the thread of the sinks.
+    /// The number of threads with a client: the workers, and the sink thread.
     pub worker_count: usize,
     pub(crate) limits: Limits,
     /// The deadlines of this worker's requests.
     pub deadlines: Rc<Deadlines>,
     /// This worker's open connections to targets.
     pub pools: Pools,
-    /// The memory of request bodies that are kept for retries.
+    /// The memory used by request bodies that are buffered for retries.
     pub(crate) kept_bytes: KeptBytes,
     /// The number of mirrored requests in flight.
     pub(crate) mirrors: Cell<usize>,
@@ -49,9 +49,9 @@ pub struct Client {
     pub(crate) counts: Arc<ClientCounts>,
     /// Counts requests by route, consumer and target.
     pub traffic: Traffic,
-    /// True if the names of headers are sent as `Content-Length`.
+    /// True if header names are sent in title case, such as `Content-Length`.
     pub has_title_case: bool,
-    /// Stands for the client's connection in requests of the gateway itself.
+    /// A placeholder client connection, for requests of the gateway itself.
     pub(crate) own_connection: Rc<Connection>,
     /// How often a worker without idle connections has run out of file descriptors.
     descriptor_shortages: Arc<AtomicUsize>,
@@ -109,8 +109,8 @@ impl Client {
         upstream.state.stats.worker(self.number, || self.worker_count)
     }
 
-    /// True if the gateway may keep this new socket. Above the gateway's share of file descriptors,
-    /// an idle connection to a target is closed in exchange.
+    /// True if the gateway may keep this new socket. If it exceeds the file descriptor budget, an
+    /// idle upstream connection is closed in exchange.
     pub fn has_descriptor(&self, socket: &impl AsRawFd) -> bool {
         socket.as_raw_fd() < self.limits.descriptors_end || self.free_descriptor()
     }

@@ -1,5 +1,4 @@
-//! Compiles upstreams: parses their targets, and connects them to the state that is kept when the
-//! config changes.
+//! Compiles upstreams: parses their targets, and attaches the state that survives config changes.
 
 pub mod affinity;
 mod gather;
@@ -90,8 +89,8 @@ impl TargetHost {
 }
 
 impl CompiledUpstream {
-    /// Compiles an upstream. Everything that is also in `old` keeps its state. `certificates`
-    /// returns the client certificate with a name.
+    /// Compiles an upstream, and carries over the state of everything that `old` also has.
+    /// `certificates` looks up a client certificate by name.
     pub fn compile(
         name: &Name,
         spec: &Arc<model::Upstream>,
@@ -159,7 +158,7 @@ pub struct CompileContext {
 }
 
 impl CompileContext {
-    /// Without secrets, which are set later.
+    /// Creates a context without secrets. They are set later.
     pub fn new(names: Arc<Names>, zone: Option<String>) -> Self {
         Self { names, zone, secret: (0, 0), secrets: Objects::default(), tokens: None }
     }

@@ -71,9 +71,9 @@ impl Endpoints {
         self.all().iter().position(|endpoint| endpoint.state.id == id)
     }
 
-    /// Groups the endpoints. `is_hashed` builds hash tables for the strategy `maglev`, or takes
-    /// them from `old` if the endpoints are the same. `may_panic` divides requests by health even
-    /// if there is only one level, which panic mode requires.
+    /// Groups the endpoints into levels. `is_hashed` builds hash tables for the strategy `maglev`,
+    /// or reuses those of `old` if the endpoints are the same. `may_panic` computes shares by
+    /// health even for a single level, as panic mode requires.
     pub(crate) fn new(mut all: Vec<Endpoint>, is_hashed: bool, may_panic: bool, old: Option<&Self>) -> Self {
         all.sort_by_key(|endpoint| (endpoint.weight == 0, endpoint.rank));
         let mut first = 0;

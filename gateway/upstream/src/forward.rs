@@ -198,7 +198,7 @@ impl<'a> Forwarding<'a> {
         let mut choice = Choice::new(self.upstream, &request);
         choice.prefer(self.caller.login_endpoint(self.upstream));
         let mut same_target: Option<&Endpoint> = None;
-        // Ids of targets at which an attempt has failed. They get a new connection the next time,
+        // Ids of targets at which an attempt has failed. A retry there uses a new connection,
         // because their idle connections may be broken too.
         let mut suspect_targets = SmallVec::<[u64; 4]>::new();
         loop {
@@ -313,8 +313,8 @@ impl<'a> Forwarding<'a> {
         self.upload.as_ref().is_none_or(|upload| upload.ended_at_ms().is_some())
     }
 
-    /// Records a failure of the current target after the total time has run out, unless the client
-    /// was still sending the request.
+    /// Records a failure of the current target after the total timeout, unless the client was still
+    /// sending the request.
     fn total_time_ended(&self) {
         if let Some(target) = self.current_target.get()
             && self.is_fully_sent()
@@ -375,8 +375,8 @@ impl<'a> Forwarding<'a> {
         Some(wait)
     }
 
-    /// True if the total time lasts longer than this wait. Don't ask this for a random backoff: clients would get
-    /// different statuses for the same requests.
+    /// True if this wait ends before the total timeout. Don't call this with a random backoff:
+    /// identical requests would then get different statuses.
     fn has_time_for(&self, wait: Duration) -> bool {
         let begin_ms = timer::after(wait);
         self.times.end_ms.is_none_or(|end_ms| begin_ms < end_ms)
@@ -401,7 +401,7 @@ impl<'a> Forwarding<'a> {
         self.client.counts.retries.add(1);
         self.stats.retried(why);
         if !wait.is_zero() {
-            // If the total time ends during the wait, no target is to blame.
+            // If the total timeout expires during the backoff, no target is to blame.
             self.current_target.set(None);
             tokio::time::sleep(wait).await;
         }

@@ -129,7 +129,8 @@ impl Names {
         (Arc::new(Self { known: Mutex::default(), unresolved, changed: watch::Sender::new(()) }), receiver)
     }
 
-    /// Returns the entry for a name, which is resolved regularly as long as somebody holds it.
+    /// Returns the entry for a name. The name is resolved periodically while the entry is
+    /// referenced.
     pub(crate) fn watch(&self, query: DnsQuery) -> Arc<WatchedName> {
         let mut known = lock(&self.known);
         if let Some(watched) = known.get(&query).and_then(Weak::upgrade) {

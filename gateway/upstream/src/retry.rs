@@ -17,7 +17,7 @@ use gateway_core::{
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use model::upstream::{Backoff, Condition, Retry};
 
-/// The kinds of failures that a list of conditions in the config names.
+/// The failure kinds that a list of conditions in the config selects.
 #[derive(Debug)]
 pub(crate) struct FailureConditions {
     connect: bool,
@@ -113,7 +113,7 @@ pub enum FailureKind {
 }
 
 impl FailureKind {
-    /// Returns the kind of failure for the reason of a missing connection.
+    /// Returns the failure kind for the reason why no connection was obtained.
     pub(crate) fn from_reason(reason: Reason) -> Self {
         match reason {
             Reason::Overflow => Self::Overflow,

@@ -13,8 +13,7 @@ use crate::{
     connection::{http2_pool::StreamSlot, raw_body::RawBody},
 };
 
-/// A discarded response is read to its end only up to this size and time, so that its connection
-/// can be used again.
+/// A discarded response is drained only up to this size and time, to reuse its connection.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024;
 const DISCARD_WAIT: Duration = Duration::from_secs(2);
 
@@ -41,8 +40,8 @@ pub struct TargetResponse {
 }
 
 impl TargetResponse {
-    /// Discards the response. A small body is read to its end, so that the connection can be used
-    /// again. For a large body the connection is closed.
+    /// Discards the response. A small body is drained, so that the connection can be reused. For a
+    /// large body the connection is closed.
     pub(crate) fn discard(self) {
         let Self { response, lease, .. } = self;
         let mut body = response.into_body();

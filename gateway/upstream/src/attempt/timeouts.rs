@@ -28,8 +28,7 @@ impl Timeouts {
         Self { attempt: limit(route.attempt.unwrap_or(spec.attempt)), total, end_ms }
     }
 
-    /// Shortens the total time to `given`, a limit that the request itself asks for. Never
-    /// lengthens it.
+    /// Caps the total timeout at `given`, a limit that the request itself asks for.
     pub fn capped_at(self, given: Option<Duration>) -> Self {
         match given.filter(|given| self.total.is_none_or(|total| *given < total)) {
             None => self,
@@ -41,7 +40,7 @@ impl Timeouts {
     }
 }
 
-/// The time limit that has run out: for the whole request or for the response.
+/// Returns which timeout has expired: the total timeout or the response timeout.
 pub(super) fn timeout_reason(end_ms: Option<u64>) -> Reason {
     let is_over = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
     if is_over { Reason::RequestTimeout } else { Reason::ResponseTimeout }
@@ -53,10 +52,9 @@ pub(super) fn next_check_ms(wait: Duration, end_ms: Option<u64>) -> u64 {
     end_ms.map_or(at_ms, |end_ms| at_ms.min(end_ms))
 }
 
-/// Returns how much of the target's response time is left, or which side has used up the time. The
-/// response time starts when the last byte of the request was sent. While the request is being
-/// sent, it runs as long as the target accepts no data: `unread_since_ms` returns since when, or
-/// 0.
+/// Returns the time left until the response timeout, or which side caused it to expire. The timer
+/// starts when the last byte of the request is sent. During the upload, it runs only while the
+/// target accepts no data: `unread_since_ms` returns when that began, or 0.
 pub(super) fn remaining_time(
     limit: Duration,
     end_ms: Option<u64>,

@@ -10,7 +10,7 @@ use model::upstream::Balance;
 
 use crate::endpoint::{Endpoint, state::TargetState};
 
-/// The assumed response time of an endpoint whose first response is still missing (as in Finagle's
+/// The assumed response time of an endpoint that has not responded yet (as in Finagle's
 /// `PeakEwma`).
 const UNKNOWN_COST: f32 = 1e15;
 

@@ -7,14 +7,12 @@ use gateway_core::support::timer;
 
 use crate::endpoint::state::TargetState;
 
-/// True if the target accepts this request. During the window, it accepts only a part of the
-/// requests.
+/// True if the target accepts this request. During the window, it accepts only a fraction.
 pub(super) fn accepts(target: &TargetState, window_ms: u64) -> bool {
     is_accepted(timer::now_ms().saturating_sub(target.in_use_since_ms.load(Relaxed)), window_ms)
 }
 
-/// The part grows linearly, and starts at a tenth (Envoy's "Slow start mode" with an aggression of
-/// 1).
+/// The fraction grows linearly from a tenth (Envoy's "Slow start mode" with an aggression of 1).
 fn is_accepted(passed_ms: u64, window_ms: u64) -> bool {
     passed_ms >= window_ms || random::below(window_ms) < passed_ms.max(window_ms / 10)
 }

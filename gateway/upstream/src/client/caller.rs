@@ -41,8 +41,8 @@ impl<'a> Caller<'a> {
         Self { connection, address: connection.peer.ip(), gets_interim_responses: false, is_client: false }
     }
 
-    /// The client connection for which a connection to this target must be kept, if the request
-    /// logs in or belongs to a client connection that is logged in there.
+    /// Returns the owner to which the upstream connection must be pinned, if the request begins a
+    /// login or its client connection is already logged in at this target.
     pub(crate) fn login(&self, target: u64, request: &HeaderMap) -> Option<LoginOwner> {
         if connection_auth::is_sent(request) {
             return Some(self.begin_login(target));
@@ -51,8 +51,7 @@ impl<'a> Caller<'a> {
         (self.is_client && logins.has(target)).then(|| logins.owner(self.address))
     }
 
-    /// The index of the upstream's endpoint at which the client is logged in for its whole
-    /// connection.
+    /// Returns the index of the endpoint to which connection-based authentication pins the client.
     pub(crate) fn login_endpoint(&self, upstream: &CompiledUpstream) -> Option<usize> {
         let logins = &self.connection.logins;
         if self.is_client && !logins.is_empty() {
@@ -67,9 +66,8 @@ impl<'a> Caller<'a> {
         self.is_client
     }
 
-    /// Remembers that the client logs in at this target, and gives the owner of the connection to
-    /// it. The connection of a request that the gateway sends by itself has no owner, so it is not
-    /// used again.
+    /// Records a login at this target, and returns the owner of the upstream connection. A request
+    /// of the gateway itself has no owner, so its connection is not reused.
     pub(crate) fn begin_login(&self, target: u64) -> LoginOwner {
         if !self.is_client {
             return LoginOwner::default();

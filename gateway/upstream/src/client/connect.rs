@@ -103,7 +103,7 @@ impl ConnectError {
         Reason::OutOfSockets,
     ];
 
-    /// The reason in the error response if the request gets no other connection.
+    /// Returns the reason for the error response, if no retry succeeds.
     pub(crate) fn reason(&self) -> Reason {
         match self {
             Self::Refused(_) => Reason::ConnectRefused,
@@ -251,15 +251,14 @@ async fn try_connect(
     }
 }
 
-/// True if the operating system lacks something for a new connection, which is no fault of the
-/// target.
+/// True if the operating system ran out of a resource, which is not the target's fault.
 fn is_exhausted(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::ADDRNOTAVAIL))
 }
 
-/// A socket for a connection to this address. If file descriptors run out, idle connections to
-/// targets are closed first.
+/// Creates a socket for this address. If file descriptors run out, idle upstream connections are
+/// closed first.
 async fn socket(client: &Client, address: SocketAddr) -> io::Result<TcpSocket> {
     loop {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };

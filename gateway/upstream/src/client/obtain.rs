@@ -63,7 +63,7 @@ pub(crate) async fn http2(
         let Some(opening) = connections.opening(reservation.as_deref(), limit) else {
             let guard = connections.open(reservation.as_deref());
             let opened = open(to, pool, reservation, end_ms).await;
-            // The timeout of this request is no reason for the other waiting requests to fail.
+            // If only this request has timed out, don't fail the other waiting requests.
             let is_late = end_ms.is_some_and(|end_ms| timer::now_ms() >= end_ms);
             guard.end(opened.as_ref().err().copied().filter(|_| !is_late));
             return opened.map(|connection| (connection, false));
@@ -129,7 +129,7 @@ async fn acquire(
                     if let Some(connection) = pool.take(idle.flatten()) {
                         return Some(Acquired::Idle(connection));
                     }
-                    // The connection has another reservation. Close it to free its permit.
+                    // The connection has a different reservation. Close it to free its permit.
                     make_room(to);
                 }
             }

@@ -27,8 +27,8 @@ pub struct Affinity {
 pub struct AffinityRules {
     hash_key: Option<Key>,
     sticky: Option<Cookie>,
-    /// The same on all nodes, and secret, so that clients can neither choose keys that all lead to
-    /// the same target nor forge cookies.
+    /// The hash secret. It is the same on all nodes, and keeps clients from forging cookies or
+    /// choosing keys that all map to the same target.
     secret: (u64, u64),
 }
 

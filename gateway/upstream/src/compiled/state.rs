@@ -24,7 +24,7 @@ pub struct UpstreamState {
     in_flight: AtomicU32,
     /// The budget for retries.
     pub(crate) budget: Budget,
-    /// Its recent response times. Recorded only if hedging needs it.
+    /// Recent response times. Recorded only if hedging needs them.
     pub(crate) response_times: OnceLock<Box<ResponseTimes>>,
     /// The counts for its metrics.
     pub stats: ByWorker,

@@ -1,5 +1,4 @@
-//! Counts of each upstream. Each worker has its own, and they are summed when somebody reads the
-//! metrics.
+//! Per-upstream counters. Each worker has its own, and they are summed when the metrics are read.
 
 use std::sync::OnceLock;
 

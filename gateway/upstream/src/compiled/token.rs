@@ -1,4 +1,4 @@
-//! Access tokens of the gateway itself, which upstreams can ask for.
+//! Access tokens with which the gateway authenticates to upstreams.
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,7 +41,7 @@ pub(crate) fn compile(
     if !violations.is_empty() {
         return Err(violations.into_vec());
     }
-    // Checks of a config have no secrets. References to missing ones are reported elsewhere.
+    // Secrets are not available while a config is checked. Missing ones are reported elsewhere.
     let secret = context.secrets.get(&token.client.secret).map(|entry| entry.spec.value.0.clone());
     let request = TokenRequest {
         issuer: token.issuer.clone(),
@@ -61,7 +61,7 @@ pub(crate) fn compile(
     Ok(Some(Arc::new(Token { request, header })))
 }
 
-/// Checks the token of an upstream. Returns the form with which the gateway asks for it.
+/// Validates an upstream's token config. Returns the encoded form of the token request.
 pub fn check(name: &Name, token: &model::upstream::UpstreamToken, violations: &mut Violations) -> String {
     if let Err(problem) = parse_url(&token.issuer) {
         violations.add(format!("upstreams.{name}.token.issuer"), format!("{:?} {problem}", token.issuer));

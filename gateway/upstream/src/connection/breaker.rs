@@ -67,13 +67,14 @@ impl Connections {
 }
 
 impl ConnectionPermit {
-    /// True if more requests wait for a connection than the `waiting_here`, which can use this one.
+    /// True if requests that can't use this connection are waiting for one. `waiting_here` is the
+    /// number of waiting requests that can use it.
     pub(crate) fn is_needed_elsewhere(&self, waiting_here: u32) -> bool {
         self.connections.waiting.load(Relaxed) > waiting_here
     }
 
-    /// Protects the login on an idle connection until the permit is dropped. `None` if half of the
-    /// connections are protected already.
+    /// Protects an idle, authenticated connection from eviction until the permit is dropped.
+    /// Returns `None` if half of the connections are already protected.
     pub(crate) fn protect_login(&self) -> Option<OwnedSemaphorePermit> {
         self.connections.unprotected.clone().try_acquire_owned().ok()
     }

@@ -44,7 +44,7 @@ const KEEP_ALIVE_MARGIN_MS: u64 = 1_000;
 #[derive(Debug)]
 pub(crate) struct Http1Connection {
     io: RefCell<Io>,
-    /// The requests that it may serve; `None` if it serves those without a reservation.
+    /// Restricts which requests may use the connection. `None` for requests without a reservation.
     pub(crate) reservation: Option<Box<Reservation>>,
     /// Its permit, if the upstream limits its connections.
     permit: Option<Rc<ConnectionPermit>>,
@@ -66,9 +66,8 @@ impl Http1Connection {
         Self { io: RefCell::new(io), reservation, permit, idle_ms_max, is_used: false }
     }
 
-    /// Some targets say in their responses how long they keep idle connections, for example
-    /// `Keep-Alive: timeout=5`. The gateway then closes the connection earlier. This is read only
-    /// once, because the value rarely changes.
+    /// Reads the target's announced idle timeout, such as `Keep-Alive: timeout=5`, so that the
+    /// gateway closes the connection first. It is read only once, because the value rarely changes.
     pub(crate) fn read_keep_alive(&mut self, response: &HeaderMap) {
         if std::mem::replace(&mut self.is_used, true) {
             return;
@@ -84,7 +83,7 @@ impl Http1Connection {
         }
     }
 
-    /// True if a client is logged in on it, or is about to log in.
+    /// True if the connection is pinned to a client by connection-based authentication.
     pub(crate) fn has_login(&self) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| reservation.login.is_some())
     }
@@ -95,8 +94,7 @@ impl Http1Connection {
         self.permit.as_ref().is_some_and(|permit| permit.is_needed_elsewhere(waiting_here))
     }
 
-    /// Protects the login on this connection from requests that wait, unless too many logins are
-    /// protected.
+    /// Protects this authenticated connection from eviction, unless too many are protected.
     pub(crate) fn protect_login(&self) -> Option<OwnedSemaphorePermit> {
         self.permit.as_ref()?.protect_login()
     }
@@ -125,8 +123,8 @@ pub(crate) enum ExchangeError {
     RequestBody(BodyError),
 }
 
-/// True for methods whose requests usually have no content. Others need a length, also if it is 0 (RFC
-/// 9110, section 8.6).
+/// True for methods whose requests usually have no content. Others need a `Content-Length`, even if
+/// it is 0 (RFC 9110, section 8.6).
 fn can_omit_length(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD | Method::DELETE | Method::OPTIONS | Method::TRACE)
 }
@@ -149,13 +147,13 @@ pub(crate) struct Exchange {
     sent: bool,
     /// False if the request was aborted, so that the connection can't be reused.
     is_reusable: bool,
-    /// Since when the target accepts no data ([`timer::now_ms`]); 0 while it does.
+    /// When the target stopped accepting data ([`timer::now_ms`]), or 0 if writing is not blocked.
     blocked_since_ms: u64,
 }
 
 impl Exchange {
-    /// Prepares the request, whose URI must be in origin form. A request without a `Host` gets this
-    /// authority of the target. `has_title_case` decides about the names of headers.
+    /// Prepares the request, whose URI must be in origin form. A request without a `Host` gets the
+    /// target's authority. `has_title_case` writes header names in title case.
     pub(crate) fn new(
         connection: Http1Connection,
         request: Box<Request<RequestBody>>,
@@ -203,7 +201,7 @@ impl Exchange {
         self.connection.reservation.get_or_insert_default().login = Some(owner);
     }
 
-    /// Returns since when the target accepts no data ([`timer::now_ms`]), or 0 while it does.
+    /// Returns when the target stopped accepting data ([`timer::now_ms`]), or 0 if it accepts data.
     pub(crate) fn blocked_since_ms(&self) -> u64 {
         self.blocked_since_ms
     }
@@ -307,7 +305,7 @@ impl Exchange {
         read
     }
 
-    /// Returns the connection to the pool if it can be used again. Returns its buffer.
+    /// Releases the connection to the pool if it is reusable, and returns its read buffer.
     fn finish(mut self, keep_alive: bool, pool: &Pool) -> BytesMut {
         let buf = std::mem::take(&mut self.buf);
         if keep_alive && self.is_reusable && self.outbox.is_none() && buf.is_empty() {
@@ -358,7 +356,7 @@ impl ResponseBytes {
     /// sent completely.
     pub fn into_tunnel(mut self) -> Option<(WithFirstBytes, Option<Rc<ConnectionPermit>>)> {
         let exchange = self.exchange.take()?;
-        // Without its complete body, the target would take other data for the rest of the request.
+        // If the body was not sent completely, the target would read tunnel data as the rest of it.
         (exchange.outbox.is_none() && exchange.is_reusable).then(|| exchange.into_tunnel())
     }
 
@@ -391,7 +389,7 @@ impl ResponseBytes {
         }
     }
 
-    /// True if only the end of the connection ends the body.
+    /// True if the body is delimited by the connection close.
     pub(crate) fn ends_with_connection(&self) -> bool {
         matches!(self.decoder, Decoder::Close)
     }

@@ -21,7 +21,7 @@ use super::{
     pool::{Reservation, TargetConnection},
 };
 
-/// The assumed number of concurrent streams that a target permits, until it has announced one.
+/// The stream limit that is assumed until the target announces its own.
 const STREAMS_ASSUMED: usize = 128;
 /// The maximum number of connections to one target that a worker opens. Above that, requests wait
 /// for a stream.
@@ -36,7 +36,7 @@ pub(crate) struct Http2Connection {
     streams: Cell<usize>,
     /// The target's settings.
     settings: Rc<PeerSettings>,
-    /// True if it gets no more requests.
+    /// True if the connection accepts no new requests.
     retired: Cell<bool>,
     /// When the target last answered a request on it.
     answered_at_ms: Cell<u64>,
@@ -67,14 +67,14 @@ impl Http2Connection {
         })
     }
 
-    /// True if requests may use it.
+    /// True if the connection accepts new requests.
     fn is_good(&self) -> bool {
         let is_lost = self.retired.get() || self.sender.borrow().is_closed();
         let is_expired = self.is_idle() && self.is_old();
         !is_lost && !is_expired
     }
 
-    /// True if it would have been idle for too long.
+    /// True if the connection's idle timeout has passed since its last request ended.
     fn is_old(&self) -> bool {
         timer::now_ms().saturating_sub(self.ended_at_ms.get()) > self.idle_ms_max
     }
@@ -168,7 +168,7 @@ pub(crate) struct Opening {
     ended: Notify,
 }
 
-/// Removes an opening when it is dropped, and wakes the waiting requests.
+/// On drop, unregisters a pending connection and wakes the requests that wait for it.
 pub(crate) struct OpeningGuard<'a>(&'a Http2Connections, Rc<Opening>);
 
 impl OpeningGuard<'_> {
@@ -234,7 +234,7 @@ impl Http2Connections {
         if may_open(connections.len()) {
             return None;
         }
-        // Idle connections with other reservations make room.
+        // Evict idle connections with other reservations to make room.
         connections
             .retain(|connection| !connection.is_idle() || connection.reservation.as_deref() == reservation);
         if may_open(connections.len()) {

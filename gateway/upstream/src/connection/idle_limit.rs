@@ -6,16 +6,16 @@
 
 use std::cell::Cell;
 
-/// The gateway keeps connections for this fraction of the time after which it found one closed. It
-/// notices a closed connection up to a second late, and some targets are a second late themselves.
+/// The learned idle limit is the observed idle time divided by this. The margin is needed because
+/// the gateway notices a close up to a second late, and some targets close a second late.
 const DIVISOR: u64 = 3;
-/// A connection that was closed sooner says nothing: no common server has such a limit.
+/// A close after less idle time is ignored: no common server has such a short idle timeout.
 const IDLE_MS_MIN: u64 = 1_000;
 /// How long a limit is remembered. The target may have closed the connection for another reason, such
 /// as a restart.
 const MEMORY_MS: u64 = 10 * 60 * 1_000;
 
-/// The time for which one worker keeps idle connections to a target, if the target has closed one.
+/// The idle limit that one worker has learned for a target.
 #[derive(Debug)]
 pub(crate) struct IdleLimit {
     /// `u64::MAX` if no limit is known.

@@ -57,8 +57,8 @@ impl PeerSettings {
         self.streams_max.get().min(self.limit)
     }
 
-    /// Takes the current values from h2. Until the settings arrive, `runner` is woken for each read
-    /// to check again.
+    /// Copies the current values from h2. Until the settings arrive, each read wakes `runner` to
+    /// check again.
     pub(crate) fn update(&self, streams_max: usize, websockets: bool, runner: &Waker) {
         if streams_max == STREAMS_UNKNOWN {
             *self.runner.borrow_mut() = Some(runner.clone());
@@ -87,8 +87,8 @@ impl PeerSettings {
     }
 }
 
-/// A connection's bytes. Each read wakes the task that runs the connection until the target's
-/// settings have arrived.
+/// Wraps a connection's stream. Until the target's settings arrive, each read wakes the task that
+/// drives the connection.
 #[derive(Debug)]
 pub(crate) struct SettingsListener<S> {
     stream: S,

@@ -1,4 +1,4 @@
-//! Connections of one worker to targets that requests can use again.
+//! A worker's pools of reusable connections to targets.
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,12 +20,12 @@ use super::{
     idle_limit::IdleLimit,
 };
 
-/// If requests wait here and at other targets of the upstream, one in this many connections is
-/// closed to make room for the others.
+/// If requests are waiting both for this target and for others of the upstream, one in this many
+/// returned connections is closed to free a permit for the others.
 const YIELD_INTERVAL: u32 = 16;
 
-/// How long a protected login stays idle, in milliseconds, before it is closed for requests that
-/// wait and can't use it. A client that is logging in sends its next message within this time.
+/// How long an idle, authenticated connection is protected from eviction, in milliseconds. A client
+/// that is logging in sends its next message within this time.
 const LOGIN_IDLE_MS: u64 = 1_000;
 
 /// The maximum number of idle connections to one target that are reserved for the same client
@@ -41,16 +41,15 @@ pub(crate) enum TargetConnection {
     Http2(StreamSlot),
 }
 
-/// Restricts a connection to the requests that need the same: a connection serves exactly the
-/// requests whose reservation is equal to its own.
+/// Restricts which requests may use a connection: only those with an equal reservation.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Reservation {
     /// The host of the requests, if the target's certificate was requested for that name.
     pub(crate) host: Option<String>,
-    /// The addresses of the client connection, its client's and ours, if they were announced to the
-    /// target by the PROXY protocol.
+    /// The client connection's source and destination addresses, if they were sent to the target by
+    /// the PROXY protocol.
     pub(crate) client: Option<(SocketAddr, SocketAddr)>,
-    /// The client connection that logs in at the target, if the login is for the whole connection.
+    /// The client connection to which connection-based authentication pins this connection.
     pub(crate) login: Option<LoginOwner>,
 }
 
@@ -73,8 +72,7 @@ pub struct Pools {
     idle_max: usize,
 }
 
-/// The connections of a worker to one target. The idle connection that was used last is last in the
-/// list.
+/// A worker's connections to one target. The most recently used idle connection is last.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     idle: RefCell<Vec<Idle>>,
@@ -95,7 +93,7 @@ pub(crate) struct Pool {
 struct Idle {
     connection: Http1Connection,
     since_ms: u64,
-    /// Protects the login on the connection from requests that wait, for [`LOGIN_IDLE_MS`].
+    /// Protects an authenticated connection from eviction for [`LOGIN_IDLE_MS`].
     protection: Option<OwnedSemaphorePermit>,
 }
 
@@ -152,8 +150,8 @@ impl Pools {
 }
 
 impl Pool {
-    /// Takes the idle connection for requests with this reservation that was used last, if it is not
-    /// too old and its target has not closed it.
+    /// Takes the most recently used idle connection with this reservation, if it has not expired
+    /// and the target has not closed it.
     pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<Http1Connection> {
         let (now, mut idle) = (timer::now_ms(), self.idle.borrow_mut());
         loop {
@@ -174,7 +172,7 @@ impl Pool {
         Some(idle.remove(at).connection)
     }
 
-    /// Closes all idle connections but those on which a client is logged in.
+    /// Closes all idle connections except authenticated ones.
     pub(crate) fn clear(&self) {
         self.idle.borrow_mut().retain(|idle| idle.connection.has_login());
     }
@@ -182,12 +180,12 @@ impl Pool {
     /// True if the connection has been idle for too long. Its target may close it at any moment.
     fn is_old(&self, idle: &Idle, now_ms: u64) -> bool {
         let idle_ms = now_ms.saturating_sub(idle.since_ms);
-        // A client would have to log in again.
+        // The learned limit spares authenticated connections, to avoid another login.
         idle_ms > idle.connection.idle_ms_max
             || self.idle_limit.is_exceeded(idle_ms) && !idle.connection.has_login()
     }
 
-    /// True if the target has not closed this idle connection. Otherwise, learns its limit.
+    /// True if the target has not closed this idle connection. Otherwise, learns its idle limit.
     fn is_open(&self, idle: &Idle, now_ms: u64) -> bool {
         let is_open = idle.connection.is_quiet();
         if !is_open {
@@ -218,7 +216,7 @@ impl Pool {
         }
         // A client that is logging in needs this very connection.
         let protection = if connection.has_login() { connection.protect_login() } else { None };
-        // Requests that wait for this target usually go first, so that connections are used again.
+        // Requests that wait for this target usually take priority, so that connections are reused.
         let is_wanted = protection.is_none() && connection.is_needed_elsewhere(waiting);
         if is_wanted && (waiting == 0 || returned_count.is_multiple_of(YIELD_INTERVAL)) {
             return;

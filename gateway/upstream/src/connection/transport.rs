@@ -38,13 +38,13 @@ const NO_TRUSTED_CERTIFICATES: &str = "is missing, and this node's system trusts
 const HTTP1: &[u8] = b"http/1.1";
 pub(crate) const HTTP2: &[u8] = b"h2";
 
-/// Stands for the gateway's address if it was not recorded for a client connection.
+/// A placeholder for the gateway's address if it was not recorded for a client connection.
 const UNKNOWN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// The protocol and TLS settings for connections to an upstream.
 #[derive(Debug)]
 pub struct Transport {
-    /// Identifies the settings. Connections are only used again for the same id. 0 stands for
+    /// Identifies the settings. Connections are only reused for the same id. 0 stands for
     /// unencrypted HTTP/1.1.
     pub id: u64,
     pub(crate) protocols: Protocols,
@@ -101,8 +101,7 @@ impl Transport {
     }
 
     /// Returns the reservation that a connection needs for a request with these headers on this
-    /// client connection. `login` is set if the client logs in at the target for a whole
-    /// connection.
+    /// client connection. `login` is set if the client uses connection-based authentication.
     pub(crate) fn reservation(
         &self,
         headers: &HeaderMap,

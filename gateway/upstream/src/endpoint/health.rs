@@ -38,7 +38,7 @@ pub(crate) fn may_eject(all: &[Endpoint], rule: &Passive) -> bool {
 
 /// Records a successful request.
 pub(crate) fn record_success(target: &TargetState, rule: &Passive) {
-    // Reads before it writes: cores can share a cache line only while no core writes to it.
+    // Read before writing, to avoid invalidating the cache line on other cores.
     if target.failures.load(Relaxed) != 0 {
         target.failures.store(0, Relaxed);
     }

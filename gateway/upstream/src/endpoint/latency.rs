@@ -2,9 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// After this time in milliseconds, an old value counts for about a third (the default of Finagle).
+/// The decay time in milliseconds: after it, an old value has about a third of its weight
+/// (Finagle's default).
 const DECAY_MS: f32 = 10_000.0;
-/// The least that a failure counts for, in microseconds.
+/// The minimum latency that is recorded for a failure, in microseconds.
 const FAILURE_US: u32 = 10_000;
 
 /// The recent response time of a target. It rises to a worse value at once, and falls slowly (peak

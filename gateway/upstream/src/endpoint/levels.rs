@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use base::random;
 use gateway_core::support::timer;
 
-/// All requests, as the sum of all shares.
+/// The fixed-point value for 100 % of the requests: the sum of all shares.
 pub(crate) const WHOLE: u64 = 1 << 16;
 /// How many requests a healthy level can take, in percent of all. With 140 %, a level takes all
 /// requests until about 29 % of it are unavailable (the overprovisioning factor of Envoy).
@@ -30,12 +30,11 @@ pub(crate) struct Share {
     pub(crate) is_in_panic: bool,
 }
 
-/// The shares of all levels. They are computed again regularly, by the next request that needs
-/// them.
+/// The shares of all levels. They are cached, and recomputed by the next request after they expire.
 #[derive(Debug)]
 pub(crate) struct LevelShares {
     computed_ms: AtomicU64,
-    /// For each level, twice the sum of the parts up to this level, plus 1 in panic mode.
+    /// For each level, the cumulative share shifted left by one bit. Bit 0 is set in panic mode.
     levels: Box<[AtomicU32]>,
 }
 

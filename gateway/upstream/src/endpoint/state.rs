@@ -7,7 +7,7 @@ use gateway_core::support::timer;
 
 use super::latency::Latency;
 
-/// The state of one target, for as long as its upstream has its address.
+/// The state of one target. It lives as long as the address stays in the upstream.
 #[derive(Debug)]
 pub struct TargetState {
     /// Unique in this process. Connection pools are keyed by it.
@@ -71,7 +71,7 @@ impl TargetState {
 /// A health check result of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeResult {
-    /// The id of the node. 0 for this node while it shares no checks.
+    /// The id of the node. 0 for this node while health checks are not shared.
     pub by: u64,
     /// True if the target is healthy.
     pub is_healthy: bool,

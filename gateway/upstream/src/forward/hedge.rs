@@ -193,9 +193,9 @@ impl<'r, 'a> Race<'r, 'a> {
         record: &mut ExchangeRecord,
     ) -> Option<(&'a Endpoint, Result<TargetResponse, FailedAttempt>)> {
         let (has_meaningful_time, is_final) = match &attempted {
-            // A response has the request if the upstream retries its status.
+            // A response carries the request only if its status is retryable.
             Ok(answer) => (answer.request.is_none(), answer.request.is_none()),
-            // An error of the client would occur at every target.
+            // A client error would occur at every target.
             Err(failed) => (failed.why == FailureKind::Timeout, failed.why == FailureKind::Client),
         };
         if !has_meaningful_time && let Some(timing) = running.timing.take() {

@@ -38,7 +38,7 @@ impl BodyStream for TargetBody {
 
     fn poll_upload(&mut self, cx: &mut Context<'_>) {
         if let RawBody::Http1(body) = &mut self.body {
-            // An error shows when the response is read.
+            // Any error surfaces when the response is read.
             let _ = body.poll_upload(cx);
         }
     }

@@ -19,7 +19,7 @@ use crate::{
 
 /// How often due checks are started.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// The same while no upstream has health checks.
+/// The interval while no upstream has health checks.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the list of targets is updated, in milliseconds.
 const LIST_INTERVAL_MS: u64 = 500;

@@ -1,9 +1,9 @@
-//! Decides whether a target is healthy, from the health checks of this node and the results of
-//! other nodes.
+//! Decides whether a target is healthy, from this node's health checks and the results of other
+//! nodes.
 //!
-//! A good result of another node is trusted. A change of the health always takes a check by this
-//! node, but the result of another node replaces the other consecutive checks that a change needs.
-//! So a node that alone has lost the connection to a target can't make it unavailable for others.
+//! A healthy result from another node is trusted. Changing the health status always takes a local
+//! check, but another node's result stands in for the further consecutive checks. So a node that
+//! alone has lost its connection to a target can't mark it unhealthy for the others.
 
 use std::time::Duration;
 
@@ -30,12 +30,12 @@ pub(super) enum OtherNodes {
 /// The recent health check results of a target.
 #[derive(Debug, Default)]
 pub(super) struct CheckHistory {
-    /// The outcome of the latest checks by this node, and how many in a row had it.
+    /// The outcome of the latest local check, and how many consecutive checks had that outcome.
     in_a_row: (bool, u32),
     results: SmallVec<[NodeResult; 2]>,
 }
 
-/// How long a result of another node is valid: long enough that one lost message does no harm.
+/// Returns how long another node's result is valid: long enough to tolerate one lost message.
 pub(crate) fn valid_ms(active: &Active) -> u64 {
     timer::millis(active.interval * 5 / 2 + active.timeout + Duration::from_millis(500))
 }
@@ -97,8 +97,8 @@ impl CheckHistory {
                 None
             }
         };
-        // Only a change of the result counts. If two nodes see a target differently for long,
-        // repeated reports must not let each single failure here decide.
+        // Only a changed result counts. Otherwise, while two nodes disagree about a target, the
+        // repeated reports would let every single local failure flip its status.
         if result.is_healthy != unhealthy || before == Some(result.is_healthy) {
             return false;
         }

@@ -38,11 +38,11 @@ pub(super) struct CheckedTarget {
     history: RefCell<CheckHistory>,
     /// The last result of this node.
     last_own_result: Cell<Option<NodeResult>>,
-    /// Until then, results of other nodes may still be on their way.
+    /// Until this time, results from other nodes may still be in transit.
     waits_until_ms: Cell<u64>,
-    /// Until then, this node checks the target itself, whatever other nodes report.
+    /// Until this time, this node checks the target itself, regardless of other nodes' reports.
     own_checks_until_ms: Cell<u64>,
-    /// The number of failed requests in a row at the last look.
+    /// The number of consecutive failed requests when this was last read.
     seen_failures: Cell<u32>,
 }
 
@@ -54,7 +54,7 @@ impl CheckedTarget {
             upstream: RefCell::new(upstream.clone()),
             at: Cell::new(at),
             digest: Cell::new(0),
-            // The random delay avoids that all nodes check all targets at once after a change.
+            // The random delay keeps all nodes from checking all targets at once after a change.
             due_ms: Cell::new(now_ms + random::below(interval_ms / 4)),
             is_running: Cell::new(false),
             history: RefCell::default(),
@@ -107,7 +107,7 @@ impl CheckedTarget {
         (self.upstream.borrow().clone(), self.at.get())
     }
 
-    /// Resets the target to healthy, because no further check could do so.
+    /// Resets the target to healthy, because no further check will run that could restore it.
     pub(super) fn reset(&self) {
         let _ = self.with(|_, target| {
             target.state.unhealthy.store(false, Relaxed);
@@ -134,7 +134,7 @@ impl CheckedTarget {
                 target.state.is_checked_by_others.store(is_skipped, Relaxed);
             }
             let interval_ms = timer::millis(active.interval);
-            // If other nodes check the target, looks again sooner: they may stop reporting.
+            // If other nodes check the target, re-evaluate sooner, because they may stop reporting.
             let (least_ms, spread_ms) = match is_skipped {
                 true => (interval_ms / 8, interval_ms / 8),
                 false => (interval_ms - interval_ms / 10, interval_ms / 5),

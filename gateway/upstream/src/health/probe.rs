@@ -30,7 +30,7 @@ const GRPC_BYTES_MAX: usize = 4_096;
 /// Why a health check has failed.
 pub(super) type CheckFailure = Cow<'static, str>;
 
-/// Checks the target. Returns `None` if the result says nothing about the target.
+/// Checks the target. Returns `None` if the result is inconclusive.
 pub(super) async fn run(to: Destination<'_>, active: &Active) -> Option<Result<(), CheckFailure>> {
     let checking = async {
         if let Some(check) = &active.http {

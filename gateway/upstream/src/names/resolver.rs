@@ -19,7 +19,7 @@ use super::{DnsQuery, Resolution, ResolvedAddress, SrvRecord};
 
 /// Files that configure DNS on this system. Changes take effect without a restart.
 const SYSTEM_FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
-/// The maximum number of addresses that are used of one name.
+/// The maximum number of addresses that are used per name.
 const ADDRESSES_MAX: usize = 1_000;
 /// The maximum number of SRV records of a service whose hosts are resolved.
 const HOSTS_MAX: usize = 256;
@@ -140,9 +140,8 @@ impl Handle {
     }
 }
 
-/// Reads a name without changing it. A label may have any character (RFC 2181, section 11), for example
-/// the `_` in names of containers. hickory would refuse it in a text, because of the rules for
-/// internationalised names.
+/// Parses a name from its raw labels, which may contain any character (RFC 2181, section 11), such
+/// as the `_` in container names. hickory's string parser would reject those under IDNA rules.
 fn read_name(name: &str) -> Result<Name, NetError> {
     Ok(Name::from_ascii(name)?)
 }

@@ -13,8 +13,8 @@ use std::{
 /// The number of buckets for each doubling of the time, as a power of two.
 const PARTS_LOG2: u32 = 3;
 const PARTS: usize = 1 << PARTS_LOG2;
-/// The longest time that can be recorded, as a power of two of microseconds: about 67 s. Longer
-/// times count as this one.
+/// The longest recordable time in microseconds, as a power of two: about 67 s. Longer times are
+/// clamped.
 const LONGEST_LOG2: u32 = 26;
 const BUCKETS: usize = ((LONGEST_LOG2 - PARTS_LOG2 + 1) as usize) * PARTS;
 /// The interval at which all counts are halved, in milliseconds.
@@ -53,9 +53,8 @@ impl ResponseTimes {
         self.counts[bucket(us)].fetch_add(1, Relaxed);
     }
 
-    /// Returns a time within which `percent` of the responses arrived; it exceeds the exact
-    /// percentile by at most an eighth. Returns `None` while there are too few records for any
-    /// response to be slower.
+    /// Returns the response time at this percentile, overestimated by at most an eighth. Returns
+    /// `None` while there are too few samples for any to lie above the percentile.
     pub(crate) fn percentile(&self, percent: u8, now_ms: u64) -> Option<Duration> {
         let cached = self.cached.load(Relaxed);
         let age_ms = now_ms.wrapping_sub(cached) & LOW;
@@ -98,7 +97,7 @@ impl ResponseTimes {
         let times = u32::try_from(times).unwrap_or(u32::MAX);
         for count in &self.counts {
             let before = count.load(Relaxed);
-            // Subtracts, so that records that other threads add at the same time are kept.
+            // Subtract rather than store, so that concurrent records are not lost.
             count.fetch_sub(before - before.checked_shr(times).unwrap_or(0), Relaxed);
         }
     }
