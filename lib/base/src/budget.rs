@@ -25,7 +25,7 @@ pub struct Budget {
     hasher: RandomState,
 }
 
-/// A part of a [`Budget`]. Dropping the permit returns the part.
+/// A share of a [`Budget`], which is released on drop.
 #[derive(Debug)]
 pub struct Permit {
     budget: Arc<Budget>,
@@ -51,8 +51,8 @@ impl Budget {
         self.used.load(Relaxed)
     }
 
-    /// Returns an empty permit that can grow. Without a `client`, only the total limit applies. That
-    /// suits a trusted proxy, which stands for many clients.
+    /// Returns an empty permit that can grow. Without a `client`, only the total limit applies, as
+    /// suits a trusted proxy that many clients share.
     pub fn empty_permit(self: &Arc<Self>, client: Option<IpAddr>) -> Permit {
         let index = |client| usize::try_from(self.hasher.hash_one(address::network(client)) % COUNTERS).ok();
         Permit { budget: self.clone(), amount: 0, network: client.and_then(index) }

@@ -7,7 +7,7 @@ pub fn encode(bytes: &[u8]) -> String {
     HEXLOWER.encode(bytes)
 }
 
-/// Decodes pairs of digits in upper or lower case. Returns `None` for any other text.
+/// Decodes pairs of digits in upper or lower case. Returns `None` for any other input.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()
 }
