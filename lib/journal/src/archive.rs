@@ -1,9 +1,7 @@
-//! An archive of records with times. It has a limited size, and deletes the oldest records by
-//! removing files.
+//! A size-limited archive of timestamped records. It deletes the oldest records by removing files.
 //!
-//! Only the newest segment of a series is ever written. If a record was written incompletely, it is
-//! replaced by zeros before the next one. So damage costs only the records behind it in the same
-//! segment.
+//! Only the newest segment of a series is ever written. A torn record is zeroed before the next
+//! write. So corruption loses only the later records of the same segment.
 
 mod select;
 #[cfg(test)]
@@ -27,11 +25,11 @@ use crate::{
 /// Records of one kind, such as the summaries of minutes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Series {
-    /// The name of the folder.
+    /// The name of the directory.
     pub name: &'static str,
     /// How long records are kept, in seconds.
     pub keep_s: u64,
-    /// How much older than an earlier record a record may be, in seconds.
+    /// How far out of order a record's timestamp may be, in seconds.
     pub late_s: u64,
 }
 
@@ -60,7 +58,7 @@ struct Shelf {
     newest: Option<Segment>,
 }
 
-/// Several [`Series`] of records, which share a number of bytes.
+/// Several [`Series`] of records, which share one size limit.
 pub struct Archive {
     files: Arc<dyn Files>,
     shelves: Vec<Shelf>,
@@ -68,7 +66,7 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens the archive in this folder, or creates it. If its files have more than `bytes_max`
+    /// Opens the archive in this directory, or creates it. If its files have more than `bytes_max`
     /// bytes, the oldest records of the first series are deleted first. Segments without a valid
     /// header are deleted at once.
     ///
@@ -226,8 +224,8 @@ impl Shelf {
         Ok(segment)
     }
 
-    /// Opens the newest segment for writing. Replaces an incomplete record at its end by zeros, so
-    /// that its bytes can't be read as part of later records.
+    /// Opens the newest segment for writing. Zeroes a torn record at its end, so that its bytes
+    /// can't be read as part of later records.
     fn resume(&mut self, files: &dyn Files) -> Result<Option<Segment>, Error> {
         let Some(newest) = self.segments.last() else { return Ok(None) };
         let mut segment = Segment::open(files, &self.folder, newest.number)?;

@@ -23,11 +23,11 @@ use crate::{
     segment::{self, Head, Position, Segment},
 };
 
-/// A segment reserves disk space by writing zeros, in this many steps.
+/// A segment preallocates its disk space by writing zeros, in this many steps.
 const RESERVES: u64 = 16;
 
-/// Receives the records of a chain in order when it is opened. The errors say why a record is not
-/// possible.
+/// Receives a chain's records in order when the chain is opened. An error says why a record is
+/// invalid.
 pub trait Replay {
     /// Receives the state before the first record. It comes from a call of [`Chain::append`].
     ///
@@ -44,9 +44,9 @@ pub trait Replay {
 
 /// An append-only list of records in segment files.
 ///
-/// The first byte of each record is its kind, which must not be 0. Each segment begins with a state
-/// of the user, so that older segments can be removed. The state is an encoded protobuf message
-/// that does not use field 1.
+/// The first byte of each record is its kind, which must not be 0. Each segment begins with a
+/// snapshot of the caller's state, so that older segments can be removed. The state is an encoded
+/// protobuf message that does not use field 1.
 pub struct Chain {
     files: Arc<dyn Files>,
     folder: PathBuf,
@@ -59,7 +59,7 @@ pub struct Chain {
     torn: Option<Torn>,
     /// The number of writes so far.
     written: u64,
-    /// How many of them are durable.
+    /// The number of writes that are durable.
     synced: u64,
     /// True after a failed write. Then the state of the disk is unknown, so every further write
     /// fails until a restart.
@@ -120,7 +120,7 @@ impl Stored {
 }
 
 impl Chain {
-    /// The folder of the segment files.
+    /// The directory of the segment files.
     #[must_use]
     pub fn folder(&self) -> &Path {
         &self.folder

@@ -26,7 +26,7 @@ pub enum Error {
     /// A record is larger than the journal allows.
     #[error("{}: a record of {bytes} bytes is too large; it may have {max}", file.display())]
     TooLarge {
-        /// The file or folder.
+        /// The file or directory.
         file: PathBuf,
         /// The size of the record.
         bytes: usize,

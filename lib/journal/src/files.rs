@@ -11,10 +11,9 @@ use std::{
 
 /// An open file. Written bytes are durable after [`OpenFile::sync`].
 pub trait OpenFile: Send + Sync {
-    /// Reads from byte `at` on. Returns the number of bytes read, which is 0 at the end of the
-    /// file.
+    /// Reads at offset `at`. Returns the number of bytes read, which is 0 at the end of the file.
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<usize>;
-    /// Writes all of `bytes` from byte `at` on.
+    /// Writes all of `bytes` at offset `at`.
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
     /// Makes all written bytes durable.
     fn sync(&self) -> io::Result<()>;
@@ -35,11 +34,11 @@ pub trait Files: Debug + Send + Sync + 'static {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Lists the files in a folder. Creates the folder if it doesn't exist.
+    /// Lists the files in a directory. Creates the directory if it doesn't exist.
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Makes the names of the files in this folder durable.
+    /// Makes the entries of this directory durable.
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
-    /// The disk space that this process can still use in this folder, in bytes.
+    /// The disk space that this process can still use in this directory, in bytes.
     fn free_space(&self, folder: &Path) -> io::Result<u64>;
 }
 

@@ -16,8 +16,7 @@ pub use crate::{
     segment::{number, path},
 };
 
-/// Returns the payload of a header, with the number of the previous segment and the byte at which
-/// that ends.
+/// Returns the payload of a header, given the number and end offset of the previous segment.
 #[must_use]
 pub fn head(previous: Option<(u64, u64)>) -> Vec<u8> {
     let previous = previous.map(|(segment, at)| End { segment, at });

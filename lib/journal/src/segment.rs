@@ -17,21 +17,21 @@ use crate::{
     frame,
 };
 
-/// The kind of headers.
+/// The record kind of a segment header.
 pub(crate) const HEAD: u8 = 0;
 /// The kind of records in archives and spools.
 pub(crate) const RECORD: u8 = 1;
 /// The maximum size of a header, in bytes. Usually it has about 100.
 const HEAD_BYTES_MAX: u64 = 1_024;
-/// More than the bytes that a segment needs for its header and for the frame of a record.
+/// An upper bound for the size of a segment's header plus one record's framing.
 pub(crate) const OVERHEAD_BYTES: u64 = 64;
 /// The maximum size of a segment of an archive or spool, in bytes.
 const BYTES_MAX: u64 = 4 << 20;
 /// A full archive or spool has at least this many segments, so that little is deleted at a time.
 const COUNT_MIN: u64 = 16;
 
-/// The header of a segment: a message with the end of the previous segment, and the state of the
-/// user at this point. The state is another message without field 1.
+/// The header of a segment: a protobuf message with the end of the previous segment, merged with
+/// the caller's state at this point. The state is a message that does not use field 1.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) previous: Option<End>,
@@ -57,12 +57,13 @@ pub(crate) struct End {
 impl Head {
     /// Returns the payload of the header's frame.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        // Messages are merged by writing one behind the other.
+        // Concatenating protobuf messages merges them.
         let link = Link { previous: self.previous.clone() };
         [&[HEAD], &link.encode_to_vec()[..], &self.state].concat()
     }
 
-    /// Reads the payload of the header's frame. Users ignore field 1, so it remains in the state.
+    /// Decodes the payload of the header's frame. Callers ignore field 1, so it remains in the
+    /// state.
     fn decode(payload: &[u8]) -> Result<Self, String> {
         let Some((&HEAD, state)) = payload.split_first() else {
             return Err("the segment does not begin with a header".to_owned());
@@ -77,7 +78,7 @@ impl Head {
 pub struct Position {
     /// The number of the segment.
     pub segment: u64,
-    /// The byte at which the record's frame begins.
+    /// The offset of the record's frame.
     pub at: u64,
     /// The size of the whole frame.
     pub bytes: usize,
@@ -90,7 +91,7 @@ pub(crate) struct Segment {
     pub(crate) file: Arc<dyn OpenFile>,
     /// The position after the last frame.
     pub(crate) end: u64,
-    /// The end of the zeros that are written after the last frame to reserve space.
+    /// The end of the zero-filled, preallocated space.
     reserved: u64,
 }
 
@@ -106,7 +107,7 @@ pub fn path(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("{number:020}.log"))
 }
 
-/// Returns the numbers of the segments in a folder, in ascending order.
+/// Returns the numbers of the segments in a directory, in ascending order.
 pub(crate) fn list(files: &dyn Files, folder: &Path) -> Result<Vec<u64>, Error> {
     let paths = files.list(folder).map_err(|error| Error::io(folder, &error))?;
     let mut numbers: Vec<u64> = paths.iter().filter_map(|path| number(path)).collect();
@@ -163,8 +164,8 @@ impl Segment {
         bytes.map_err(|error| Error::io(&self.path, &error))
     }
 
-    /// Appends frames. If the reserved space is used up, reserves more by writing zeros up to the
-    /// next multiple of `reserve`, because a sync is faster if the size of the file doesn't change.
+    /// Appends frames. When the preallocated space runs out, writes zeros up to the next multiple
+    /// of `reserve`, because a sync is faster if the file size doesn't change.
     pub(crate) fn append(&mut self, frames: &[u8], reserve: u64) -> io::Result<()> {
         let end = self.end + frames.len() as u64;
         if end > self.reserved {
@@ -207,7 +208,7 @@ pub(crate) fn next_frame(segment: u64, bytes: &[u8], at: u64) -> Result<(&[u8], 
     }
 }
 
-/// Reads `length` bytes from byte `at` on, or fewer if the file ends before.
+/// Reads `length` bytes at offset `at`, or fewer at the end of the file.
 pub(crate) fn read(file: &dyn OpenFile, at: u64, length: u64) -> io::Result<Vec<u8>> {
     let (mut bytes, mut read) = (vec![0; usize::try_from(length).map_err(io::Error::other)?], 0);
     while read < bytes.len() {

@@ -55,7 +55,7 @@ pub struct Spool {
 }
 
 impl Spool {
-    /// Opens the spool in this folder, or creates it.
+    /// Opens the spool in this directory, or creates it.
     ///
     /// # Errors
     /// If the disk fails.
@@ -111,7 +111,7 @@ impl Spool {
         let written = write(&mut newest, std::iter::once(first).chain(fitting), segment_bytes);
         let written = written.map_err(|error| Error::io(&newest.path, &error));
         if written.is_err() {
-            // The next records replace any bytes that have reached the file.
+            // The next records overwrite any bytes that have reached the file.
             newest.end = before;
         }
         if let Some(end) = self.ends.back_mut() {
@@ -159,7 +159,7 @@ impl Spool {
                     break;
                 };
                 position.at += length as u64;
-                // The header and kinds of records that newer versions may add are skipped.
+                // Skip the header, and any record kinds that newer versions may add.
                 if let Some((&RECORD, record)) = payload.split_first() {
                     found_bytes += record.len();
                     found.records.push(record.to_owned());
@@ -214,7 +214,7 @@ fn write(segment: &mut Segment, records: impl Iterator<Item = Vec<u8>>, bytes_ma
     Ok(count)
 }
 
-/// Reads the frame at byte `at` by its length, but no bytes from `end` on.
+/// Reads the length-prefixed frame at offset `at`, without reading past `end`.
 fn read_frame(file: &dyn OpenFile, at: u64, end: u64) -> io::Result<Vec<u8>> {
     let start = segment::read(file, at, frame::LENGTH_BYTES as u64)?;
     let Some(length) = start.first_chunk() else { return Ok(start) };

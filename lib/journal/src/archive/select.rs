@@ -9,7 +9,7 @@ use crate::{
     segment::{self, RECORD, Stop},
 };
 
-/// The segments that may contain the records of some time. Their files stay open, so they can be
+/// The segments that may contain the records of a time range. Their files stay open, so they can be
 /// read even after they were removed.
 #[derive(Default)]
 pub struct Selection {
@@ -44,9 +44,8 @@ impl Shelf {
 }
 
 impl Selection {
-    /// Calls `each` with the time and the content of each record, in the order in which they were
-    /// stored. Returns the errors of files that can't be read to their end. Their other records are
-    /// left out.
+    /// Calls `each` with the time and content of each record, in storage order. Returns an error
+    /// for each file that can't be read to its end; the rest of such a file is skipped.
     pub fn read(&self, mut each: impl FnMut(u64, &[u8])) -> Vec<Error> {
         self.segments.iter().filter_map(|segment| self.read_segment(segment, &mut each)).collect()
     }
@@ -67,7 +66,7 @@ impl Selection {
                 Err(Stop::End) => return None,
             };
             at += position.bytes as u64;
-            // The header and kinds of records that newer versions may add are skipped.
+            // Skip the header, and any record kinds that newer versions may add.
             if let Some((&RECORD, payload)) = payload.split_first()
                 && let Some((time_s, record)) = payload.split_first_chunk::<8>()
                 && self.times_s.contains(&u64::from_le_bytes(*time_s))

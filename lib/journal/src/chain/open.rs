@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Chain {
-    /// Reads the chain in this folder, or starts an empty one. A new segment begins after
+    /// Reads the chain in this directory, or starts an empty one. A new segment begins after
     /// `segment_bytes` bytes. Changes nothing on the disk: see [`Chain::begin`].
     ///
     /// # Errors
@@ -74,8 +74,8 @@ impl Chain {
         Ok(chain)
     }
 
-    /// Replays the records of a segment. Reads up to byte `end` if the next segment names it,
-    /// otherwise up to the first frame that is not valid.
+    /// Replays the records of a segment: up to offset `end` if the next segment's header gives one,
+    /// otherwise up to the first invalid frame.
     fn replay_segment(
         &mut self,
         segment: &mut Segment,
