@@ -1,8 +1,8 @@
 //! Lets a panic end one operation instead of the process (ADR 0077).
 //!
-//! Code that can lose an operation and continue runs it in [`catch`], or in its wrappers for
-//! tasks and threads. After [`install_hook`], every other panic aborts the process.
-//! So no task or thread ends unnoticed, and consensus and storage never continue after a panic.
+//! Code that can survive a failed operation runs it in [`catch`], or in its wrappers for tasks and
+//! threads. After [`install_hook`], every other panic aborts the process. So no task or thread ends
+//! unnoticed, and consensus and storage never continue after a panic.
 
 mod report;
 mod task;

@@ -126,12 +126,12 @@ impl Panic {
         self
     }
 
-    /// Counts the panic, and logs it unless there were many lately.
+    /// Counts the panic, and logs it subject to a rate limit.
     pub fn report(mut self, operation: Operation) {
         self.0.operation = operation;
     }
 
-    /// Continues the panic on this thread.
+    /// Resumes the panic on this thread.
     pub(crate) fn resume(self) -> ! {
         // Unlike `resume_unwind`, this calls the hook, which aborts if nothing catches the panic.
         std::panic::panic_any(self)

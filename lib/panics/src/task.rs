@@ -77,8 +77,8 @@ impl<F: Future> Future for Contained<F> {
     }
 }
 
-/// Wraps a task that the node can lose. A panic is reported and ends only the task, also if it
-/// happens while the task is cancelled.
+/// Wraps a non-critical task. A panic is reported and ends only the task, even if it happens while
+/// the task is being cancelled.
 #[inline]
 pub fn contain<F: Future>(operation: Operation, task: F) -> impl Future<Output = ()> {
     Contained { task: Some(task), operation }
@@ -94,8 +94,8 @@ pub async fn restart<F: Future<Output = ()>>(mut start: impl FnMut() -> F) {
     }
 }
 
-/// Runs a part of an operation that the process can't lose, such as the start of consensus. A panic
-/// in it aborts the process, also inside of [`catch`].
+/// Runs a critical part of an operation, such as the start of consensus. A panic in it aborts the
+/// process, even inside [`catch`].
 pub fn abort_on_panic<F: Future + Unpin>(mut future: F) -> impl Future<Output = F::Output> {
     poll_fn(move |cx| {
         let outer = IS_CATCHING.replace(false);

@@ -6,8 +6,8 @@ use crate::catch;
 
 /// The stack of every thread that compiles, uses or drops a config, in bytes.
 pub const STACK_BYTES: usize = 8 << 20;
-/// The stack for the check of a change, in bytes. All nodes install a change at the same time, so a
-/// change that just passes the check must be far from an overflow there.
+/// The stack size for checking a change, in bytes. It is smaller so that a change that barely
+/// passes the check can't overflow the stack when all nodes install it at once.
 pub const CHECK_STACK_BYTES: usize = STACK_BYTES / 4;
 
 /// Runs `work` on a new thread with this name and stack size, and blocks until it ends.
