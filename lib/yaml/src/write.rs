@@ -1,8 +1,8 @@
-//! Writes YAML that parsers for YAML 1.1 and YAML 1.2 understand in the same way.
+//! Writes YAML that YAML 1.1 and YAML 1.2 parsers understand in the same way.
 //!
 //! Some unquoted words have another type in YAML 1.1 than in YAML 1.2: `no` is `false`, `12:30` is
 //! 750, and `<<` merges maps. Python, Ruby and Ansible use YAML 1.1. So this module quotes every
-//! text that could be read as another type.
+//! string that could be read as another type.
 
 use std::{fmt, net::SocketAddrV4};
 
@@ -31,7 +31,7 @@ pub fn to_string<T: Serialize>(value: &T) -> serde_json::Result<String> {
     Ok(text.trim_start_matches(['\n', ' ']).to_owned() + "\n")
 }
 
-/// Formats a text as a YAML scalar in one line, with quotes if necessary.
+/// Formats a string as a single-line YAML scalar, with quotes if necessary.
 pub fn word(text: &str) -> String {
     if is_plain(text) { text.to_owned() } else { quoted(text) }
 }
@@ -104,7 +104,7 @@ fn new_line(indent: usize, to: &mut String) {
     to.push_str(&" ".repeat(indent));
 }
 
-/// Returns true if every parser reads the unquoted text as a text, wherever it occurs.
+/// Returns true if every parser reads the unquoted scalar as a string, wherever it occurs.
 fn is_plain(text: &str) -> bool {
     let is_inner = |char: char| char.is_ascii_alphanumeric() || "_-./@%+=~".contains(char);
     // Apart from these, words that begin with a letter or slash are never numbers or dates.
@@ -135,7 +135,7 @@ fn is_duration(text: &str) -> bool {
     unit.len() < text.len() && ["ms", "s", "m", "h", "d"].contains(&unit)
 }
 
-/// Formats a text in double quotes. Characters that parsers may change or refuse are escaped.
+/// Formats a string in double quotes. Characters that parsers may change or refuse are escaped.
 fn quoted(text: &str) -> String {
     let mut quoted = String::from("\"");
     for char in text.chars() {
@@ -159,8 +159,7 @@ fn is_printable(char: char) -> bool {
         | '\u{ff00}'..='\u{fffd}' | '\u{10000}'..='\u{10ffff}')
 }
 
-/// Returns true for texts such as PEM that are easier to read as a block of lines, and that do not
-/// change in this form.
+/// Returns true for multi-line strings such as PEM that a literal block scalar preserves exactly.
 fn is_block(text: &str) -> bool {
     let lines = text.strip_suffix('\n').unwrap_or(text);
     text.contains('\n')
@@ -172,7 +171,7 @@ fn is_block(text: &str) -> bool {
         })
 }
 
-/// Writes a text as a block of lines (YAML 1.2, section 8.1.2).
+/// Writes a string as a literal block scalar (YAML 1.2, section 8.1.2).
 fn write_block(text: &str, indent: usize, to: &mut String) {
     to.push_str(if text.ends_with('\n') { " |" } else { " |-" });
     for text in text.lines() {
