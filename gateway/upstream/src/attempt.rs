@@ -326,12 +326,12 @@ pub(crate) fn response_on_stream(
 fn save_body(client: &Client, request: &mut Request<RequestBody>) -> Option<SavedBody> {
     let replay = match std::mem::replace(request.body_mut(), RequestBody::Empty) {
         RequestBody::Empty => return Some(SavedBody::Empty),
-        RequestBody::Kept(reading) => {
+        RequestBody::Replayable(reading) => {
             let kept = reading.sole_owner().map(SavedBody::Body);
-            *request.body_mut() = RequestBody::Kept(reading);
+            *request.body_mut() = RequestBody::Replayable(reading);
             return kept;
         }
-        body => Replay::new(body, SAVED_BYTES_MAX, &client.kept_bytes),
+        body => Replay::new(body, SAVED_BYTES_MAX, &client.replay_memory),
     };
     if let Some(body) = replay.clone().restart() {
         *request.body_mut() = body;

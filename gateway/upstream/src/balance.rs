@@ -154,18 +154,18 @@ impl<'u> Choice<'u> {
     fn draw(&self, is_eligible: impl Fn(usize, bool) -> bool) -> Option<usize> {
         let levels = self.upstream.endpoints.levels();
         let Some(shares) = self.upstream.endpoints.shares() else {
-            return self.draw_of(levels.first()?, |at| is_eligible(at, false));
+            return self.draw_from_level(levels.first()?, |at| is_eligible(at, false));
         };
         let number =
             self.affinity.hash.map_or_else(random::number, |hash| maglev::next_choice(hash, u64::MAX));
         let first = shares.pick(number);
         std::iter::once(first).chain((0..levels.len()).filter(|second| *second != first)).find_map(|level| {
             let in_panic = shares.is_in_panic(level);
-            self.draw_of(levels.get(level)?, |at| is_eligible(at, in_panic))
+            self.draw_from_level(levels.get(level)?, |at| is_eligible(at, in_panic))
         })
     }
 
-    fn draw_of(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
+    fn draw_from_level(&self, level: &Level, is_eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let (endpoints, draw) = (self.upstream.endpoints.in_level(level), &level.draw);
         let is_eligible = |index: &usize| is_eligible(level.first + *index);
         let first_of = |choices: &mut dyn Iterator<Item = usize>| {

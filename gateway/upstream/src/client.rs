@@ -17,7 +17,7 @@ use std::{
 };
 
 use gateway_core::{
-    client::{connection::Connection, replay::KeptBytes},
+    client::{connection::Connection, replay::ReplayMemory},
     observe::{metrics::Metrics, traffic::Traffic},
     support::{limits::Limits, timer::Deadlines},
 };
@@ -42,7 +42,7 @@ pub struct Client {
     /// This worker's open connections to targets.
     pub pools: Pools,
     /// The memory used by request bodies that are buffered for retries.
-    pub(crate) kept_bytes: KeptBytes,
+    pub(crate) replay_memory: ReplayMemory,
     /// The number of mirrored requests in flight.
     pub(crate) mirrors: Cell<usize>,
     pub(crate) metrics: Arc<Metrics>,
@@ -93,7 +93,7 @@ impl Client {
             pools: Pools::new(&limits),
             limits,
             deadlines: Rc::default(),
-            kept_bytes: KeptBytes::default(),
+            replay_memory: ReplayMemory::default(),
             mirrors: Cell::new(0),
             metrics,
             counts,

@@ -12,7 +12,7 @@ use gateway_core::message::oauth::TokenSource;
 use model::{Name, NamedSecret, Objects, Violation, upstream::Condition};
 use rustls::sign::CertifiedKey;
 
-use self::{affinity::AffinityRules, gather::Gathered, state::UpstreamState, token::Token};
+use self::{affinity::AffinityRules, gather::GatheredEndpoints, state::UpstreamState, token::Token};
 use crate::{
     connection::{breaker::Connections, transport::Transport},
     endpoint::Endpoints,
@@ -106,7 +106,7 @@ impl CompiledUpstream {
             (first, second) => return Err(first.err().into_iter().chain(second.err()).flatten().collect()),
         };
         let state = old.map_or_else(Arc::default, |old| old.state.clone());
-        let Gathered { endpoints, names, is_resolving } = gathered;
+        let GatheredEndpoints { endpoints, names, is_resolving } = gathered;
         let affinity = AffinityRules::compile(name, spec, &endpoints, context.secret)?;
         let token = token::compile(name, spec, old, context)?;
         let connections = old.and_then(|old| old.connections.as_ref());

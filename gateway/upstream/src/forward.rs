@@ -118,7 +118,7 @@ pub async fn forward(
     let answer = match client.deadlines.until(times.end_ms, pin!(forwarding.run(request, record))).await {
         Some(answer) => answer,
         None => {
-            forwarding.total_time_ended();
+            forwarding.record_total_timeout();
             Err(ErrorResponse::from_target(Reason::RequestTimeout))
         }
     };
@@ -146,7 +146,7 @@ fn save_body(
         return None;
     }
     let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
-    let replay = Replay::new(body, usize::try_from(bytes_max).unwrap_or(0), &client.kept_bytes);
+    let replay = Replay::new(body, usize::try_from(bytes_max).unwrap_or(0), &client.replay_memory);
     *request.body_mut() = replay.clone().restart()?;
     Some(SavedBody::Body(replay))
 }
@@ -185,7 +185,7 @@ impl<'a> NextTarget<'a> {
 }
 
 /// Returns the status of an attempt's response, or the reason why there is none.
-fn status_of(attempted: &Result<TargetResponse, FailedAttempt>) -> Result<StatusCode, Reason> {
+fn attempt_status(attempted: &Result<TargetResponse, FailedAttempt>) -> Result<StatusCode, Reason> {
     attempted.as_ref().map(|answer| answer.response.status()).map_err(|failed| failed.error.reason)
 }
 
@@ -220,7 +220,7 @@ impl<'a> Forwarding<'a> {
                     attempted
                 }
             };
-            record.end_attempt(|| status_of(&attempted));
+            record.end_attempt(|| attempt_status(&attempted));
             let has_retries_left = self.retries.get() < self.upstream.spec.retry.attempts;
             let has_untried_targets = choice.has_untried();
             match attempted {
@@ -315,7 +315,7 @@ impl<'a> Forwarding<'a> {
 
     /// Records a failure of the current target after the total timeout, unless the client was still
     /// sending the request.
-    fn total_time_ended(&self) {
+    fn record_total_timeout(&self) {
         if let Some(target) = self.current_target.get()
             && self.is_fully_sent()
         {

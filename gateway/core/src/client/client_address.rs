@@ -8,7 +8,7 @@ use crate::{message::forwarded::X_FORWARDED_FOR, support::cidr::Cidr};
 
 /// Alternatives to `X-Forwarded-For` that some proxies use. The gateway ignores them, because a
 /// proxy that sets one of these headers may forward the others unchanged from the client.
-pub(crate) const UNREAD: [HeaderName; 16] = [
+pub(crate) const IGNORED_HEADERS: [HeaderName; 16] = [
     header::FORWARDED,
     HeaderName::from_static("x-real-ip"),
     HeaderName::from_static("x-client-ip"),
@@ -59,7 +59,7 @@ impl ClientAddress {
             }
         }
         let is_unread =
-            !headers.contains_key(X_FORWARDED_FOR) && UNREAD.iter().any(|name| headers.contains_key(name));
+            !headers.contains_key(X_FORWARDED_FOR) && IGNORED_HEADERS.iter().any(|name| headers.contains_key(name));
         Self { is_exact: !is_unread, ..client }
     }
 
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn a_client_that_another_header_names_is_not_taken_for_the_proxy() {
         let mut headers = HeaderMap::new();
-        for name in UNREAD {
+        for name in IGNORED_HEADERS {
             headers.clear();
             headers.insert(name, HeaderValue::from_static("203.0.113.7"));
             let client = ClientAddress::behind([10, 0, 0, 1].into(), &headers, &[]);

@@ -35,7 +35,7 @@ const LINGER_MS: u64 = 1_000;
 
 /// During a graceful shutdown, a new connection stays open for this long, because its first request
 /// may be on the way.
-const FRESH_MS: u64 = 500;
+const NEW_CONNECTION_GRACE_MS: u64 = 500;
 
 /// Tracks a connection's activity to detect timeouts. Only the connection's worker thread uses it;
 /// the fields are atomic because the socket type below TLS must be `Send`. Times come from
@@ -241,7 +241,7 @@ impl Connection {
 
     /// True if the connection is new and has not carried a request.
     pub fn is_fresh(&self) -> bool {
-        !self.used.get() && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < FRESH_MS
+        !self.used.get() && timer::now_ms().saturating_sub(self.idle_since_ms.get()) < NEW_CONNECTION_GRACE_MS
     }
 
     /// Marks the connection as busy until the guard is dropped. For work other than requests.

@@ -23,20 +23,20 @@ const TARGETS_MAX: usize = 8;
 pub fn is_sent(request: &HeaderMap) -> bool {
     // One pass over all names is faster than a lookup for each header.
     request.keys().any(|name| {
-        matches!(*name, header::AUTHORIZATION | header::PROXY_AUTHORIZATION) && names_scheme(request, name)
+        matches!(*name, header::AUTHORIZATION | header::PROXY_AUTHORIZATION) && has_connection_scheme(request, name)
     })
 }
 
 /// True if the response starts or continues connection-based authentication.
 pub fn is_requested(response: &HeaderMap) -> bool {
     response.keys().any(|name| {
-        matches!(*name, header::WWW_AUTHENTICATE | header::PROXY_AUTHENTICATE) && names_scheme(response, name)
+        matches!(*name, header::WWW_AUTHENTICATE | header::PROXY_AUTHENTICATE) && has_connection_scheme(response, name)
     })
 }
 
 /// True if any comma-separated element of this header begins with a scheme in [`SCHEMES`]. Quoted
 /// commas are treated as separators too; at worst, a connection is then pinned needlessly.
-fn names_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
+fn has_connection_scheme(headers: &HeaderMap, name: &HeaderName) -> bool {
     headers.get_all(name).iter().any(|value| {
         value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).any(|part| {
             let end = part.iter().position(|byte| !byte.is_ascii_alphanumeric()).unwrap_or(part.len());

@@ -21,7 +21,7 @@ use super::watched::Watched;
 use crate::{message::h1::io::Io, support::timer::TICK};
 
 /// The constant prefix of every status line.
-pub(super) const BEGINNING: &[u8] = b"HTTP/1.1 ";
+pub(super) const STATUS_LINE_PREFIX: &[u8] = b"HTTP/1.1 ";
 
 /// A client that has closed its sending side, and may still read.
 #[derive(Debug)]
@@ -58,8 +58,8 @@ pub(super) fn socket(io: &Io) -> Option<&TcpStream> {
 }
 
 /// Removes the status line prefix that was sent early. The response starts at `at`.
-pub(super) fn remove_beginning(out: &mut Vec<u8>, at: usize) {
-    if out.get(at..).is_some_and(|head| head.starts_with(BEGINNING)) {
-        out.drain(at..at + BEGINNING.len());
+pub(super) fn remove_status_line_prefix(out: &mut Vec<u8>, at: usize) {
+    if out.get(at..).is_some_and(|head| head.starts_with(STATUS_LINE_PREFIX)) {
+        out.drain(at..at + STATUS_LINE_PREFIX.len());
     }
 }

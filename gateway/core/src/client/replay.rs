@@ -17,11 +17,11 @@ use crate::{
 };
 
 /// The maximum memory for a worker's replay buffers, in bytes, including per-chunk overhead.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+const MEMORY_BYTES_MAX: usize = 64 << 20;
 
 /// The memory that a worker uses for replay buffers, in bytes.
 #[derive(Debug, Clone, Default)]
-pub struct KeptBytes(Rc<Cell<usize>>);
+pub struct ReplayMemory(Rc<Cell<usize>>);
 
 /// A request body that buffers all data read from it. If the body exceeds the size limit, the
 /// buffer is dropped.
@@ -29,7 +29,7 @@ pub struct KeptBytes(Rc<Cell<usize>>);
 pub struct Replay {
     source: RefCell<Source>,
     bytes_max: usize,
-    memory: KeptBytes,
+    memory: ReplayMemory,
     /// The number of the latest reader. Earlier readers get no more data.
     latest_reader: Cell<u32>,
 }
@@ -62,7 +62,7 @@ pub struct ReplayReader {
 
 impl Replay {
     /// Buffers up to `bytes_max` bytes of this body.
-    pub fn new(body: RequestBody, bytes_max: usize, memory: &KeptBytes) -> Rc<Self> {
+    pub fn new(body: RequestBody, bytes_max: usize, memory: &ReplayMemory) -> Rc<Self> {
         let source = Source { body, frames: Vec::new(), bytes: 0, is_kept: true, is_at_end: false };
         Rc::new(Self {
             source: source.into(),
@@ -83,14 +83,14 @@ impl Replay {
         if let Some(progress) = self.source.borrow().body.progress() {
             progress.begin_again();
         }
-        Some(RequestBody::Kept(ReplayReader { replay: self, number, next: 0 }))
+        Some(RequestBody::Replayable(ReplayReader { replay: self, number, next: 0 }))
     }
 
     /// Returns a second reader of the body, which does not affect the current reader. Returns
     /// `None` unless the whole body is buffered.
     pub fn additional_reader(self: Rc<Self>) -> Option<RequestBody> {
         let number = self.latest_reader.get();
-        self.is_complete().then_some(RequestBody::Kept(ReplayReader { replay: self, number, next: 0 }))
+        self.is_complete().then_some(RequestBody::Replayable(ReplayReader { replay: self, number, next: 0 }))
     }
 
     /// True if the whole body has arrived and is buffered.
@@ -135,7 +135,7 @@ impl Source {
         };
         let bytes = self.bytes + more;
         let used_bytes = more + size_of::<Part>();
-        if bytes > bytes_max || memory.get() + used_bytes > KEPT_BYTES_MAX {
+        if bytes > bytes_max || memory.get() + used_bytes > MEMORY_BYTES_MAX {
             self.drop_copy(memory);
         } else if self.is_kept {
             self.bytes = bytes;
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn the_overhead_for_each_chunk_is_counted() {
-        let memory = KeptBytes::default();
+        let memory = ReplayMemory::default();
         let replay = Replay::new(RequestBody::Empty, 1_000, &memory);
         for _ in 0..1_000 {
             let part = Part::Data(Bytes::from_static(b"x"));

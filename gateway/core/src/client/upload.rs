@@ -331,7 +331,7 @@ pub enum RequestBody {
     /// The client's body, read while it arrives.
     Incoming(Incoming, Rc<Progress>),
     /// The client's body with a replay buffer, in case it must be sent again.
-    Kept(ReplayReader),
+    Replayable(ReplayReader),
     /// A body from the gateway itself, until it is sent.
     Full(Option<Bytes>),
     /// A body that is changed while it is sent.
@@ -359,7 +359,7 @@ impl RequestBody {
             }
             Self::Full(bytes) => bytes.is_some(),
             // The owner of the copy can restart the body.
-            Self::Kept(_) | Self::Changed(_) => false,
+            Self::Replayable(_) | Self::Changed(_) => false,
         }
     }
 
@@ -368,7 +368,7 @@ impl RequestBody {
         match self {
             Self::Empty | Self::Full(_) => None,
             Self::Incoming(_, progress) => Some(progress.clone()),
-            Self::Kept(reading) => reading.progress(),
+            Self::Replayable(reading) => reading.progress(),
             Self::Changed(body) => body.source().progress(),
         }
     }
@@ -381,7 +381,7 @@ impl Body for RequestBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
-            Self::Kept(reading) => Pin::new(reading).poll_frame(cx),
+            Self::Replayable(reading) => Pin::new(reading).poll_frame(cx),
             Self::Changed(body) => {
                 let frame = ready!(Pin::new(&mut **body).poll_frame(cx));
                 if let (Some(Err(_)), Some(progress)) = (&frame, body.source().progress()) {
@@ -431,7 +431,7 @@ impl Body for RequestBody {
         match self {
             Self::Empty => true,
             Self::Incoming(body, _) => body.is_end_stream(),
-            Self::Kept(reading) => reading.is_end_stream(),
+            Self::Replayable(reading) => reading.is_end_stream(),
             Self::Changed(body) => body.is_end_stream(),
             Self::Full(bytes) => bytes.is_none(),
         }
@@ -441,7 +441,7 @@ impl Body for RequestBody {
         match self {
             Self::Empty => SizeHint::with_exact(0),
             Self::Incoming(body, _) => body.size_hint(),
-            Self::Kept(reading) => reading.size_hint(),
+            Self::Replayable(reading) => reading.size_hint(),
             Self::Changed(body) => body.size_hint(),
             Self::Full(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)),
         }

@@ -16,7 +16,7 @@ use tokio::io::AsyncWrite;
 use crate::{
     client::{
         connection::Watch,
-        half_closed::{self, BEGINNING, HalfClosed},
+        half_closed::{self, STATUS_LINE_PREFIX, HalfClosed},
     },
     message::{
         body::{BodyError, FramePoll},
@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// How many bytes of pipelined requests are read ahead while a client waits for a response.
-const AHEAD_BYTES_MAX: usize = buffers::BYTES;
+const READ_AHEAD_BYTES_MAX: usize = buffers::BYTES;
 
 /// The maximum size of the interim responses queued for a client that does not read. The first
 /// response is always queued; further ones are dropped at this limit.
@@ -172,7 +172,7 @@ impl Wire {
     /// Removes the status line prefix from `out` if it was sent early. The head starts at `at`.
     pub fn continue_response(&self, out: &mut Vec<u8>, at: usize) {
         if std::mem::take(&mut self.incoming.borrow_mut().has_begun_response) {
-            half_closed::remove_beginning(out, at);
+            half_closed::remove_status_line_prefix(out, at);
         }
     }
 
@@ -183,7 +183,7 @@ impl Wire {
         }
         let incoming = &mut *self.incoming.borrow_mut();
         let is_begun = std::mem::take(&mut incoming.has_begun_response);
-        let heads = heads.strip_prefix(BEGINNING).filter(|_| is_begun).unwrap_or(heads);
+        let heads = heads.strip_prefix(STATUS_LINE_PREFIX).filter(|_| is_begun).unwrap_or(heads);
         let interims = incoming.interims.get_or_insert_default();
         if !interims.is_empty() && interims.len() + heads.len() > INTERIM_BYTES_MAX {
             return;
@@ -218,7 +218,7 @@ impl Wire {
             }
             incoming.half_closed = Some(HalfClosed::new());
             if incoming.unsent_100.is_none() {
-                incoming.interims.get_or_insert_default().extend_from_slice(BEGINNING);
+                incoming.interims.get_or_insert_default().extend_from_slice(STATUS_LINE_PREFIX);
                 incoming.has_begun_response = true;
             }
         }
@@ -252,7 +252,7 @@ impl Wire {
         if !incoming.decoder.is_done() {
             incoming.wait(cx);
         }
-        while incoming.decoder.is_done() && incoming.buf.len() < AHEAD_BYTES_MAX {
+        while incoming.decoder.is_done() && incoming.buf.len() < READ_AHEAD_BYTES_MAX {
             match ready!(self.poll_fill(incoming, buffers::BYTES, cx)) {
                 Ok(1..) => {}
                 end => {
@@ -418,7 +418,7 @@ impl Incoming {
     /// Returns the buffer to the pool if it is empty.
     fn release_buffer(&mut self) {
         if self.buf.is_empty() {
-            buffers::give_read(std::mem::take(&mut self.buf));
+            buffers::recycle_read(std::mem::take(&mut self.buf));
         }
     }
 }

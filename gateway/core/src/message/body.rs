@@ -173,7 +173,7 @@ impl ResponseBody {
         }
         *self = match memory {
             None => Self::full(bytes),
-            Some(memory) => Self::stream(Replaced { bytes: Some(bytes), _memory: memory }),
+            Some(memory) => Self::stream(ReplacedBody { bytes: Some(bytes), _memory: memory }),
         };
     }
 
@@ -247,18 +247,18 @@ impl Body for ResponseBody {
 }
 
 /// A body that replaces a buffered body.
-struct Replaced {
+struct ReplacedBody {
     bytes: Option<Bytes>,
     _memory: Permit,
 }
 
-impl BodyStream for Replaced {
+impl BodyStream for ReplacedBody {
     fn content(&self) -> Result<&Bytes, Missing> {
         self.bytes.as_ref().ok_or(Missing::Broken)
     }
 }
 
-impl Body for Replaced {
+impl Body for ReplacedBody {
     type Data = Bytes;
     type Error = BodyError;
 

@@ -6,10 +6,10 @@ use base::budget::Permit;
 
 /// The first bytes of a body.
 #[derive(Debug)]
-pub struct BodyCopy(RefCell<Copied>);
+pub struct BodyCopy(RefCell<CopyState>);
 
 #[derive(Debug)]
-struct Copied {
+struct CopyState {
     bytes: Vec<u8>,
     bytes_max: usize,
     is_cut: bool,
@@ -19,13 +19,13 @@ struct Copied {
 impl BodyCopy {
     /// Creates an empty copy that holds up to `bytes_max` bytes, charged to `memory`.
     pub(crate) fn new(bytes_max: usize, memory: Permit) -> Self {
-        Self(RefCell::new(Copied { bytes: Vec::new(), bytes_max, is_cut: false, memory }))
+        Self(RefCell::new(CopyState { bytes: Vec::new(), bytes_max, is_cut: false, memory }))
     }
 
     /// Appends as much of the next chunk as fits.
     #[cold]
     pub(crate) fn add(&self, part: &[u8]) {
-        let Copied { bytes, bytes_max, is_cut, memory } = &mut *self.0.borrow_mut();
+        let CopyState { bytes, bytes_max, is_cut, memory } = &mut *self.0.borrow_mut();
         let fitting = part.len().min(*bytes_max - bytes.len());
         let copied = if !*is_cut && memory.grow(fitting) { fitting } else { 0 };
         bytes.reserve_exact(copied);
@@ -35,7 +35,7 @@ impl BodyCopy {
 
     /// Returns up to `bytes_max` bytes, and whether the body is longer.
     pub(crate) fn beginning(&self, bytes_max: usize) -> (Vec<u8>, bool) {
-        let Copied { bytes, is_cut, .. } = &*self.0.borrow();
+        let CopyState { bytes, is_cut, .. } = &*self.0.borrow();
         (bytes[..bytes.len().min(bytes_max)].to_vec(), *is_cut || bytes.len() > bytes_max)
     }
 }

@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use super::body::{BodyError, FramePoll};
 
 /// Limits preallocation for an announced length to this multiple of the bytes received so far.
-const TRUSTED_GROWTH: usize = 16;
+const PREALLOCATION_FACTOR_MAX: usize = 16;
 
 /// A body whose first part is in memory.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ fn append(buffer: &mut Vec<u8>, parts: [Bytes; 2], announced: Option<u64>, bytes
     if needed > buffer.capacity() {
         let wanted = match announced.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)) {
             None => needed.saturating_mul(2),
-            Some(announced) => needed.saturating_add(announced).min(needed.saturating_mul(TRUSTED_GROWTH)),
+            Some(announced) => needed.saturating_add(announced).min(needed.saturating_mul(PREALLOCATION_FACTOR_MAX)),
         };
         buffer.reserve_exact(wanted.min(bytes_max).max(needed) - buffer.len());
     }

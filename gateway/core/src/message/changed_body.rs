@@ -34,13 +34,13 @@ pub enum ContentKind {
 impl ContentKind {
     /// Returns the kind of the body of a message with these headers.
     pub fn from_headers(headers: &HeaderMap) -> Self {
-        let mut kinds = headers.get_all(header::CONTENT_TYPE).iter().map(Self::of_value);
+        let mut kinds = headers.get_all(header::CONTENT_TYPE).iter().map(Self::from_content_type);
         let Some(first) = kinds.next() else { return Self::Unknown };
         // Some receivers use the last `Content-Type`, so JSON in any of the headers counts.
         if kinds.any(|kind| kind == Self::Json) { Self::Json } else { first }
     }
 
-    fn of_value(value: &HeaderValue) -> Self {
+    fn from_content_type(value: &HeaderValue) -> Self {
         let kind = media_type::essence(value.as_bytes());
         let ends_with =
             |end: &[u8]| kind.len() > end.len() && kind[kind.len() - end.len()..].eq_ignore_ascii_case(end);

@@ -15,10 +15,10 @@ use crate::{
 /// Changes to headers, applied in this order: remove, set, add. Boxed because most routes have
 /// none.
 #[derive(Debug, Default)]
-pub struct CompiledHeaders(Option<Box<Lists>>);
+pub struct CompiledHeaders(Option<Box<HeaderLists>>);
 
 #[derive(Debug)]
-struct Lists {
+struct HeaderLists {
     /// The names in `remove` and `set`.
     removed: Box<[HeaderName]>,
     set: Box<[(HeaderName, HeaderText)]>,
@@ -71,7 +71,7 @@ impl CompiledHeaders {
         let has_expressions = set.iter().chain(&add).any(|(_, text)| text.fixed().is_none());
         let is_personal = names(&set).chain(names(&add)).any(is_personal);
         remove.extend(set.iter().map(|(name, _)| name.clone()));
-        Self(Some(Box::new(Lists { removed: remove.into(), set, add, has_expressions, is_personal })))
+        Self(Some(Box::new(HeaderLists { removed: remove.into(), set, add, has_expressions, is_personal })))
     }
 
     /// True if there are no changes.

@@ -68,19 +68,19 @@ impl BodyEncoding {
     /// Decodes a body to uncompressed UTF-8 without a byte order mark. Some servers begin JSON with
     /// one, which RFC 8259, section 8.1, lets readers ignore.
     pub fn decode(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
-        self.decode_by(body, bytes_max, |_| None)
+        self.decode_with(body, bytes_max, |_| None)
     }
 
     /// Like [`decode`](Self::decode), for an XML document, which can declare its own charset (RFC
     /// 7303, section 3).
     pub fn decode_xml(&self, body: Bytes, bytes_max: usize) -> Result<Bytes, DecodeError> {
-        self.decode_by(body, bytes_max, |xml| {
+        self.decode_with(body, bytes_max, |xml| {
             formats::declared_encoding(xml).map_or(Some(Charset::Unknown), |found| found.map(Charset::Known))
         })
     }
 
     /// Decodes a body. `declared` returns the charset that the body itself declares.
-    fn decode_by(
+    fn decode_with(
         &self,
         body: Bytes,
         bytes_max: usize,

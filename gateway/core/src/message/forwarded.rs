@@ -8,7 +8,7 @@ use model::route::Scheme;
 use crate::message::{
     error::X_REQUEST_ID,
     header_map::AppendLine,
-    headers::{begins_like, is_same_for_some},
+    headers::{has_prefix_in_any_spelling, is_same_for_some},
 };
 
 /// `X-Forwarded-For`.
@@ -82,7 +82,7 @@ pub fn add_via(headers: &mut HeaderMap, version: http::Version) -> bool {
 /// forwards a request.
 pub fn is_added(name: &HeaderName) -> bool {
     ["x-forwarded-for", "via", "x-request-id", "forwarded"].iter().any(|added| is_same_for_some(name, added))
-        || begins_like(name.as_str(), "x-client-cert")
+        || has_prefix_in_any_spelling(name.as_str(), "x-client-cert")
 }
 
 /// Returns the scheme that the client used, as trusted proxies report it. If several proxies have

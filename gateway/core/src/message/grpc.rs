@@ -116,7 +116,7 @@ where
         let Some(Err(error)) = frame else { return Poll::Ready(frame) };
         // This also ends the stream to the target.
         self.0 = None;
-        let (status, text) = status_of(&error);
+        let (status, text) = status_for_error(&error);
         let mut trailers = header_map::with_capacity(2);
         trailers.insert(GRPC_STATUS, HeaderValue::from(u16::from(status)));
         trailers.insert(GRPC_MESSAGE, HeaderValue::from_static(text));
@@ -140,7 +140,7 @@ impl BodyStream for WithStatus<ResponseBody> {
 
 /// Returns the gRPC status for an incomplete response (grpc/doc/PROTOCOL-HTTP2.md, "HTTP2 Transport
 /// Mapping").
-fn status_of(error: &BodyError) -> (u8, &'static str) {
+fn status_for_error(error: &BodyError) -> (u8, &'static str) {
     let cause = match error {
         BodyError::Timeout => return (Code::Timeout.grpc_status(), TIMED_OUT),
         BodyError::Http(error) => error.source(),

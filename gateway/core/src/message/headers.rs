@@ -10,8 +10,8 @@ use smallvec::SmallVec;
 use super::reading::is_method_override;
 use crate::message::header_map::AppendLine;
 pub use protected::Trust;
-use protected::{ALIASED, is_of_identity, is_protected, must_not_send};
-pub use spelling::{begins_like, has_punctuation, is_same_for_some, other_spellings, remove_spellings};
+use protected::{ALIASED, is_identity_header, is_protected, must_not_send};
+pub use spelling::{has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings, remove_spellings};
 
 /// `Keep-Alive`, which has no constant in the crate `http`.
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -83,7 +83,7 @@ pub fn identifies_client(name: &HeaderName) -> bool {
         | header::USER_AGENT => false,
         _ => {
             let name = name.as_str();
-            !name.starts_with("sec-") && (is_of_identity(name) || model::credential::is_credential(name))
+            !name.starts_with("sec-") && (is_identity_header(name) || model::credential::is_credential(name))
         }
     }
 }
@@ -124,7 +124,7 @@ pub fn clean_request(headers: &mut HeaderMap, trust: Trust) -> HopInfo {
         return found;
     }
     let mut has_upgrade_option = false;
-    let listed = named_by_connection(headers, &mut has_upgrade_option);
+    let listed = listed_in_connection(headers, &mut has_upgrade_option);
     let upgrade = has_upgrade_option && headers.contains_key(header::UPGRADE);
     let trailers = headers.get_all(header::TE).iter().any(|value| {
         value
@@ -212,7 +212,7 @@ pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
     if !hop {
         return;
     }
-    let listed = named_by_connection(headers, &mut false);
+    let listed = listed_in_connection(headers, &mut false);
     for name in listed.iter().chain(&HOP_BY_HOP) {
         if !(upgrade && *name == header::UPGRADE) && *name != header::PROXY_AUTHENTICATE {
             headers.remove(name);
@@ -222,7 +222,7 @@ pub fn clean_response(headers: &mut HeaderMap, upgrade: bool) {
 
 /// Returns the headers that `Connection` lists for removal. Headers for framing, routing and the
 /// client's identity are never removed this way (CVE-2021-32813 and CVE-2024-45410 in Traefik).
-fn named_by_connection(headers: &HeaderMap, upgrade: &mut bool) -> Vec<HeaderName> {
+fn listed_in_connection(headers: &HeaderMap, upgrade: &mut bool) -> Vec<HeaderName> {
     let mut listed = Vec::new();
     for value in headers.get_all(header::CONNECTION) {
         for token in value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii) {

@@ -56,7 +56,7 @@ impl CompiledRewrite {
             Self::Full(full) => Cow::Borrowed(full),
             Self::Prefix(prefix) => {
                 let rest = matched.map_or(path, |matched| {
-                    path.strip_prefix(matched).unwrap_or_else(|| after_segments(path, matched))
+                    path.strip_prefix(matched).unwrap_or_else(|| strip_matched_segments(path, matched))
                 });
                 match (prefix.is_empty(), rest.is_empty()) {
                     (true, true) => Cow::Borrowed("/"),
@@ -71,7 +71,7 @@ impl CompiledRewrite {
 
 /// Returns the path without as many leading segments as `matched` has. Segments are counted,
 /// because a raw path can encode them differently.
-fn after_segments<'p>(path: &'p str, matched: &str) -> &'p str {
+fn strip_matched_segments<'p>(path: &'p str, matched: &str) -> &'p str {
     let mut slashes = path.bytes().enumerate().filter(|(_, byte)| *byte == b'/').map(|(at, _)| at);
     let count = matched.bytes().filter(|byte| *byte == b'/').count();
     slashes.nth(count).map_or("", |at| &path[at..])

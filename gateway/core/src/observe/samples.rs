@@ -29,16 +29,16 @@ const COPIES_MAX: u32 = 20;
 
 /// The samples of all workers.
 #[derive(Default)]
-pub struct Samples(Mutex<Collected>);
+pub struct Samples(Mutex<SampleStore>);
 
 #[derive(Default)]
-struct Collected {
+struct SampleStore {
     counts: Sampled,
     recent: RecentRequests,
 }
 
 impl Samples {
-    fn collected(&self) -> MutexGuard<'_, Collected> {
+    fn collected(&self) -> MutexGuard<'_, SampleStore> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -114,9 +114,9 @@ impl Sampler {
             return;
         }
         let now_s = clock::unix_s();
-        let Collected { counts, recent } = &mut *self.to.collected();
+        let SampleStore { counts, recent } = &mut *self.to.collected();
         for Sample { requests, client, unrouted_path, copy } in taken {
-            counts.addresses.add(&address_name(client), requests);
+            counts.addresses.add(&client_key(client), requests);
             if let Some(path) = unrouted_path {
                 counts.paths.add(&path, requests);
             }
@@ -135,7 +135,7 @@ impl Drop for Sampler {
 
 /// Returns the key under which a client is counted. IPv6 clients are grouped by network, because
 /// they can choose any address in it.
-fn address_name(client: IpAddr) -> String {
+fn client_key(client: IpAddr) -> String {
     match network(client) {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(network) => format!("{network}/64"),
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn clients_with_ipv6_count_by_network() {
-        let name = |address: &str| address_name(address.parse().unwrap());
+        let name = |address: &str| client_key(address.parse().unwrap());
         assert_eq!(name("2001:db8:1:2:3:4:5:6"), "2001:db8:1:2::/64");
         assert_eq!(name("::ffff:10.0.0.7"), "10.0.0.7");
     }

@@ -87,7 +87,7 @@ pub struct Tap {
     id: String,
     filter: TapFilter,
     when: Option<Condition>,
-    seen: SegQueue<Seen>,
+    seen: SegQueue<QueuedRequest>,
     memory: Arc<Memory>,
     skipped: AtomicU64,
     /// The current second of [`timer::now_ms`] in the high bits, its request count in the low bits.
@@ -98,7 +98,7 @@ pub struct Tap {
 
 /// A captured request that has not been read yet.
 #[derive(Debug)]
-struct Seen {
+struct QueuedRequest {
     /// The log line, as JSON.
     line: Vec<u8>,
     /// The request and the response.
@@ -256,14 +256,14 @@ impl Tap {
     }
 
     /// Returns `None` if the memory of the tap is full.
-    fn copy(&self, line: &Line<'_>) -> Option<Seen> {
+    fn copy(&self, line: &Line<'_>) -> Option<QueuedRequest> {
         let mut json = Vec::new();
         line.write_json(Fields::ALL, &[], usize::MAX, &mut json);
         let capture = line.entry.capture.as_ref().filter(|_| self.filter.shows_content());
         let messages = capture.map(|capture| capture.messages(&self.filter));
         let bytes = messages.iter().flatten().map(CapturedMessage::bytes).sum::<usize>();
         let mut memory = self.memory.reserve(None);
-        memory.grow(size_of::<Seen>() + json.capacity() + bytes).then(|| Seen {
+        memory.grow(size_of::<QueuedRequest>() + json.capacity() + bytes).then(|| QueuedRequest {
             line: json,
             messages,
             _memory: memory,
@@ -275,7 +275,7 @@ impl Tap {
     pub fn read(&self, credentials: &[HeaderName]) -> TapBatch {
         let (mut requests, mut bytes) = (Vec::new(), 0);
         while bytes < READ_BYTES_MAX
-            && let Some(Seen { line, messages, .. }) = self.seen.pop()
+            && let Some(QueuedRequest { line, messages, .. }) = self.seen.pop()
         {
             bytes += line.len();
             let mut show = |message: CapturedMessage| {

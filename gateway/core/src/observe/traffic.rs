@@ -22,10 +22,10 @@ const _: () = assert!(Reason::COUNT_MAX < u8::MAX as usize, "the number of a rea
 
 /// The records of one worker.
 #[derive(Debug, Default)]
-pub struct Traffic(Option<Counting>);
+pub struct Traffic(Option<WorkerRecorder>);
 
 #[derive(Debug)]
-struct Counting {
+struct WorkerRecorder {
     recorder: RefCell<Recorder>,
     route_ids: RefCell<RouteIds>,
     to: SyncSender<Batch>,
@@ -88,7 +88,7 @@ impl Traffic {
     /// Creates a recorder that sends its batches to `to`. With `None`, nothing is counted.
     pub fn new(to: Option<SyncSender<Batch>>) -> Self {
         let reasons: Vec<&str> = Reason::all().map(Reason::as_str).collect();
-        Self(to.map(|to| Counting {
+        Self(to.map(|to| WorkerRecorder {
             recorder: RefCell::new(Recorder::new(&reasons)),
             route_ids: RefCell::default(),
             to,
@@ -161,7 +161,7 @@ impl Traffic {
     }
 }
 
-impl Counting {
+impl WorkerRecorder {
     fn record(&self, add: impl FnOnce(&mut Recorder)) {
         let mut recorder = self.recorder.borrow_mut();
         add(&mut recorder);
@@ -181,7 +181,7 @@ impl Counting {
     }
 }
 
-impl Drop for Counting {
+impl Drop for WorkerRecorder {
     fn drop(&mut self) {
         self.give(&mut self.recorder.borrow_mut());
     }

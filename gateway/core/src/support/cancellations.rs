@@ -15,15 +15,15 @@ use std::{
 use base::address::network;
 
 /// A connection's allowance grows by one cancellation per this many milliseconds.
-const EARN_MS: u64 = 100;
+const REFILL_INTERVAL_MS: u64 = 100;
 /// A new connection begins with the maximum allowance divided by this number.
-const NEW: u64 = 4;
+const INITIAL_DIVISOR: u64 = 4;
 /// A new connection from a busy address begins with the maximum allowance divided by this number.
-const NEW_FROM_BUSY: u64 = 20;
+const BUSY_INITIAL_DIVISOR: u64 = 20;
 /// An address is busy if its count exceeds this multiple of the maximum allowance.
-const BUSY: u64 = 5;
+const BUSY_FACTOR: u64 = 5;
 /// An address's count decays by one per this many milliseconds.
-const FORGET_MS: u64 = 10;
+const DECAY_INTERVAL_MS: u64 = 10;
 
 const ROWS: u64 = 2;
 const CELLS: u64 = 1 << 14;
@@ -42,7 +42,7 @@ pub struct Allowance {
 impl Allowance {
     /// Returns the allowance of a new connection. `max` is the maximum allowance.
     pub fn initial(max: u64, is_busy: bool) -> u64 {
-        max.div_ceil(if is_busy { NEW_FROM_BUSY } else { NEW })
+        max.div_ceil(if is_busy { BUSY_INITIAL_DIVISOR } else { INITIAL_DIVISOR })
     }
 
     /// Sets the allowance of a new connection.
@@ -61,8 +61,8 @@ impl Allowance {
     /// Counts a cancelled request. Returns `false` if the allowance was already used up.
     pub fn spend(&self, now_ms: u64) -> bool {
         self.may_be_cancelled.set(true);
-        let earned = now_ms.saturating_sub(self.as_of_ms.get()) / EARN_MS;
-        self.as_of_ms.set(self.as_of_ms.get() + earned * EARN_MS);
+        let earned = now_ms.saturating_sub(self.as_of_ms.get()) / REFILL_INTERVAL_MS;
+        self.as_of_ms.set(self.as_of_ms.get() + earned * REFILL_INTERVAL_MS);
         let left = self.max.get().min(self.left.get().saturating_add(earned));
         self.left.set(left.saturating_sub(1));
         left > 0
@@ -84,7 +84,7 @@ impl Allowance {
 #[derive(Debug)]
 pub struct CancellationsByAddress {
     /// Each cell has a count in its lower 32 bits, and the time of that count in its upper 32 bits,
-    /// in units of [`FORGET_MS`].
+    /// in units of [`DECAY_INTERVAL_MS`].
     cells: Box<[AtomicU64]>,
     hasher: RandomState,
     busy: u64,
@@ -94,13 +94,13 @@ impl CancellationsByAddress {
     /// Creates the counters. `max` is the maximum allowance of a connection.
     pub fn new(max: u64) -> Self {
         let cells = (0..ROWS * CELLS).map(|_| AtomicU64::new(0)).collect();
-        Self { cells, hasher: RandomState::new(), busy: max.saturating_mul(BUSY).min(u32::MAX.into()) }
+        Self { cells, hasher: RandomState::new(), busy: max.saturating_mul(BUSY_FACTOR).min(u32::MAX.into()) }
     }
 
     /// Adds to the count of an address. Returns `true` if the address is busy.
     pub fn add(&self, address: IpAddr, count: u64, now_ms: u64) -> bool {
         // Only 32 bits of the time fit into a cell. They wrap around after 497 days.
-        let now = (now_ms / FORGET_MS) & u64::from(u32::MAX);
+        let now = (now_ms / DECAY_INTERVAL_MS) & u64::from(u32::MAX);
         let after = |cell: u64| {
             let passed = now.saturating_sub(cell >> 32);
             // The count is capped near the limit, so that an address recovers soon after an attack.

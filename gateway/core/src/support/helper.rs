@@ -13,7 +13,7 @@ pub const DOCUMENT_BYTES_MAX: usize = 64 << 10;
 
 thread_local! {
     /// Allows one non-sliced computation per worker at a time.
-    static FREE: Arc<Semaphore> = Arc::new(Semaphore::new(1));
+    static HELPER_SLOT: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
 /// Lets a computation check whether its caller still waits for the result.
@@ -36,7 +36,7 @@ pub async fn run<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static
 
 /// Like [`run`], for a long computation that stops itself when it is cancelled.
 pub async fn run_for<T: Send + 'static>(compute: impl FnOnce(&Waiter) -> T + Send + 'static) -> Option<T> {
-    let permit = FREE.with(Arc::clone).acquire_owned().await.ok()?;
+    let permit = HELPER_SLOT.with(Arc::clone).acquire_owned().await.ok()?;
     let waiting = Arc::new(());
     let waiter = Waiter(Arc::downgrade(&waiting));
     let computing = panics::spawn_blocking(move || {

@@ -58,11 +58,11 @@ pub fn last() -> Instant {
 /// clearing a deadline needs no timer of its own.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    waiting: RefCell<Slab<Waiting>>,
+    waiting: RefCell<Slab<DeadlineEntry>>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct DeadlineEntry {
     at_ms: u64,
     waker: Waker,
 }
@@ -91,7 +91,7 @@ impl Deadlines {
             entry.waker.clone_from(waker);
             return;
         }
-        *slot = Some(waiting.insert(Waiting { at_ms, waker: waker.clone() }));
+        *slot = Some(waiting.insert(DeadlineEntry { at_ms, waker: waker.clone() }));
     }
 
     /// Clears the deadline of this slot.

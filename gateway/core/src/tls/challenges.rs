@@ -21,7 +21,7 @@ const PATH: &str = "/.well-known/acme-challenge/";
 /// The ALPN protocol of TLS-ALPN-01 challenges.
 const PROTOCOL: &[u8] = b"acme-tls/1";
 /// How long an answer is stored. A CA validates it within seconds.
-const KEPT: Duration = Duration::from_secs(3_600);
+const ANSWER_TTL: Duration = Duration::from_secs(3_600);
 /// The maximum number of answers at a time.
 const ANSWERS_MAX: usize = 10_000;
 
@@ -51,7 +51,7 @@ pub enum ChallengeAnswer {
 #[derive(Debug, Default)]
 pub struct Challenges {
     /// False while there are no answers, so that other requests cost nothing.
-    is_any: AtomicBool,
+    has_answers: AtomicBool,
     answers: Mutex<HashMap<String, (Instant, ChallengeAnswer)>>,
 }
 
@@ -59,25 +59,25 @@ impl Challenges {
     /// Remembers an answer for an hour.
     pub fn add(&self, answer: ChallengeAnswer) {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        answers.retain(|_, (added, _)| added.elapsed() < KEPT);
+        answers.retain(|_, (added, _)| added.elapsed() < ANSWER_TTL);
         let name = match &answer {
             ChallengeAnswer::Http { token, .. } => format!("{PATH}{token}"),
             ChallengeAnswer::Tls { host, .. } => host.clone(),
         };
         if answers.len() < ANSWERS_MAX {
             answers.insert(name, (Instant::now(), answer));
-            self.is_any.store(true, Relaxed);
+            self.has_answers.store(true, Relaxed);
         }
     }
 
     fn find(&self, name: &str) -> Option<ChallengeAnswer> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        answers.get(name).filter(|(added, _)| added.elapsed() < KEPT).map(|(_, answer)| answer.clone())
+        answers.get(name).filter(|(added, _)| added.elapsed() < ANSWER_TTL).map(|(_, answer)| answer.clone())
     }
 
     /// Returns the content for this path, if it is the path of a challenge.
     pub fn content(&self, path: &str) -> Option<String> {
-        if !self.is_any.load(Relaxed) || !path.starts_with(PATH) {
+        if !self.has_answers.load(Relaxed) || !path.starts_with(PATH) {
             return None;
         }
         match self.find(path)? {
@@ -88,7 +88,7 @@ impl Challenges {
 
     /// Returns the TLS configuration if this handshake is a TLS-ALPN-01 challenge.
     pub fn config(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
-        if !self.is_any.load(Relaxed) || !hello.alpn()?.any(|protocol| protocol == PROTOCOL) {
+        if !self.has_answers.load(Relaxed) || !hello.alpn()?.any(|protocol| protocol == PROTOCOL) {
             return None;
         }
         let ChallengeAnswer::Tls { certificate, key, .. } = self.find(hello.server_name()?)? else {

@@ -36,7 +36,7 @@ pub struct Trusted {
 
 impl Trusted {
     /// Checks the validity period of a pinned certificate. Returns `None` if it is not pinned.
-    fn check_single(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
+    fn check_pinned(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
         self.single.iter().find(|single| *single == certificate)?;
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
             return Some(Err(CertificateError::BadEncoding.into()));
@@ -115,7 +115,7 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let Some(trusted) = &self.trusted else { return Ok(ServerCertVerified::assertion()) };
         let parsed = ParsedCertificate::try_from(certificate)?;
-        match trusted.check_single(certificate, now) {
+        match trusted.check_pinned(certificate, now) {
             Some(checked) => checked?,
             None => {
                 let algorithms = PROVIDER.signature_verification_algorithms.all;
@@ -180,7 +180,7 @@ impl ClientCertVerifier for ClientVerifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match self.trusted.check_single(certificate, now) {
+        match self.trusted.check_pinned(certificate, now) {
             Some(checked) => checked.map(|()| ClientCertVerified::assertion()),
             None => self.signed.verify_client_cert(certificate, others, now),
         }

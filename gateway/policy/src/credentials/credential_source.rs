@@ -266,7 +266,7 @@ const BEARER: &[u8] = b"bearer";
 const BASIC: &[u8] = b"basic";
 
 /// Returns the credential in an `Authorization` header, or `None` for other schemes than this one.
-fn of_scheme<'v>(value: &'v HeaderValue, scheme: &[u8]) -> Option<&'v [u8]> {
+fn strip_scheme<'v>(value: &'v HeaderValue, scheme: &[u8]) -> Option<&'v [u8]> {
     let (found, credential) = value.as_bytes().split_at_checked(scheme.len())?;
     // Some servers also accept a tab.
     let is_separate = credential.first().is_none_or(u8::is_ascii_whitespace);
@@ -274,13 +274,13 @@ fn of_scheme<'v>(value: &'v HeaderValue, scheme: &[u8]) -> Option<&'v [u8]> {
 }
 
 fn has_scheme(headers: &HeaderMap, scheme: &[u8]) -> bool {
-    headers.get_all(header::AUTHORIZATION).iter().any(|value| of_scheme(value, scheme).is_some())
+    headers.get_all(header::AUTHORIZATION).iter().any(|value| strip_scheme(value, scheme).is_some())
 }
 
 /// Returns the credential of this scheme in the `Authorization` header, which must not be repeated.
 fn authorization<'h>(headers: &'h HeaderMap, scheme: &[u8]) -> Result<Option<&'h [u8]>, NotFound> {
     let lines = headers.get_all(header::AUTHORIZATION);
-    let found = lines.iter().find_map(|value| of_scheme(value, scheme));
+    let found = lines.iter().find_map(|value| strip_scheme(value, scheme));
     if found.is_some() && lines.iter().nth(1).is_some() { Err(NotFound::Repeated) } else { Ok(found) }
 }
 

@@ -14,7 +14,7 @@ use crate::exchange::Exchange;
 const FULL_COST_READINGS: u64 = 8;
 
 /// The result of an expression, or an error if it differs between readings.
-pub(crate) type Agreed<T> = Result<Result<T, Failure>, Ambiguous>;
+pub(crate) type UnambiguousResult<T> = Result<Result<T, Failure>, Ambiguous>;
 
 /// An expression with the request that it decides about.
 pub struct Decision<'r> {
@@ -34,7 +34,7 @@ impl<'r> Decision<'r> {
     }
 
     /// Evaluates a condition. `facts` has the values that are not part of the request's head.
-    pub fn condition(&mut self, facts: &dyn Facts, cost_max: u64) -> Agreed<bool> {
+    pub fn condition(&mut self, facts: &dyn Facts, cost_max: u64) -> UnambiguousResult<bool> {
         self.agree(facts, cost_max, |program, facts, cost_max| program.run_condition(facts, cost_max))
     }
 
@@ -43,7 +43,7 @@ impl<'r> Decision<'r> {
         facts: &dyn Facts,
         cost_max: u64,
         run: impl Fn(&Program, &dyn Facts, u64) -> Result<T, Failure>,
-    ) -> Agreed<T> {
+    ) -> UnambiguousResult<T> {
         let first = run(self.program, &ReadingFacts { decision: self, facts }, cost_max);
         if first.as_ref().is_err_and(|failure| failure.reason() == expression::Reason::Cost) {
             return Ok(first);
@@ -60,7 +60,7 @@ impl<'r> Decision<'r> {
 
     /// Returns the string literals that look like path fragments, such as `'/admin'`, `':drop'` and
     /// `'.php'`. For a regular expression, only the literal prefix after `^` counts.
-    fn named_paths(&self) -> SmallVec<[&str; 8]> {
+    fn path_literals(&self) -> SmallVec<[&str; 8]> {
         let texts = self.program.text().split(['\'', '"']).map(|text| {
             let is_special = |letter: char| r"\.[(|*+?{$".contains(letter);
             text.strip_prefix('^').and_then(|regex| regex.split(is_special).next()).unwrap_or(text)
@@ -71,7 +71,7 @@ impl<'r> Decision<'r> {
 
 impl Exchange<'_> {
     /// Evaluates a condition for the request, as if it had this method and no override.
-    pub fn condition(&self, program: &Program, method: &str) -> Agreed<bool> {
+    pub fn condition(&self, program: &Program, method: &str) -> UnambiguousResult<bool> {
         let reading = Reading::new(self.body.is_some()).with_one_method();
         let mut decision = Decision { method, reading, ..Decision::new(program, self.view()) };
         let agreed = decision.condition(&MessageFacts::head(self.view()), COST_ON_WORKER);
@@ -116,7 +116,7 @@ impl Facts for ReadingFacts<'_, '_> {
         let text = match fact(name) {
             Some(Fact::Method) => reading.method(method, request.query, request.headers),
             Some(Fact::Path) if *has_plain_path => path::plainest(request.path),
-            Some(Fact::Path) => reading.path(request.path, &self.decision.named_paths()),
+            Some(Fact::Path) => reading.path(request.path, &self.decision.path_literals()),
             _ => return self.facts.value(name),
         };
         Some(text.into())

@@ -26,7 +26,7 @@ pub struct Hooks {
     has_added_headers: bool,
     /// If the response is shared with other callers: the number of hooks that apply only to this
     /// caller's copy.
-    own_responses: Option<usize>,
+    per_caller_hooks: Option<usize>,
     /// The fields that policies add to the log line.
     pub log_fields: PolicyFields,
     guards: Vec<Box<dyn Guard>>,
@@ -148,12 +148,12 @@ impl Hooks {
     /// Records that the response is shared with other callers, as changed by the hooks registered
     /// from now on. If this caller's access is revoked, only its own copy is aborted.
     pub fn share_response(&mut self) {
-        self.own_responses = Some(self.responses.len());
+        self.per_caller_hooks = Some(self.responses.len());
     }
 
     /// True if other callers also get the response.
     pub fn is_response_shared(&self) -> bool {
-        self.own_responses.is_some()
+        self.per_caller_hooks.is_some()
     }
 
     /// Holds a guard until the exchange ends.
@@ -191,7 +191,7 @@ impl Hooks {
     /// Takes the next hook. The registered headers are added to the response just before the first
     /// hook that applies only to this caller's copy.
     pub fn next(&mut self, response: &mut Response<ResponseBody>) -> Option<Box<dyn ResponseHook>> {
-        let is_shared = self.own_responses.is_some_and(|own| own < self.responses.len());
+        let is_shared = self.per_caller_hooks.is_some_and(|own| own < self.responses.len());
         if !is_shared && !self.has_added_headers {
             self.has_added_headers = true;
             self.add_headers(response);

@@ -27,7 +27,7 @@ pub(crate) async fn open_websocket(
     let timeout = &upstream.spec.timeout;
     // The target must announce support for WebSockets first (RFC 8441, section 3). Its settings are
     // the first frame.
-    let waiting = slot.takes_websockets();
+    let waiting = slot.supports_websockets();
     match client.deadlines.until(Some(next_check_ms(timeout.connect, end_ms)), std::pin::pin!(waiting)).await
     {
         Some(Some(true)) => {}

@@ -148,7 +148,7 @@ pub(crate) async fn connect(
     offer: Offer,
 ) -> Result<TargetConnection, Reason> {
     // Boxed, because this future is large and connections are opened rarely.
-    let connection = in_time(to, pool, Box::pin(try_connect(to, pool, reservation, permit, offer))).await?;
+    let connection = with_connect_timeout(to, pool, Box::pin(try_connect(to, pool, reservation, permit, offer))).await?;
     to.client.counts.connections.add(1);
     Ok(connection)
 }
@@ -156,7 +156,7 @@ pub(crate) async fn connect(
 /// Opens a TCP connection to this target within `timeout.connect`, and sends nothing on it.
 /// Failures are logged and counted here.
 pub(crate) async fn connect_tcp(to: Destination<'_>, pool: &Pool) -> Result<TcpStream, Reason> {
-    let stream = in_time(to, pool, Box::pin(open(to))).await?;
+    let stream = with_connect_timeout(to, pool, Box::pin(open(to))).await?;
     to.client.counts.connections.add(1);
     Ok(stream)
 }
@@ -176,11 +176,11 @@ pub(crate) async fn connect_raw(to: Destination<'_>) -> Result<Io, Reason> {
         let connecting = connector.connect(name.ok_or(ConnectError::NoServerName)?, stream);
         Ok(Io::Layered(Box::new(connecting.await.map_err(ConnectError::from_handshake)?)))
     };
-    in_time(to, &to.pool(), Box::pin(connecting)).await
+    with_connect_timeout(to, &to.pool(), Box::pin(connecting)).await
 }
 
 /// Waits for a connection for at most `timeout.connect`, and reports a failure.
-async fn in_time<T>(
+async fn with_connect_timeout<T>(
     to: Destination<'_>,
     pool: &Pool,
     connecting: impl Future<Output = Result<T, ConnectError>> + Unpin,

@@ -9,7 +9,7 @@ use super::{
     connect::{Offer, connect},
 };
 use crate::connection::{
-    breaker::{ConnectionPermit, Connections, Waiting},
+    breaker::{ConnectionPermit, Connections, WaitingGuard},
     http1::Http1Connection,
     pool::{Pool, Reservation, TargetConnection},
 };
@@ -117,7 +117,7 @@ async fn acquire(
     }
     let spec = &to.upstream.spec;
     let here = idle.map(|_| &pool.waiting);
-    let _waiting = Waiting::begin(connections, here, spec.limits.pending).ok_or(Reason::Overflow)?;
+    let _waiting = WaitingGuard::begin(connections, here, spec.limits.pending).ok_or(Reason::Overflow)?;
     make_room(to);
     let waiting = async {
         let mut acquiring = pin!(connections.acquire());

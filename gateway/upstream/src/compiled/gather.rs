@@ -19,7 +19,7 @@ const ENDPOINTS_MAX: usize = 10_000;
 
 /// The endpoints of an upstream, and the DNS names that they depend on.
 #[derive(Debug)]
-pub(crate) struct Gathered {
+pub(crate) struct GatheredEndpoints {
     pub(crate) endpoints: Endpoints,
     /// The DNS names of the targets, each with the version of the result that was used.
     pub(crate) names: Box<[(Arc<WatchedName>, u64)]>,
@@ -33,7 +33,7 @@ pub(crate) fn gather(
     spec: &Upstream,
     old: Option<&Endpoints>,
     context: &CompileContext,
-) -> Result<Gathered, Vec<Violation>> {
+) -> Result<GatheredEndpoints, Vec<Violation>> {
     let known_states = old.into_iter().flat_map(|old| old.all().iter());
     let known_states = known_states.map(|endpoint| (&*endpoint.label, &endpoint.state)).collect();
     let mut collector = Collector { known_states, all: Vec::with_capacity(spec.targets.len()) };
@@ -85,7 +85,7 @@ pub(crate) fn gather(
     let is_resolving = is_any_pending && collector.all.is_empty();
     let is_hashed = matches!(spec.balance, Balance::Maglev(_));
     let endpoints = Endpoints::new(collector.all, is_hashed, spec.panic_percent > 0, old);
-    Ok(Gathered { endpoints, names: names.into(), is_resolving })
+    Ok(GatheredEndpoints { endpoints, names: names.into(), is_resolving })
 }
 
 struct Collector<'o> {

@@ -81,14 +81,14 @@ impl ConnectionPermit {
 }
 
 /// Counts a request that waits for a connection.
-pub(crate) struct Waiting<'a> {
+pub(crate) struct WaitingGuard<'a> {
     connections: &'a Connections,
     /// The number of waiting requests of this worker that could use an idle connection to the
     /// target.
     here: Option<&'a Cell<u32>>,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> WaitingGuard<'a> {
     /// Returns `None` if `limits.pending` is reached.
     pub(crate) fn begin(
         connections: &'a Connections,
@@ -102,7 +102,7 @@ impl<'a> Waiting<'a> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.connections.waiting.fetch_sub(1, Relaxed);
         self.here.into_iter().for_each(|here| here.set(here.get() - 1));
@@ -140,14 +140,14 @@ mod tests {
         assert!(more.connections.unwrap().free.clone().try_acquire_owned().is_ok());
         assert!(!permit.is_needed_elsewhere(0));
         let here = Cell::new(0);
-        let waiting = Waiting::begin(&connections, Some(&here), 1).unwrap();
+        let waiting = WaitingGuard::begin(&connections, Some(&here), 1).unwrap();
         assert!(
             permit.is_needed_elsewhere(0)
                 && !permit.is_needed_elsewhere(1)
                 && here.get() == 1
                 && connections.has_waiting_requests()
         );
-        assert!(Waiting::begin(&connections, Some(&here), 1).is_none());
+        assert!(WaitingGuard::begin(&connections, Some(&here), 1).is_none());
         drop(waiting);
         assert!(!permit.is_needed_elsewhere(0) && !connections.has_waiting_requests());
         let connections =

@@ -300,7 +300,7 @@ impl Exchange {
         buffers::make_room(&mut self.buf, room);
         let read = self.connection.io.borrow_mut().poll_read_into(cx, &mut self.buf);
         if read.is_pending() && self.buf.is_empty() {
-            buffers::give_read(std::mem::take(&mut self.buf));
+            buffers::recycle_read(std::mem::take(&mut self.buf));
         }
         read
     }
@@ -331,7 +331,7 @@ pub struct ResponseBytes {
 
 impl Drop for ResponseBytes {
     fn drop(&mut self) {
-        buffers::give_read(std::mem::take(&mut self.buf));
+        buffers::recycle_read(std::mem::take(&mut self.buf));
     }
 }
 

@@ -28,9 +28,9 @@ const TE: HeaderValue = HeaderValue::from_static("te");
 
 /// Runs hyper's tasks on the worker's thread.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Local;
+pub(crate) struct LocalExecutor;
 
-impl<F> hyper::rt::Executor<F> for Local
+impl<F> hyper::rt::Executor<F> for LocalExecutor
 where
     F: Future + 'static,
     F::Output: 'static,
@@ -42,11 +42,11 @@ where
 
 /// Returns the settings for connections of this upstream. The connection's window is as large as
 /// the windows of all its streams together, so that clients that read slowly do not block others.
-pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder<Local> {
+pub(crate) fn builder(limits: &Limits, spec: &Http2) -> client::Builder<LocalExecutor> {
     // h2 panics if a value is out of range, and the config may come from a node with other checks.
     let within =
         |bytes: u64, (least, most): (u32, u32)| u32::try_from(bytes).unwrap_or(most).clamp(least, most);
-    let mut client = client::Builder::new(Local);
+    let mut client = client::Builder::new(LocalExecutor);
     let windows = spec.stream_window.saturating_mul(u64::from(spec.streams_max));
     client.initial_stream_window_size(within(spec.stream_window, WINDOWS));
     client.initial_connection_window_size(within(windows, WINDOWS));

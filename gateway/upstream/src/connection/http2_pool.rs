@@ -68,14 +68,14 @@ impl Http2Connection {
     }
 
     /// True if the connection accepts new requests.
-    fn is_good(&self) -> bool {
+    fn is_usable(&self) -> bool {
         let is_lost = self.retired.get() || self.sender.borrow().is_closed();
-        let is_expired = self.is_idle() && self.is_old();
+        let is_expired = self.is_idle() && self.is_expired();
         !is_lost && !is_expired
     }
 
     /// True if the connection's idle timeout has passed since its last request ended.
-    fn is_old(&self) -> bool {
+    fn is_expired(&self) -> bool {
         timer::now_ms().saturating_sub(self.ended_at_ms.get()) > self.idle_ms_max
     }
 
@@ -112,7 +112,7 @@ impl StreamSlot {
 
     /// True if the target accepts WebSockets on this connection. Waits for its settings. Returns
     /// `None` if the connection ends before that.
-    pub(crate) async fn takes_websockets(&self) -> Option<bool> {
+    pub(crate) async fn supports_websockets(&self) -> Option<bool> {
         self.connection.settings.websockets().await
     }
 
@@ -151,7 +151,7 @@ impl Drop for StreamSlot {
 #[derive(Debug)]
 pub(crate) struct Http2Connections {
     connections: RefCell<Vec<Rc<Http2Connection>>>,
-    openings: RefCell<Vec<Rc<Opening>>>,
+    openings: RefCell<Vec<Rc<PendingConnection>>>,
     /// The number of concurrent streams that the target permits on a connection, as last announced.
     pub(crate) streams_max: Rc<Cell<usize>>,
     /// True if the target chose HTTP/1.1 for the last connection.
@@ -160,7 +160,7 @@ pub(crate) struct Http2Connections {
 
 /// A connection that is being opened, with the requests that wait for it.
 #[derive(Debug, Default)]
-pub(crate) struct Opening {
+pub(crate) struct PendingConnection {
     reservation: Option<Box<Reservation>>,
     waiting: Cell<usize>,
     /// Why it could not be opened.
@@ -169,16 +169,16 @@ pub(crate) struct Opening {
 }
 
 /// On drop, unregisters a pending connection and wakes the requests that wait for it.
-pub(crate) struct OpeningGuard<'a>(&'a Http2Connections, Rc<Opening>);
+pub(crate) struct PendingConnectionGuard<'a>(&'a Http2Connections, Rc<PendingConnection>);
 
-impl OpeningGuard<'_> {
+impl PendingConnectionGuard<'_> {
     /// Wakes the waiting requests. They fail with `failure`, if there is one.
     pub(crate) fn end(self, failure: Option<Reason>) {
         self.1.failed.set(failure);
     }
 }
 
-impl Drop for OpeningGuard<'_> {
+impl Drop for PendingConnectionGuard<'_> {
     fn drop(&mut self) {
         self.0.openings.borrow_mut().retain(|opening| !Rc::ptr_eq(opening, &self.1));
         self.1.ended.notify_waiters();
@@ -205,8 +205,8 @@ impl Http2Connections {
     /// idle for too long or no request can use them.
     pub(crate) fn sweep(&self) {
         self.connections.borrow_mut().retain(|connection| {
-            let is_over = connection.reservation.as_ref().is_some_and(|reservation| reservation.is_over());
-            connection.is_good() && !(connection.is_idle() && is_over)
+            let is_obsolete = connection.reservation.as_ref().is_some_and(|reservation| reservation.is_obsolete());
+            connection.is_usable() && !(connection.is_idle() && is_obsolete)
         });
     }
 
@@ -224,7 +224,7 @@ impl Http2Connections {
     /// connections may be opened, uses the one with the fewest requests.
     pub(crate) fn take(&self, reservation: Option<&Reservation>) -> Option<StreamSlot> {
         let mut connections = self.connections.borrow_mut();
-        connections.retain(|connection| connection.is_good());
+        connections.retain(|connection| connection.is_usable());
         let matching =
             || connections.iter().filter(|connection| connection.reservation.as_deref() == reservation);
         if let Some(connection) = matching().find(|connection| connection.has_room()) {
@@ -247,7 +247,7 @@ impl Http2Connections {
 
     /// Returns a connection that is being opened with this reservation, unless it already has as
     /// many waiting requests as it can take.
-    pub(crate) fn opening(&self, reservation: Option<&Reservation>, limit: usize) -> Option<Rc<Opening>> {
+    pub(crate) fn opening(&self, reservation: Option<&Reservation>, limit: usize) -> Option<Rc<PendingConnection>> {
         let most = self.streams_max.get().min(limit);
         let openings = self.openings.borrow();
         let mut matching = openings.iter().filter(|opening| opening.reservation.as_deref() == reservation);
@@ -263,15 +263,15 @@ impl Http2Connections {
     }
 
     /// Announces that a connection is being opened, until the guard is dropped.
-    pub(crate) fn open(&self, reservation: Option<&Reservation>) -> OpeningGuard<'_> {
+    pub(crate) fn open(&self, reservation: Option<&Reservation>) -> PendingConnectionGuard<'_> {
         let reservation = reservation.cloned().map(Box::new);
-        let opening = Rc::new(Opening { reservation, ..Opening::default() });
+        let opening = Rc::new(PendingConnection { reservation, ..PendingConnection::default() });
         self.openings.borrow_mut().push(opening.clone());
-        OpeningGuard(self, opening)
+        PendingConnectionGuard(self, opening)
     }
 }
 
-impl Opening {
+impl PendingConnection {
     /// Waits until the connection is open. Returns the reason if that failed.
     pub(crate) async fn wait(&self) -> Result<(), Reason> {
         self.waiting.set(self.waiting.get() + 1);

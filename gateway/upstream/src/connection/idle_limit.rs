@@ -8,12 +8,12 @@ use std::cell::Cell;
 
 /// The learned idle limit is the observed idle time divided by this. The margin is needed because
 /// the gateway notices a close up to a second late, and some targets close a second late.
-const DIVISOR: u64 = 3;
+const SAFETY_DIVISOR: u64 = 3;
 /// A close after less idle time is ignored: no common server has such a short idle timeout.
 const IDLE_MS_MIN: u64 = 1_000;
 /// How long a limit is remembered. The target may have closed the connection for another reason, such
 /// as a restart.
-const MEMORY_MS: u64 = 10 * 60 * 1_000;
+const LIMIT_TTL_MS: u64 = 10 * 60 * 1_000;
 
 /// The idle limit that one worker has learned for a target.
 #[derive(Debug)]
@@ -42,15 +42,15 @@ impl IdleLimit {
 
     /// Records that a connection was found closed after it had been idle for this long.
     pub(crate) fn record_close(&self, idle_ms: u64, now_ms: u64) {
-        if idle_ms >= IDLE_MS_MIN && idle_ms / DIVISOR < self.idle_ms_max.get() {
-            self.idle_ms_max.set(idle_ms / DIVISOR);
+        if idle_ms >= IDLE_MS_MIN && idle_ms / SAFETY_DIVISOR < self.idle_ms_max.get() {
+            self.idle_ms_max.set(idle_ms / SAFETY_DIVISOR);
             self.learned_at_ms.set(now_ms);
         }
     }
 
     /// Forgets the limit if it was learned long ago.
     pub(crate) fn expire(&self, now_ms: u64) {
-        if now_ms.saturating_sub(self.learned_at_ms.get()) > MEMORY_MS {
+        if now_ms.saturating_sub(self.learned_at_ms.get()) > LIMIT_TTL_MS {
             self.idle_ms_max.set(u64::MAX);
         }
     }

@@ -55,7 +55,7 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     /// True if no request can ever use the connection again.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_obsolete(&self) -> bool {
         self.login.as_ref().is_some_and(LoginOwner::is_gone)
     }
 
@@ -157,7 +157,7 @@ impl Pool {
         loop {
             let at = idle.iter().rposition(|idle| idle.connection.reservation.as_deref() == reservation)?;
             let taken = idle.remove(at);
-            if !self.is_old(&taken, now) && self.is_open(&taken, now) {
+            if !self.is_expired(&taken, now) && self.is_open(&taken, now) {
                 return Some(taken.connection);
             }
         }
@@ -178,7 +178,7 @@ impl Pool {
     }
 
     /// True if the connection has been idle for too long. Its target may close it at any moment.
-    fn is_old(&self, idle: &Idle, now_ms: u64) -> bool {
+    fn is_expired(&self, idle: &Idle, now_ms: u64) -> bool {
         let idle_ms = now_ms.saturating_sub(idle.since_ms);
         // The learned limit spares authenticated connections, to avoid another login.
         idle_ms > idle.connection.idle_ms_max
@@ -196,11 +196,11 @@ impl Pool {
 
     /// True if an idle connection is too old or useless, or if its permit is needed.
     fn should_close(&self, idle: &Idle, now_ms: u64) -> bool {
-        self.is_old(idle, now_ms)
+        self.is_expired(idle, now_ms)
             || match &idle.connection.reservation {
                 None => idle.connection.is_needed_elsewhere(self.waiting.get()),
                 Some(reservation) => {
-                    reservation.is_over()
+                    reservation.is_obsolete()
                         || idle.can_be_closed(now_ms) && idle.connection.is_needed_elsewhere(0)
                 }
             }
@@ -210,7 +210,7 @@ impl Pool {
     pub(crate) fn put(&self, connection: Http1Connection) {
         let (waiting, returned_count) = (self.waiting.get(), self.returned_count.get().wrapping_add(1));
         self.returned_count.set(returned_count);
-        if connection.reservation.as_deref().is_some_and(Reservation::is_over) || connection.idle_ms_max == 0
+        if connection.reservation.as_deref().is_some_and(Reservation::is_obsolete) || connection.idle_ms_max == 0
         {
             return;
         }

@@ -7,7 +7,7 @@ use base::random;
 use gateway_core::support::timer;
 
 /// The fixed-point value for 100 % of the requests: the sum of all shares.
-pub(crate) const WHOLE: u64 = 1 << 16;
+pub(crate) const TOTAL_SHARE: u64 = 1 << 16;
 /// How many requests a healthy level can take, in percent of all. With 140 %, a level takes all
 /// requests until about 29 % of it are unavailable (the overprovisioning factor of Envoy).
 const CAPACITY_PERCENT: u64 = 140;
@@ -24,7 +24,7 @@ pub(crate) struct LevelHealth {
 /// The share of one level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Share {
-    /// The level's part of [`WHOLE`].
+    /// The level's part of [`TOTAL_SHARE`].
     pub(crate) part: u32,
     /// True if too few endpoints are available, so requests also go to unavailable ones.
     pub(crate) is_in_panic: bool,
@@ -61,7 +61,7 @@ impl LevelShares {
 
     /// Maps a 64-bit number to a level, in proportion to the shares.
     pub(crate) fn pick(&self, number: u64) -> usize {
-        let position = random::scaled(number, WHOLE);
+        let position = random::scaled(number, TOTAL_SHARE);
         let is_chosen = |level: &AtomicU32| position < u64::from(level.load(Relaxed) >> 1);
         self.levels.iter().position(is_chosen).unwrap_or(0)
     }
@@ -79,23 +79,23 @@ impl LevelShares {
 /// requests are divided by size.
 fn split(levels: &[LevelHealth], panic_percent: u32) -> Vec<Share> {
     let part = |value: u64, whole: u64, percent: u64| {
-        let part = (u128::from(value) * u128::from(WHOLE * percent)).checked_div(u128::from(whole) * 100);
-        part.map(|part| u64::try_from(part).unwrap_or(WHOLE).min(WHOLE))
+        let part = (u128::from(value) * u128::from(TOTAL_SHARE * percent)).checked_div(u128::from(whole) * 100);
+        part.map(|part| u64::try_from(part).unwrap_or(TOTAL_SHARE).min(TOTAL_SHARE))
     };
     let capacity = |level: &LevelHealth| part(level.available, level.all, CAPACITY_PERCENT).unwrap_or(0);
-    let total_capacity = levels.iter().map(capacity).sum::<u64>().min(WHOLE);
+    let total_capacity = levels.iter().map(capacity).sum::<u64>().min(TOTAL_SHARE);
     let all: u64 = levels.iter().map(|level| level.all).sum();
     let last = levels.iter().rposition(|level| level.all > 0).unwrap_or(0);
-    let mut left = WHOLE;
+    let mut left = TOTAL_SHARE;
     let shares = levels.iter().enumerate().map(|(at, level)| {
-        let wanted = match (capacity(level) * WHOLE).checked_div(total_capacity) {
+        let wanted = match (capacity(level) * TOTAL_SHARE).checked_div(total_capacity) {
             Some(part) => part,
             None => part(level.all, all, 100).unwrap_or(0),
         };
         let part = if at == last { left } else { wanted.min(left) };
         left -= part;
         let is_in_panic =
-            total_capacity < WHOLE && level.available * 100 < level.all * u64::from(panic_percent);
+            total_capacity < TOTAL_SHARE && level.available * 100 < level.all * u64::from(panic_percent);
         Share { part: u32::try_from(part).unwrap_or(0), is_in_panic }
     });
     shares.collect()
@@ -111,7 +111,7 @@ mod tests {
         let levels: Vec<LevelHealth> =
             available.iter().map(|available| LevelHealth { available: *available, all: 100 }).collect();
         let shares = split(&levels, panic_percent);
-        assert_eq!(shares.iter().map(|share| u64::from(share.part)).sum::<u64>(), WHOLE);
+        assert_eq!(shares.iter().map(|share| u64::from(share.part)).sum::<u64>(), TOTAL_SHARE);
         shares.iter().map(|share| ((share.part * 100 + (1 << 15)) >> 16, share.is_in_panic)).collect()
     }
 

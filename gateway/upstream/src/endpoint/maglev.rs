@@ -23,7 +23,7 @@ pub(crate) struct Table {
 }
 
 /// The state of one endpoint while the table is filled.
-struct Turns {
+struct FillState {
     index: u16,
     offset: usize,
     skip: usize,
@@ -72,12 +72,12 @@ fn fingerprint_of<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> u128 {
 }
 
 fn entries<'a>(endpoints: impl Iterator<Item = (&'a str, u32)>) -> Box<[u16]> {
-    let mut labelled: Vec<(&str, Turns)> = (endpoints.zip(0_u16..))
+    let mut labelled: Vec<(&str, FillState)> = (endpoints.zip(0_u16..))
         .map(|((label, weight), index)| {
             let hash = SipHasher13::new_with_keys(SEED.0, SEED.1).hash(label.as_bytes());
             let offset = usize::try_from(hash.h1 % SIZE as u64).unwrap_or(0);
             let skip = usize::try_from(hash.h2 % (SIZE as u64 - 1)).unwrap_or(0) + 1;
-            (label, Turns { index, offset, skip, tried: 0, weight: weight.into(), due: 0 })
+            (label, FillState { index, offset, skip, tried: 0, weight: weight.into(), due: 0 })
         })
         .collect();
     labelled.sort_unstable_by_key(|(label, _)| *label);

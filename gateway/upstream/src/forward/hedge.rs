@@ -81,7 +81,7 @@ pub(super) async fn race<'a>(
             biased;
             (at, attempted) = first_finished(&mut race.attempts) => {
                 let running = race.attempts.remove(at);
-                if let Some(finished) = race.judge(running, attempted, record) {
+                if let Some(finished) = race.evaluate_attempt(running, attempted, record) {
                     return finished;
                 }
             }
@@ -119,7 +119,7 @@ struct RunningAttempt<'r, 'a> {
     attempt: Pin<Box<dyn Future<Output = Result<TargetResponse, FailedAttempt>> + 'r>>,
     began: Instant,
     /// Records the response time. `None` for hedges: a hedge that is dropped early would look fast.
-    timing: Option<Timing<'a>>,
+    timing: Option<ResponseTimer<'a>>,
     is_hedge: bool,
     /// Counts a hedge at the upstream, if that limits requests. The first attempt is already
     /// counted.
@@ -148,7 +148,7 @@ impl<'r, 'a> Race<'r, 'a> {
             target: next.endpoint,
             attempt: Box::pin(forwarding.attempt(forwarding.caller, next, request)),
             began,
-            timing: response_times.map(|response_times| Timing { response_times, began }),
+            timing: response_times.map(|response_times| ResponseTimer { response_times, began }),
             is_hedge: false,
             _in_flight: None,
         });
@@ -186,7 +186,7 @@ impl<'r, 'a> Race<'r, 'a> {
 
     /// Evaluates a finished attempt. Returns the result of the whole request, or `None` if other
     /// attempts may still succeed.
-    fn judge(
+    fn evaluate_attempt(
         &mut self,
         mut running: RunningAttempt<'r, 'a>,
         attempted: Result<TargetResponse, FailedAttempt>,
@@ -247,12 +247,12 @@ async fn first_finished(
 
 /// Records how long an attempt took when it is dropped: after its response, or because another
 /// attempt won or the client left.
-struct Timing<'a> {
+struct ResponseTimer<'a> {
     response_times: &'a ResponseTimes,
     began: Instant,
 }
 
-impl Drop for Timing<'_> {
+impl Drop for ResponseTimer<'_> {
     fn drop(&mut self) {
         self.response_times.record(self.began.elapsed(), timer::now_ms());
     }

@@ -84,7 +84,7 @@ impl Copies {
             let body = std::mem::replace(request.body_mut(), RequestBody::Empty);
             // A body that is known to be too large is not saved.
             let too_large = body.size_hint().lower() > BODY_BYTES_MAX as u64;
-            Replay::new(body, if too_large { 0 } else { BODY_BYTES_MAX }, &client.kept_bytes)
+            Replay::new(body, if too_large { 0 } else { BODY_BYTES_MAX }, &client.replay_memory)
         });
         if let Some(body) = body.clone().and_then(Replay::restart) {
             *request.body_mut() = body;

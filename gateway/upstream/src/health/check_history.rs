@@ -31,12 +31,12 @@ pub(super) enum OtherNodes {
 #[derive(Debug, Default)]
 pub(super) struct CheckHistory {
     /// The outcome of the latest local check, and how many consecutive checks had that outcome.
-    in_a_row: (bool, u32),
+    streak: (bool, u32),
     results: SmallVec<[NodeResult; 2]>,
 }
 
 /// Returns how long another node's result is valid: long enough to tolerate one lost message.
-pub(crate) fn valid_ms(active: &Active) -> u64 {
+pub(crate) fn result_ttl_ms(active: &Active) -> u64 {
     timer::millis(active.interval * 5 / 2 + active.timeout + Duration::from_millis(500))
 }
 
@@ -48,8 +48,8 @@ impl CheckHistory {
 
     /// Returns the valid results of other nodes.
     pub(super) fn results(&self, active: &Active, now_ms: u64) -> impl Iterator<Item = &NodeResult> {
-        let valid_ms = valid_ms(active);
-        self.results.iter().filter(move |result| now_ms.saturating_sub(result.at_ms) <= valid_ms)
+        let result_ttl_ms = result_ttl_ms(active);
+        self.results.iter().filter(move |result| now_ms.saturating_sub(result.at_ms) <= result_ttl_ms)
     }
 
     /// Returns the combined results of the other nodes.
@@ -66,11 +66,11 @@ impl CheckHistory {
 
     /// Records a check by this node. Returns `true` if the target is unhealthy after it.
     pub(super) fn record_own(&mut self, active: &Active, unhealthy: bool, good: bool) -> bool {
-        let count = match self.in_a_row {
+        let count = match self.streak {
             (before, count) if before == good => count.saturating_add(1),
             _ => 1,
         };
-        self.in_a_row = (good, count);
+        self.streak = (good, count);
         match good {
             true => unhealthy && count < active.healthy,
             false => unhealthy || count >= active.unhealthy,
@@ -80,8 +80,8 @@ impl CheckHistory {
     /// Records a result of another node. Returns `true` if this node should check the target soon,
     /// because the result contradicts its current state.
     pub(super) fn receive(&mut self, active: &Active, unhealthy: bool, result: NodeResult) -> bool {
-        let valid_ms = valid_ms(active);
-        let is_valid = |known: &NodeResult| result.at_ms.saturating_sub(known.at_ms) <= valid_ms;
+        let result_ttl_ms = result_ttl_ms(active);
+        let is_valid = |known: &NodeResult| result.at_ms.saturating_sub(known.at_ms) <= result_ttl_ms;
         let before = match self.results.iter_mut().find(|known| known.by == result.by) {
             Some(known) => {
                 let before = is_valid(known).then_some(known.is_healthy);
@@ -103,9 +103,9 @@ impl CheckHistory {
             return false;
         }
         let enough = if result.is_healthy { active.healthy } else { active.unhealthy };
-        let known = Some(self.in_a_row).filter(|(good, _)| *good == result.is_healthy);
+        let known = Some(self.streak).filter(|(good, _)| *good == result.is_healthy);
         let count = known.map_or(0, |(_, count)| count).max(enough.saturating_sub(1));
-        self.in_a_row = (result.is_healthy, count);
+        self.streak = (result.is_healthy, count);
         true
     }
 }
@@ -163,7 +163,7 @@ mod tests {
     fn a_repeated_result_counts_again_after_the_old_one_has_expired() {
         let (active, mut history) = (active(), CheckHistory::default());
         assert!(history.receive(&active, false, result(2, false, 1)));
-        assert!(history.receive(&active, false, result(2, false, 2 + valid_ms(&active))));
+        assert!(history.receive(&active, false, result(2, false, 2 + result_ttl_ms(&active))));
     }
 
     #[test]
@@ -175,8 +175,8 @@ mod tests {
         assert_eq!(history.others(&active, 200), OtherNodes::Unhealthy);
         history.receive(&active, false, result(3, true, 300));
         assert_eq!(history.others(&active, 300), OtherNodes::Healthy);
-        assert_eq!(history.others(&active, 300 + valid_ms(&active)), OtherNodes::Healthy);
-        assert_eq!(history.others(&active, 301 + valid_ms(&active)), OtherNodes::Unknown);
+        assert_eq!(history.others(&active, 300 + result_ttl_ms(&active)), OtherNodes::Healthy);
+        assert_eq!(history.others(&active, 301 + result_ttl_ms(&active)), OtherNodes::Unknown);
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
             history.receive(&active, false, result(by, true, 1));
         }
         assert_eq!(history.results.len(), RESULTS_MAX);
-        history.receive(&active, false, result(100, true, 2 + valid_ms(&active)));
+        history.receive(&active, false, result(100, true, 2 + result_ttl_ms(&active)));
         assert_eq!(history.results.len(), 1);
     }
 }

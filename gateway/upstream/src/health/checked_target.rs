@@ -12,7 +12,7 @@ use model::upstream::Active;
 use siphasher::sip128::SipHasher13;
 
 use super::{
-    check_history::{CheckHistory, OtherNodes, valid_ms},
+    check_history::{CheckHistory, OtherNodes, result_ttl_ms},
     checks::{CheckResult, CheckingNodes, Checks},
     probe::CheckFailure,
 };
@@ -59,7 +59,7 @@ impl CheckedTarget {
             is_running: Cell::new(false),
             history: RefCell::default(),
             last_own_result: Cell::new(None),
-            waits_until_ms: Cell::new(if is_shared { now_ms + valid_ms(active) } else { 0 }),
+            waits_until_ms: Cell::new(if is_shared { now_ms + result_ttl_ms(active) } else { 0 }),
             own_checks_until_ms: Cell::new(0),
             seen_failures: Cell::new(0),
         };
@@ -93,7 +93,7 @@ impl CheckedTarget {
         let digest = self.compute_digest(active);
         if self.digest.replace(digest) != digest {
             self.history.borrow_mut().forget_others();
-            self.waits_until_ms.set(timer::now_ms() + valid_ms(active));
+            self.waits_until_ms.set(timer::now_ms() + result_ttl_ms(active));
         }
     }
 

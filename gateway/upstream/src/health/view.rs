@@ -8,7 +8,7 @@ use model::{
     api::{TargetCheckResult, TargetHealth, TargetHealthReport},
 };
 
-use super::check_history::valid_ms;
+use super::check_history::result_ttl_ms;
 use crate::{
     compiled::CompiledUpstream,
     endpoint::{
@@ -63,7 +63,7 @@ fn describe(upstream: &CompiledUpstream, endpoint: &Endpoint) -> TargetHealth {
 /// Returns the results of health checks that are still valid.
 fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<TargetCheckResult> {
     let Some(active) = &upstream.spec.health.active else { return Vec::new() };
-    let (valid_ms, now_ms) = (valid_ms(active), timer::now_ms());
+    let (result_ttl_ms, now_ms) = (result_ttl_ms(active), timer::now_ms());
     let results = endpoint.state.check_results.load();
     let results = results.iter().flat_map(|results| results.iter());
     let found = results.map(|result| TargetCheckResult {
@@ -71,5 +71,5 @@ fn check_results(upstream: &CompiledUpstream, endpoint: &Endpoint) -> Vec<Target
         well: result.is_healthy,
         age_ms: now_ms.saturating_sub(result.at_ms),
     });
-    found.filter(|found| found.age_ms <= valid_ms).collect()
+    found.filter(|found| found.age_ms <= result_ttl_ms).collect()
 }

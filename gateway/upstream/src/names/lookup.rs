@@ -72,7 +72,7 @@ pub fn start(
 }
 
 /// The state that all queries share.
-struct Resolving {
+struct LookupContext {
     names: Arc<Names>,
     resolver: RefCell<Resolver>,
     query_slots: Semaphore,
@@ -92,7 +92,7 @@ async fn run(
             return;
         }
     };
-    let resolving = Rc::new(Resolving { names, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
+    let resolving = Rc::new(LookupContext { names, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
     let mut watched = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -106,7 +106,7 @@ async fn run(
 }
 
 /// Resolves the name regularly until no upstream uses it.
-async fn keep_resolved(resolving: Rc<Resolving>, watched: Weak<WatchedName>) {
+async fn keep_resolved(resolving: Rc<LookupContext>, watched: Weak<WatchedName>) {
     let mut failures: u32 = 0;
     while let Some(name) = watched.upgrade() {
         let resolved = panics::catch_future(resolve(&resolving, &name, &mut failures)).await;
@@ -122,7 +122,7 @@ async fn keep_resolved(resolving: Rc<Resolving>, watched: Weak<WatchedName>) {
 }
 
 /// Resolves the name once. Returns the time until the next query.
-async fn resolve(resolving: &Resolving, watched: &WatchedName, failures: &mut u32) -> Duration {
+async fn resolve(resolving: &LookupContext, watched: &WatchedName, failures: &mut u32) -> Duration {
     let Ok(_slot) = resolving.query_slots.acquire().await else { return BACKOFF.max };
     resolving.resolver.borrow_mut().refresh();
     let handle = resolving.resolver.borrow().handle();

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use model::upstream::Budget as BudgetConfig;
 
 /// Unused tokens expire after this time.
-const MEMORY_MS: u64 = 10_000;
+const TOKEN_TTL_MS: u64 = 10_000;
 /// The price of a retry, in thousandths of a token. A request deposits 10 for each percent of the
 /// budget, and each millisecond adds 1 for each permitted retry per second.
 const RETRY_PRICE: u64 = 1_000;
@@ -37,15 +37,15 @@ impl Budget {
         let update = |packed: u64| {
             let (old_balance, at) = (packed >> 32, packed & LOW_32_BITS);
             let passed = match now.wrapping_sub(at) & LOW_32_BITS {
-                _ if packed == 0 => MEMORY_MS,
+                _ if packed == 0 => TOKEN_TTL_MS,
                 // The clocks of threads differ by some milliseconds.
                 passed if passed > LOW_32_BITS / 2 => 0,
                 passed => passed,
             };
-            let recent = passed.min(MEMORY_MS);
-            let kept = old_balance * (MEMORY_MS - recent) / MEMORY_MS;
+            let recent = passed.min(TOKEN_TTL_MS);
+            let kept = old_balance * (TOKEN_TTL_MS - recent) / TOKEN_TTL_MS;
             let by_requests = new_requests.saturating_mul(u64::from(config.percent) * 10);
-            let by_requests = by_requests.saturating_mul(MEMORY_MS) / passed.max(MEMORY_MS);
+            let by_requests = by_requests.saturating_mul(TOKEN_TTL_MS) / passed.max(TOKEN_TTL_MS);
             let by_time = u64::from(config.min_per_s) * recent;
             let balance = kept.saturating_add(by_requests).saturating_add(by_time).min(LOW_32_BITS);
             let left = balance.checked_sub(RETRY_PRICE);
@@ -107,7 +107,7 @@ mod tests {
                 (requests, now) = (requests + more, now + passed);
                 is_taken += (0..tries).filter(|_| budget.take(&config, requests, now)).count() as u64;
             }
-            let most = requests * u64::from(percent) * 10 + u64::from(min_per_s) * (MEMORY_MS + now);
+            let most = requests * u64::from(percent) * 10 + u64::from(min_per_s) * (TOKEN_TTL_MS + now);
             prop_assert!(is_taken * RETRY_PRICE <= most, "{is_taken} of {most}");
         }
     }

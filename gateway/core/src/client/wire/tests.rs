@@ -214,10 +214,10 @@ async fn a_waiting_client_can_send_limited_data_and_can_disconnect() {
     far.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     assert!(wire.begin(next(&wire).decoder, false).is_none());
     assert!(wire.poll_closed(&mut cx()).is_pending());
-    far.write_all(&vec![b'x'; 4 * AHEAD_BYTES_MAX]).await.unwrap();
+    far.write_all(&vec![b'x'; 4 * READ_AHEAD_BYTES_MAX]).await.unwrap();
     assert!(wire.poll_closed(&mut cx()).is_pending());
     let ahead = wire.incoming.borrow().buf.len();
-    assert!((AHEAD_BYTES_MAX..2 * AHEAD_BYTES_MAX).contains(&ahead), "{ahead}");
+    assert!((READ_AHEAD_BYTES_MAX..2 * READ_AHEAD_BYTES_MAX).contains(&ahead), "{ahead}");
     let (wire, mut far) = self::wire();
     far.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     next(&wire);

@@ -15,7 +15,7 @@ use super::DecodeError;
 use crate::support::timer::cpu_time;
 
 /// Results up to this size need one pass. Larger ones are measured first, then decompressed again.
-const UNMEASURED_BYTES_MAX: usize = 128 << 10;
+const SINGLE_PASS_BYTES_MAX: usize = 128 << 10;
 /// The maximum window size of zstd, as a power of two (RFC 9659).
 const ZSTD_WINDOW_BITS: u32 = 23;
 /// The maximum number of bytes that [`Decompression::step`] reads. A few bytes can make a decoder
@@ -96,7 +96,7 @@ impl Decompression {
             decoder: None,
             len: 0,
             kept: Vec::new(),
-            kept_max: UNMEASURED_BYTES_MAX,
+            kept_max: SINGLE_PASS_BYTES_MAX,
         }
     }
 
@@ -170,7 +170,7 @@ impl Decompression {
             Format::Deflate => Box::new(DeflateDecoder::new(input)),
             Format::Brotli => {
                 let first = input.rest.try_get_u8().map_err(|_| DecodeError::Invalid)?;
-                let first = Cursor::new([with_small_window(first, self.bytes_max)?]);
+                let first = Cursor::new([shrink_brotli_window(first, self.bytes_max)?]);
                 Box::new(brotli::Decompressor::new(Read::chain(first, input), 4096))
             }
             Format::Zstd => {
@@ -239,7 +239,7 @@ impl Read for Input {
 /// Rewrites the first byte of a Brotli stream to shrink its window to about `bytes_max` (RFC 7932,
 /// section 9.1), because the decoder fills its whole window before it returns anything. The output
 /// is the same for every window that holds all of the content.
-fn with_small_window(first: u8, bytes_max: usize) -> Result<u8, DecodeError> {
+fn shrink_brotli_window(first: u8, bytes_max: usize) -> Result<u8, DecodeError> {
     // Reject the large-window extension (up to 1 GiB), which is not valid in HTTP.
     if first & 0x7f == 0x11 {
         return Err(DecodeError::Invalid);
@@ -308,7 +308,7 @@ mod tests {
 
     #[test]
     fn bodies_are_decompressed_up_to_a_limit() {
-        for length in [1_000, UNMEASURED_BYTES_MAX, 300_000] {
+        for length in [1_000, SINGLE_PASS_BYTES_MAX, 300_000] {
             let text: Vec<u8> =
                 (0..).flat_map(|n: u32| format!("item {n}, ").into_bytes()).take(length).collect();
             let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
@@ -382,9 +382,9 @@ mod tests {
     fn the_sender_of_brotli_does_not_choose_how_much_memory_is_used() {
         assert_eq!(decode("br", &with_brotli(b"text", 25), 100), Err(DecodeError::Invalid));
         // A window of 16 MiB becomes one of 2 MiB for a limit of 1 MiB.
-        assert_eq!(with_small_window(0xaf, 1 << 20), Ok(0xa9));
-        assert_eq!(with_small_window(0xaf, 16 << 20), Ok(0xaf));
+        assert_eq!(shrink_brotli_window(0xaf, 1 << 20), Ok(0xa9));
+        assert_eq!(shrink_brotli_window(0xaf, 16 << 20), Ok(0xaf));
         // Windows of 64 KiB and 128 KiB have other codes.
-        assert_eq!((with_small_window(0xae, 1), with_small_window(0x01, 1)), (Ok(0xae), Ok(0x01)));
+        assert_eq!((shrink_brotli_window(0xae, 1), shrink_brotli_window(0x01, 1)), (Ok(0xae), Ok(0x01)));
     }
 }

@@ -7,9 +7,9 @@ use bytes::BytesMut;
 /// The initial capacity of a buffer. Most heads with small bodies fit into it.
 pub const BYTES: usize = 8 * 1024;
 /// The maximum capacity of a buffer that is returned to the pool.
-const KEPT_BYTES_MAX: usize = 4 * BYTES;
+const POOLED_BYTES_MAX: usize = 4 * BYTES;
 /// The maximum number of buffers in each pool of a thread.
-const KEPT_MAX: usize = 64;
+const POOL_LEN_MAX: usize = 64;
 
 thread_local! {
     static READ: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
@@ -32,10 +32,10 @@ pub fn make_room(buf: &mut BytesMut, bytes: usize) {
 }
 
 /// Returns a read buffer to the pool, unless it holds data or is still shared.
-pub fn give_read(mut buf: BytesMut) {
-    if buf.is_empty() && buf.try_reclaim(BYTES) && buf.capacity() <= KEPT_BYTES_MAX {
+pub fn recycle_read(mut buf: BytesMut) {
+    if buf.is_empty() && buf.try_reclaim(BYTES) && buf.capacity() <= POOLED_BYTES_MAX {
         READ.with_borrow_mut(|kept| {
-            if kept.len() < KEPT_MAX {
+            if kept.len() < POOL_LEN_MAX {
                 kept.push(buf);
             }
         });
@@ -48,11 +48,11 @@ pub(crate) fn take_write() -> Vec<u8> {
 }
 
 /// Returns a write buffer to the pool.
-pub(crate) fn give_write(mut out: Vec<u8>) {
-    if (1..=KEPT_BYTES_MAX).contains(&out.capacity()) {
+pub(crate) fn recycle_write(mut out: Vec<u8>) {
+    if (1..=POOLED_BYTES_MAX).contains(&out.capacity()) {
         out.clear();
         WRITE.with_borrow_mut(|kept| {
-            if kept.len() < KEPT_MAX {
+            if kept.len() < POOL_LEN_MAX {
                 kept.push(out);
             }
         });

@@ -67,7 +67,7 @@ impl Chunks {
     }
 
     /// Records that all data of a chunk was read. A CRLF must follow.
-    pub(crate) fn data_ended(&mut self) {
+    pub(crate) fn end_data(&mut self) {
         self.state = State::DataCr;
     }
 

@@ -5,7 +5,7 @@ use std::{cell::RefCell, time::SystemTime};
 use crate::support::timer;
 
 /// How long a formatted date is cached (RFC 9110, section 6.6.1, allows an approximation).
-const FRESH_MS: u64 = 500;
+const CACHE_MS: u64 = 500;
 
 struct FormattedDate {
     text: String,
@@ -20,7 +20,7 @@ thread_local! {
 pub(crate) fn write(out: &mut Vec<u8>) {
     DATE.with_borrow_mut(|date| {
         let now_ms = timer::now_ms();
-        if date.text.is_empty() || now_ms.saturating_sub(date.at_ms) > FRESH_MS {
+        if date.text.is_empty() || now_ms.saturating_sub(date.at_ms) > CACHE_MS {
             *date = FormattedDate { text: httpdate::fmt_http_date(SystemTime::now()), at_ms: now_ms };
         }
         out.extend_from_slice(b"date: ");

@@ -72,15 +72,15 @@ impl Decoder {
     /// Creates a decoder for a chunked request body. `trailer_bytes_max` limits the size of the
     /// trailers.
     pub(crate) fn chunked(trailer_bytes_max: usize) -> Self {
-        Self::in_chunks(trailer_bytes_max, false)
+        Self::new_chunked(trailer_bytes_max, false)
     }
 
     /// Creates a decoder for a chunked response body, which may have white space after chunk sizes.
     pub(crate) fn lenient_chunked(trailer_bytes_max: usize) -> Self {
-        Self::in_chunks(trailer_bytes_max, true)
+        Self::new_chunked(trailer_bytes_max, true)
     }
 
-    fn in_chunks(trailer_bytes_max: usize, is_lenient: bool) -> Self {
+    fn new_chunked(trailer_bytes_max: usize, is_lenient: bool) -> Self {
         let (chunks, trailers) = (Chunks::new(is_lenient), Lines::default());
         Self::Chunked(Box::new(Chunked { part: Part::Line, chunks, trailers, trailer_bytes_max }))
     }
@@ -139,7 +139,7 @@ impl Chunked {
                     let data = take(buf, left);
                     if *left == 0 {
                         self.part = Part::Line;
-                        self.chunks.data_ended();
+                        self.chunks.end_data();
                     }
                     return Ok(Decoded::Data(data));
                 }

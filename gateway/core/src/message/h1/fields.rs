@@ -62,8 +62,8 @@ pub(crate) fn read_trailers(trailers: &Bytes, lines: &Lines) -> Result<HeaderMap
 /// Parses the name and the value of a line.
 fn line(head: &Bytes, (begin, end): (usize, usize)) -> Result<(HeaderName, HeaderValue), ParseError> {
     let line = &head[begin..end];
-    let colon = memchr(b':', line).ok_or_else(|| bad_name(line))?;
-    let name = HeaderName::from_bytes(&line[..colon]).map_err(|_| bad_name(&line[..colon]))?;
+    let colon = memchr(b':', line).ok_or_else(|| invalid_name_error(line))?;
+    let name = HeaderName::from_bytes(&line[..colon]).map_err(|_| invalid_name_error(&line[..colon]))?;
     let (from, to) = trimmed(line, colon + 1);
     let value = HeaderValue::from_maybe_shared(head.slice(begin + from..begin + to))
         .map_err(|_| ParseError::Syntax)?;
@@ -71,7 +71,7 @@ fn line(head: &Bytes, (begin, end): (usize, usize)) -> Result<(HeaderName, Heade
 }
 
 /// Returns the error for an invalid header name.
-fn bad_name(name: &[u8]) -> ParseError {
+fn invalid_name_error(name: &[u8]) -> ParseError {
     let space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     if space(name.first()) || space(name.last()) { ParseError::WhiteSpace } else { ParseError::Syntax }
 }

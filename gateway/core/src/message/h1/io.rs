@@ -174,7 +174,7 @@ impl WithFirstBytes {
     /// Returns the buffer to the pool when it is empty.
     fn release_buffer(&mut self) {
         if self.first.is_empty() {
-            buffers::give_read(std::mem::take(&mut self.first));
+            buffers::recycle_read(std::mem::take(&mut self.first));
         }
     }
 }

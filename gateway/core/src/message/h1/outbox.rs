@@ -235,7 +235,7 @@ impl Outbox {
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        buffers::give_write(std::mem::take(&mut self.out));
+        buffers::recycle_write(std::mem::take(&mut self.out));
     }
 }
 

@@ -53,7 +53,7 @@ impl Reader {
             return Ok(None);
         }
         let end = match self.lines.scan(buf, limits.head_bytes_max, limits.headers_max + 1) {
-            Err(ParseError::HeadTooLarge) => return Err(self.too_large(buf, limits)),
+            Err(ParseError::HeadTooLarge) => return Err(self.size_limit_error(buf, limits)),
             end => end?,
         };
         let Some(end) = end else { return Ok(None) };
@@ -64,7 +64,7 @@ impl Reader {
     }
 
     /// Returns the error for a head that exceeds the size limit.
-    fn too_large(&self, head: &[u8], limits: &Limits) -> ParseError {
+    fn size_limit_error(&self, head: &[u8], limits: &Limits) -> ParseError {
         let first = self.lines.bounds().next().map_or(limits.head_bytes_max + 1, |(_, end)| end);
         if first > METHOD_BYTES_MAX && memchr(b' ', &head[..=METHOD_BYTES_MAX]).is_none() {
             ParseError::MethodTooLong

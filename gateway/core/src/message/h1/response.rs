@@ -38,7 +38,7 @@ pub fn read(
     bytes_max: usize,
 ) -> Result<Option<Head>, ParseError> {
     if buf.first().is_some_and(|first| *first != b'H') {
-        other_protocol(buf)?;
+        reject_other_protocols(buf)?;
     }
     let (end, is_valid) = match lines.scan(buf, bytes_max, HEADERS_MAX + 1) {
         Err(ParseError::LineEnd) => (repair::end(&buf[..buf.len().min(bytes_max.saturating_add(1))])?, false),
@@ -69,7 +69,7 @@ pub fn read(
 /// Recognises targets that speak another protocol than HTTP/1: an HTTP/2 server begins with a
 /// SETTINGS or GOAWAY frame (RFC 9113, section 4.1), and a TLS server responds with an alert (RFC
 /// 8446, section 5.1).
-fn other_protocol(bytes: &[u8]) -> Result<(), ParseError> {
+fn reject_other_protocols(bytes: &[u8]) -> Result<(), ParseError> {
     const ALERT: u8 = 21;
     const SETTINGS: u8 = 4;
     const GOAWAY: u8 = 7;

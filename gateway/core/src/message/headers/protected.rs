@@ -1,7 +1,7 @@
 //! Protected headers: they state the client's identity or address. Only trusted peers may send
 //! them, because other clients could use them to pretend to be someone else.
 
-use super::spelling::{begins_like, has_punctuation, resembles_hyphen};
+use super::spelling::{has_prefix_in_any_spelling, has_punctuation, resembles_hyphen};
 
 /// Prefixes of protected headers: the gateway's own, and those in which common proxies send the
 /// authenticated user.
@@ -28,7 +28,7 @@ const PROTECTED_PREFIXES: [&str; 20] = [
     "x-tls-client",
 ];
 /// Protected headers for the client's identity or permitted path that no prefix covers.
-const OF_IDENTITY: [&str; 4] = ["client-cert", "client-cert-chain", "x-original-url", "x-rewrite-url"];
+const IDENTITY_HEADERS: [&str; 4] = ["client-cert", "client-cert-chain", "x-original-url", "x-rewrite-url"];
 /// Protected headers in which a proxy reports the client's address and connection. All other
 /// protected headers state the client's identity or permitted path, for example `X-Forwarded-User`
 /// and `X-Original-Url`.
@@ -90,12 +90,12 @@ pub struct Trust {
 /// True if only trusted peers may send the header.
 pub(super) fn is_protected(name: &str) -> bool {
     OF_CLIENT_CONNECTION.contains(&name)
-        || OF_IDENTITY.contains(&name)
+        || IDENTITY_HEADERS.contains(&name)
         || PROTECTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// True for a protected header that states the client's identity.
-pub(super) fn is_of_identity(name: &str) -> bool {
+pub(super) fn is_identity_header(name: &str) -> bool {
     is_protected(name) && !OF_CLIENT_CONNECTION.contains(&name)
 }
 
@@ -112,7 +112,7 @@ pub(super) fn must_not_send(name: &str, trust: Trust) -> bool {
     // digit like `-` (RFC 3875, section 4.1.18).
     let mut normalised = [0; NAME_BYTES_MAX];
     let Some(normalised) = normalised.get_mut(..name.len()) else {
-        return PROTECTED_PREFIXES.iter().any(|prefix| begins_like(name, prefix));
+        return PROTECTED_PREFIXES.iter().any(|prefix| has_prefix_in_any_spelling(name, prefix));
     };
     for (to, from) in normalised.iter_mut().zip(name.bytes()) {
         *to = if resembles_hyphen(from) { b'-' } else { from };
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn headers_with_the_address_of_a_client_need_a_trusted_proxy() {
-        for name in crate::client::client_address::UNREAD {
+        for name in crate::client::client_address::IGNORED_HEADERS {
             assert!(must_not_send(name.as_str(), Trust::default()), "{name}");
             assert!(!must_not_send(name.as_str(), Trust { addresses: true, identity: false }), "{name}");
         }

@@ -22,7 +22,7 @@ pub fn is_same_for_some(name: impl AsRef<str>, other: impl AsRef<str>) -> bool {
 }
 
 /// True if some servers treat the name as if it began with `prefix`.
-pub fn begins_like(name: &str, prefix: &str) -> bool {
+pub fn has_prefix_in_any_spelling(name: &str, prefix: &str) -> bool {
     name.get(..prefix.len()).is_some_and(|beginning| is_same_for_some(beginning, prefix))
 }
 

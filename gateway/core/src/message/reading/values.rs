@@ -61,7 +61,7 @@ impl<'r> Values<'r> {
 
     /// Adds the strings that targets decode from invalid UTF-8: with replacement characters, or as
     /// Latin-1.
-    fn with_repairs(mut self) -> Self {
+    fn with_lossy_decodings(mut self) -> Self {
         let broken = self.iter().flatten().filter(|bytes| str::from_utf8(bytes).is_err());
         let repairs: Vec<[String; 2]> = broken
             .map(|bytes| {
@@ -110,7 +110,7 @@ pub fn methods<'r>(sent: &'r str, query: Option<&str>, headers: &HeaderMap) -> V
 pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     let mut values = Values::new(Some(path.as_bytes().into()));
     let mut add = |other: String| values.add(Some(other.into_bytes().into()));
-    respelled(path, named).into_iter().for_each(&mut add);
+    respell_named_parts(path, named).into_iter().for_each(&mut add);
     if !path::has_readings(path) {
         return values;
     }
@@ -122,7 +122,7 @@ pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
     if let Ok(raw) = RawPath::read(&masked).or_else(|_| RawPath::read(path)) {
         for other in raw.readings() {
             let other = other.replace(PERCENT_MASK, "%").replace(SEMICOLON_MASK, ";");
-            respelled(&other, named).into_iter().chain([other]).for_each(&mut add);
+            respell_named_parts(&other, named).into_iter().chain([other]).for_each(&mut add);
         }
     }
     values
@@ -130,7 +130,7 @@ pub(super) fn path<'r>(path: &'r str, named: &[&str]) -> Values<'r> {
 
 /// Returns the path as seen by a target that ignores case and a trailing slash, if it differs. Only
 /// the `named` parts change, so ids and names keep their case.
-fn respelled(path: &str, named: &[&str]) -> Option<String> {
+fn respell_named_parts(path: &str, named: &[&str]) -> Option<String> {
     if !path::is_loose(path) && !named.iter().any(|text| path::is_loose(text)) {
         return None;
     }
@@ -159,7 +159,7 @@ pub(super) fn variable(encoded: &str) -> Values<'_> {
             values.add(Some(twice.into()));
         }
     }
-    values.with_repairs()
+    values.with_lossy_decodings()
 }
 
 /// Returns the values of a header: its lines as one list (RFC 9110, section 5.3), and each line alone.
@@ -195,7 +195,7 @@ pub fn header<'r>(headers: &'r HeaderMap, name: &str) -> Values<'r> {
             values.add(join(&all, separator));
         }
     }
-    values.with_repairs()
+    values.with_lossy_decodings()
 }
 
 /// Returns the decoded values of a query parameter: each occurrence, and all as one list. Parameters
@@ -231,7 +231,7 @@ pub fn parameter<'r>(query: Option<&'r str>, name: &str) -> Values<'r> {
             values.add(Some(percent::decode_form(value)));
         }
     }
-    values.with_repairs()
+    values.with_lossy_decodings()
 }
 
 /// Returns the encoded value of a pair that a target may treat as the parameter `name`, and whether

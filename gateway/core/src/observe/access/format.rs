@@ -30,9 +30,9 @@ impl Line<'_> {
         let mut count = 0;
         for (name, value) in self.headers(headers) {
             to.extend_from_slice(if count == 0 { &b",\"headers\":{"[..] } else { b"," });
-            json_text(name, to);
+            write_json_string(name, to);
             to.push(b':');
-            json_text(truncate(value, text_bytes_max), to);
+            write_json_string(truncate(value, text_bytes_max), to);
             count += 1;
         }
         if count > 0 {
@@ -91,7 +91,7 @@ pub(super) fn member(name: &str, item: Item<'_>, text_bytes_max: usize, to: &mut
     to.extend_from_slice(name.as_bytes());
     to.extend_from_slice(b"\":");
     match item {
-        Item::Text(text) => json_text(truncate(text, text_bytes_max), to),
+        Item::Text(text) => write_json_string(truncate(text, text_bytes_max), to),
         Item::Number(_) | Item::Millis(_) | Item::True | Item::Steps(_) => plain(item, to),
         Item::Address(_) | Item::Time(_) | Item::Trace(_) => {
             to.push(b'"');
@@ -143,7 +143,7 @@ pub(super) fn json(value: &impl serde::Serialize, to: &mut Vec<u8>) {
 }
 
 /// Writes a string as JSON.
-fn json_text(text: &str, to: &mut Vec<u8>) {
+fn write_json_string(text: &str, to: &mut Vec<u8>) {
     let is_plain = |byte: u8| (b' '..=b'~').contains(&byte) & (byte != b'"') & (byte != b'\\');
     // Unlike `all`, `fold` has no early exit, so the loop can be vectorized.
     if text.bytes().fold(true, |all, byte| all & is_plain(byte)) {

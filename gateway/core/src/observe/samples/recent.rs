@@ -147,7 +147,7 @@ impl CopiedRequest {
     }
 }
 
-struct Kept {
+struct StoredRequest {
     at_s: u64,
     /// Groups similar requests: they have the same description.
     description: String,
@@ -159,7 +159,7 @@ struct Kept {
 #[derive(Default)]
 pub(super) struct RecentRequests {
     /// The oldest first. No list is empty.
-    by_route: BTreeMap<Option<Name>, VecDeque<Kept>>,
+    by_route: BTreeMap<Option<Name>, VecDeque<StoredRequest>>,
     count: usize,
 }
 
@@ -167,23 +167,23 @@ impl RecentRequests {
     pub(super) fn add(&mut self, CopiedRequest { route, request }: CopiedRequest, now_s: u64) {
         let description = request.describe();
         let list = self.by_route.entry(route).or_default();
-        let is_similar = |kept: &Kept| kept.description == description;
+        let is_similar = |kept: &StoredRequest| kept.description == description;
         if list.iter().filter(|kept| is_similar(kept)).count() >= SIMILAR_MAX
             && let Some(oldest) = list.iter().position(is_similar)
         {
             list.remove(oldest);
             self.count -= 1;
         }
-        list.push_back(Kept { at_s: now_s, description, request: Arc::new(request) });
+        list.push_back(StoredRequest { at_s: now_s, description, request: Arc::new(request) });
         self.count += 1;
         if self.count > REQUESTS_MAX {
-            self.remove_one();
+            self.evict_one();
         }
     }
 
     /// Evicts the oldest request of the route with the most requests.
-    fn remove_one(&mut self) {
-        let oldest_s = |list: &VecDeque<Kept>| list.front().map(|kept| kept.at_s);
+    fn evict_one(&mut self) {
+        let oldest_s = |list: &VecDeque<StoredRequest>| list.front().map(|kept| kept.at_s);
         let lists = self.by_route.iter_mut();
         let longest = lists.max_by_key(|(_, list)| (list.len(), std::cmp::Reverse(oldest_s(list))));
         let Some((route, list)) = longest else { return };
