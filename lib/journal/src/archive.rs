@@ -49,7 +49,7 @@ struct Stored {
     first_s: u64,
 }
 
-struct Shelf {
+struct SeriesStore {
     series: Series,
     folder: PathBuf,
     /// The oldest first.
@@ -61,7 +61,7 @@ struct Shelf {
 /// Several [`Series`] of records, which share one size limit.
 pub struct Archive {
     files: Arc<dyn Files>,
-    shelves: Vec<Shelf>,
+    shelves: Vec<SeriesStore>,
     bytes_max: u64,
 }
 
@@ -78,7 +78,7 @@ impl Archive {
         series: &[Series],
         bytes_max: u64,
     ) -> Result<Self, Error> {
-        let shelf = |series: &Series| Shelf::open(&*files, folder.join(series.name), *series);
+        let shelf = |series: &Series| SeriesStore::open(&*files, folder.join(series.name), *series);
         let shelves = series.iter().map(shelf).collect::<Result<_, _>>()?;
         Ok(Self { files, shelves, bytes_max })
     }
@@ -121,7 +121,7 @@ impl Archive {
     /// Removes the oldest segment of the first series that has several. Returns `false` if there is
     /// none left.
     fn remove_oldest(&mut self) -> Result<bool, Error> {
-        let has = |count| move |shelf: &Shelf| shelf.segments.len() >= count;
+        let has = |count| move |shelf: &SeriesStore| shelf.segments.len() >= count;
         let shelf = self.shelves.iter().position(has(2)).or_else(|| self.shelves.iter().position(has(1)));
         match shelf {
             Some(shelf) => self.shelves[shelf].remove_oldest(&*self.files).map(|()| true),
@@ -142,7 +142,7 @@ impl Archive {
     }
 }
 
-impl Shelf {
+impl SeriesStore {
     fn open(files: &dyn Files, folder: PathBuf, series: Series) -> Result<Self, Error> {
         let mut segments = Vec::new();
         for number in segment::list(files, &folder)? {

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// A segment preallocates its disk space by writing zeros, in this many steps.
-const RESERVES: u64 = 16;
+const PREALLOCATION_STEPS: u64 = 16;
 
 /// Receives a chain's records in order when the chain is opened. An error says why a record is
 /// invalid.
@@ -246,7 +246,7 @@ impl Chain {
             frames.extend_from_slice(&frame);
         }
         newest
-            .append(&frames, (self.segment_bytes / RESERVES).max(1))
+            .append(&frames, (self.segment_bytes / PREALLOCATION_STEPS).max(1))
             .map_err(|error| Error::io(&newest.path, &error))?;
         self.written += 1;
         Ok(positions)

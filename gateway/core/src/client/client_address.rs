@@ -58,8 +58,8 @@ impl ClientAddress {
                 return Self { is_proxy: false, ..client };
             }
         }
-        let is_unread =
-            !headers.contains_key(X_FORWARDED_FOR) && IGNORED_HEADERS.iter().any(|name| headers.contains_key(name));
+        let is_unread = !headers.contains_key(X_FORWARDED_FOR)
+            && IGNORED_HEADERS.iter().any(|name| headers.contains_key(name));
         Self { is_exact: !is_unread, ..client }
     }
 

@@ -23,14 +23,16 @@ const TARGETS_MAX: usize = 8;
 pub fn is_sent(request: &HeaderMap) -> bool {
     // One pass over all names is faster than a lookup for each header.
     request.keys().any(|name| {
-        matches!(*name, header::AUTHORIZATION | header::PROXY_AUTHORIZATION) && has_connection_scheme(request, name)
+        matches!(*name, header::AUTHORIZATION | header::PROXY_AUTHORIZATION)
+            && has_connection_scheme(request, name)
     })
 }
 
 /// True if the response starts or continues connection-based authentication.
 pub fn is_requested(response: &HeaderMap) -> bool {
     response.keys().any(|name| {
-        matches!(*name, header::WWW_AUTHENTICATE | header::PROXY_AUTHENTICATE) && has_connection_scheme(response, name)
+        matches!(*name, header::WWW_AUTHENTICATE | header::PROXY_AUTHENTICATE)
+            && has_connection_scheme(response, name)
     })
 }
 

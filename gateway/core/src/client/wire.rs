@@ -16,7 +16,7 @@ use tokio::io::AsyncWrite;
 use crate::{
     client::{
         connection::Watch,
-        half_closed::{self, STATUS_LINE_PREFIX, HalfClosed},
+        half_closed::{self, HalfClosed, STATUS_LINE_PREFIX},
     },
     message::{
         body::{BodyError, FramePoll},

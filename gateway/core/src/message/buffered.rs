@@ -93,7 +93,9 @@ fn append(buffer: &mut Vec<u8>, parts: [Bytes; 2], announced: Option<u64>, bytes
     if needed > buffer.capacity() {
         let wanted = match announced.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)) {
             None => needed.saturating_mul(2),
-            Some(announced) => needed.saturating_add(announced).min(needed.saturating_mul(PREALLOCATION_FACTOR_MAX)),
+            Some(announced) => {
+                needed.saturating_add(announced).min(needed.saturating_mul(PREALLOCATION_FACTOR_MAX))
+            }
         };
         buffer.reserve_exact(wanted.min(bytes_max).max(needed) - buffer.len());
     }

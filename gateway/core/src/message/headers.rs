@@ -11,7 +11,9 @@ use super::reading::is_method_override;
 use crate::message::header_map::AppendLine;
 pub use protected::Trust;
 use protected::{ALIASED, is_identity_header, is_protected, must_not_send};
-pub use spelling::{has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings, remove_spellings};
+pub use spelling::{
+    has_prefix_in_any_spelling, has_punctuation, is_same_for_some, other_spellings, remove_spellings,
+};
 
 /// `Keep-Alive`, which has no constant in the crate `http`.
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");

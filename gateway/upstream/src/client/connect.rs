@@ -148,7 +148,8 @@ pub(crate) async fn connect(
     offer: Offer,
 ) -> Result<TargetConnection, Reason> {
     // Boxed, because this future is large and connections are opened rarely.
-    let connection = with_connect_timeout(to, pool, Box::pin(try_connect(to, pool, reservation, permit, offer))).await?;
+    let connection =
+        with_connect_timeout(to, pool, Box::pin(try_connect(to, pool, reservation, permit, offer))).await?;
     to.client.counts.connections.add(1);
     Ok(connection)
 }

@@ -205,7 +205,8 @@ impl Http2Connections {
     /// idle for too long or no request can use them.
     pub(crate) fn sweep(&self) {
         self.connections.borrow_mut().retain(|connection| {
-            let is_obsolete = connection.reservation.as_ref().is_some_and(|reservation| reservation.is_obsolete());
+            let is_obsolete =
+                connection.reservation.as_ref().is_some_and(|reservation| reservation.is_obsolete());
             connection.is_usable() && !(connection.is_idle() && is_obsolete)
         });
     }
@@ -247,7 +248,11 @@ impl Http2Connections {
 
     /// Returns a connection that is being opened with this reservation, unless it already has as
     /// many waiting requests as it can take.
-    pub(crate) fn opening(&self, reservation: Option<&Reservation>, limit: usize) -> Option<Rc<PendingConnection>> {
+    pub(crate) fn opening(
+        &self,
+        reservation: Option<&Reservation>,
+        limit: usize,
+    ) -> Option<Rc<PendingConnection>> {
         let most = self.streams_max.get().min(limit);
         let openings = self.openings.borrow();
         let mut matching = openings.iter().filter(|opening| opening.reservation.as_deref() == reservation);

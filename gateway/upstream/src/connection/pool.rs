@@ -210,7 +210,8 @@ impl Pool {
     pub(crate) fn put(&self, connection: Http1Connection) {
         let (waiting, returned_count) = (self.waiting.get(), self.returned_count.get().wrapping_add(1));
         self.returned_count.set(returned_count);
-        if connection.reservation.as_deref().is_some_and(Reservation::is_obsolete) || connection.idle_ms_max == 0
+        if connection.reservation.as_deref().is_some_and(Reservation::is_obsolete)
+            || connection.idle_ms_max == 0
         {
             return;
         }

@@ -79,7 +79,8 @@ impl LevelShares {
 /// requests are divided by size.
 fn split(levels: &[LevelHealth], panic_percent: u32) -> Vec<Share> {
     let part = |value: u64, whole: u64, percent: u64| {
-        let part = (u128::from(value) * u128::from(TOTAL_SHARE * percent)).checked_div(u128::from(whole) * 100);
+        let part =
+            (u128::from(value) * u128::from(TOTAL_SHARE * percent)).checked_div(u128::from(whole) * 100);
         part.map(|part| u64::try_from(part).unwrap_or(TOTAL_SHARE).min(TOTAL_SHARE))
     };
     let capacity = |level: &LevelHealth| part(level.available, level.all, CAPACITY_PERCENT).unwrap_or(0);

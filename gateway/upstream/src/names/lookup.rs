@@ -92,7 +92,8 @@ async fn run(
             return;
         }
     };
-    let resolving = Rc::new(LookupContext { names, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
+    let resolving =
+        Rc::new(LookupContext { names, resolver, query_slots: Semaphore::new(QUERIES_MAX), metrics });
     let mut watched = FuturesUnordered::new();
     loop {
         tokio::select! {

@@ -2,7 +2,7 @@
 
 use std::{io::Read, ops::Range, path::PathBuf, sync::Arc};
 
-use super::Shelf;
+use super::SeriesStore;
 use crate::{
     Error,
     files::{Files, OpenFile, Sequential},
@@ -13,11 +13,11 @@ use crate::{
 /// read even after they were removed.
 #[derive(Default)]
 pub struct Selection {
-    segments: Vec<Opened>,
+    segments: Vec<OpenSegment>,
     times_s: Range<u64>,
 }
 
-struct Opened {
+struct OpenSegment {
     number: u64,
     path: PathBuf,
     file: Arc<dyn OpenFile>,
@@ -25,7 +25,7 @@ struct Opened {
     is_newest: bool,
 }
 
-impl Shelf {
+impl SeriesStore {
     pub(super) fn select(&self, files: &dyn Files, times_s: Range<u64>) -> Result<Selection, Error> {
         let late_s = self.series.late_s;
         let mut segments = Vec::new();
@@ -36,7 +36,7 @@ impl Shelf {
             if !is_newer && !is_older {
                 let path = segment::path(&self.folder, segment.number);
                 let file = files.open(&path).map_err(|error| Error::io(&path, &error))?;
-                segments.push(Opened { number: segment.number, path, file, is_newest: next.is_none() });
+                segments.push(OpenSegment { number: segment.number, path, file, is_newest: next.is_none() });
             }
         }
         Ok(Selection { segments, times_s })
@@ -50,8 +50,8 @@ impl Selection {
         self.segments.iter().filter_map(|segment| self.read_segment(segment, &mut each)).collect()
     }
 
-    fn read_segment(&self, segment: &Opened, each: &mut impl FnMut(u64, &[u8])) -> Option<Error> {
-        let Opened { number, path, file, is_newest } = segment;
+    fn read_segment(&self, segment: &OpenSegment, each: &mut impl FnMut(u64, &[u8])) -> Option<Error> {
+        let OpenSegment { number, path, file, is_newest } = segment;
         let mut bytes = Vec::new();
         if let Err(error) = Sequential::new(file.clone()).read_to_end(&mut bytes) {
             return Some(Error::io(path, &error));
